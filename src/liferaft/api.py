@@ -17,7 +17,7 @@ from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.client.balancing import Balance, BalancedConnection
-from liferaft.rpc.client.connection import CallerConnection, FailoverConnection
+from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.bridge import Bridge
 from liferaft.rpc.protocol.incoming import Memory
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
@@ -354,13 +354,13 @@ def _connection(
         known = ", ".join(map(repr, get_args(Balance)))
         raise ConfigurationError(f"balance is {balance!r}: it must be one of {known}")
     make = functools.partial(
-        CallerConnection,
+        ClientConnection,
         interface=interface,
         network=network,
         random=random_module.SystemRandom(),
         object=name,
         timeout=timeout,
-        gives_back=balance != "failover",
+        is_balanced=balance != "failover",
         token=token,
         metadata=metadata,
         interceptors=interceptors,

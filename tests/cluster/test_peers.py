@@ -10,7 +10,7 @@ from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.peers import ANNOUNCED_MAX, PEER_TIMING, Mailbox, Peers
 from liferaft.raft.messages import AppendEntries, Message, RequestVote
 from liferaft.raft.types import COMMAND, Entry
-from liferaft.rpc.protocol.outgoing import Silence
+from liferaft.rpc.protocol.outgoing import Liveness
 from liferaft.rpc.wire.buffers import LARGE_BYTES
 from liferaft.transport.memory import MemoryNetwork
 
@@ -132,11 +132,11 @@ async def test_the_number_of_announced_nodes_is_limited() -> None:
 
 
 def test_a_connection_is_closed_after_ten_unanswered_pings() -> None:
-    silence = Silence(PEER_TIMING)
+    silence = Liveness(PEER_TIMING)
     asked, answered_within = 0, 0.1
     silence.begin(0.0)
     while True:
-        ask_at, gone_at = silence.dues(is_busy=False, arrives_at=0.0)
+        ask_at, gone_at = silence.deadlines(is_busy=False, arrives_at=0.0)
         if ask_at + answered_within > gone_at:
             break
         silence.ping(ask_at, is_busy=False)

@@ -13,10 +13,10 @@ import msgspec
 import numpy as np
 
 from liferaft.errors import InvalidArgument, LiferaftError, ProtocolError
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.driver import read_result
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.protocol.outgoing import CallerProtocol
+from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.schema.interface import Interface, oneway, raises
 from liferaft.rpc.server.server import Server
 from liferaft.rpc.wire import frames as wire
@@ -263,10 +263,10 @@ def outcome_examples() -> Iterable[bytes]:
 def run_caller(data: bytes) -> None:
     """Each piece is a frame from the host; an empty mind about what was asked."""
     sessions = Random(1)
-    protocol: CallerProtocol[int] = CallerProtocol(
+    protocol: OutgoingCalls[int] = OutgoingCalls(
         object_name="",
         signatures=INTERFACE.signatures,
-        draw_session=lambda: sessions.randbytes(wire.SESSION_BYTES),
+        new_session_id=lambda: sessions.randbytes(wire.SESSION_BYTES),
         frame_bytes_max=FRAME_BYTES_MAX,
     )
     now, made, answered = 0.0, 0, set[int]()
@@ -284,13 +284,13 @@ def run_caller(data: bytes) -> None:
             protocol.connection_opened(now)
         now += 0.3
         protocol.time_passed(now)
-        if protocol.leave is not None:
-            protocol.connection_lost(protocol.leave.reason)
+        if protocol.disconnect is not None:
+            protocol.connection_lost(protocol.disconnect.reason)
             protocol.connection_opened(now)
         _check_caller(protocol, made, answered)
 
 
-def _check_caller(protocol: "CallerProtocol[int]", made: int, answered: set[int]) -> None:
+def _check_caller(protocol: "OutgoingCalls[int]", made: int, answered: set[int]) -> None:
     for pending, _ in protocol.answers:
         if pending.waiter in answered:
             raise Broken(f"call {pending.waiter} is answered twice")
@@ -373,7 +373,7 @@ class Stranger:
 
 
 async def _serve_an_honest_caller(network: MemoryNetwork) -> None:
-    connection = CallerConnection(
+    connection = ClientConnection(
         [HOST], interface=INTERFACE, network=network, random=Random(2), timeout=2.0
     )
     connection.open()

@@ -10,7 +10,7 @@ import pytest
 
 from liferaft.errors import LiferaftError
 from liferaft.recipes.todo import NoSuchItem, TodoList
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Limits
@@ -42,9 +42,9 @@ async def running(node_count: int = 3) -> World:
     return world
 
 
-def client(world: World, name: str, *node_ids: str) -> tuple[CallerConnection, AsyncTodo]:
+def client(world: World, name: str, *node_ids: str) -> tuple[ClientConnection, AsyncTodo]:
     """Return a client that knows these nodes only."""
-    connection = CallerConnection(
+    connection = ClientConnection(
         [Address("memory", node_id) for node_id in node_ids],
         interface=CREATOR.interface,
         network=world.network.host(name),

@@ -53,13 +53,13 @@ async def foul_weather(
     before_restart: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[None]:
     """Interrupt the network or restart the server about every `pause` seconds; then repair all."""
-    trouble = asyncio.create_task(_make_trouble(network, host, random, pause, before_restart))
+    failure = asyncio.create_task(_make_trouble(network, host, random, pause, before_restart))
     try:
         yield
     finally:
-        trouble.cancel()
+        failure.cancel()
         with contextlib.suppress(asyncio.CancelledError):
-            await trouble
+            await failure
         network.heal_all()
         if not host.is_running:
             await host.astart()

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from liferaft.rpc.protocol.outgoing import CallerProtocol
+from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
@@ -21,10 +21,10 @@ class Hand:
     def __init__(self, metadata: dict[str, str] | None = None) -> None:
         self.suspended = 0.0
         sessions = iter(bytes([65 + number]) * 16 for number in range(20))
-        self.protocol: CallerProtocol[str] = CallerProtocol(
+        self.protocol: OutgoingCalls[str] = OutgoingCalls(
             object_name="",
             signatures=INTERFACE.signatures,
-            draw_session=lambda: next(sessions),
+            new_session_id=lambda: next(sessions),
             metadata=metadata,
             suspended=lambda: self.suspended,
         )
@@ -61,7 +61,7 @@ class Hand:
             self.now = max(self.now, due)
             self.protocol.time_passed(self.now)
             sent += [(round(self.now, 3), frame) for frame in self.sent()]
-            if self.protocol.leave is not None:
+            if self.protocol.disconnect is not None:
                 break
         self.now = until
         return sent
@@ -73,7 +73,7 @@ class Hand:
 
     def left_at(self, until: float) -> float | None:
         """Return when the client left the server, or None if it did not by `until`."""
-        while self.protocol.leave is None and (due := self.protocol.deadline()) is not None:
+        while self.protocol.disconnect is None and (due := self.protocol.deadline()) is not None:
             if due > until:
                 return None
             self.now = max(self.now, due)

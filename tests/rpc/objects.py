@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from random import Random
 from typing import Any, Protocol
 
-from liferaft.rpc.client.connection import CallerConnection, FailoverConnection
+from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.incoming import Memory
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.stub import CallerStubCreator, core_of
@@ -135,8 +135,8 @@ async def hosted(
 
 def connection_to(
     network: Network, interface: Any, addresses: str = "memory:host", *, seed: int = 2, **how: Any
-) -> CallerConnection:
-    connection = CallerConnection(
+) -> ClientConnection:
+    connection = ClientConnection(
         parse_addresses(addresses),
         interface=Interface.of(interface),
         network=network,
@@ -158,7 +158,7 @@ async def connected(
         await connection.aclose()
 
 
-def connection_of(stub: object) -> CallerConnection:
+def connection_of(stub: object) -> ClientConnection:
     """Return the connection that a stub without load balancing uses, below its interceptors."""
     connection: Any = core_of(stub).connection
     failover: FailoverConnection = getattr(connection, "_inner", connection)

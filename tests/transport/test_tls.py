@@ -171,7 +171,7 @@ async def test_changed_certificates_are_loaded_while_calls_continue(tmp_path: Pa
 async def certificate_at(address: str, files: Files) -> str:
     """Return the certificate that a server presents to a new client, in PEM format."""
     host, _, port = address.rpartition(":")
-    context = Credentials(files.caller(), is_host=False).context
+    context = Credentials(files.caller(), is_server=False).context
     reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
     shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
     writer.close()
@@ -184,7 +184,7 @@ def test_incomplete_certificate_files_do_not_replace_the_previous_ones(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     files = Files(tmp_path)
-    credentials = Credentials(files.host(), is_host=True)
+    credentials = Credentials(files.host(), is_server=True)
     context = credentials.context
     whole = (tmp_path / "host.crt").read_bytes()
     (tmp_path / "host.crt").write_bytes((tmp_path / "caller.crt").read_bytes())

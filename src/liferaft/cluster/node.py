@@ -73,7 +73,7 @@ from liferaft.rpc.protocol.dispatch import Dispatcher
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens, read_token
-from liferaft.rpc.server.directory import host_directory
+from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Server
 from liferaft.storage.directory import (
     Directory,
@@ -416,7 +416,7 @@ class Node:
 
     def _host(self, server: Server, driver: Driver, search: ClusterSearch) -> None:
         """Host the objects of the other nodes and of operators, and those of the clients."""
-        host_directory(server)
+        serve_directory(server)
         mailbox = Mailbox(self._cluster, self.config.node_id, self, search.invited)
         reserved = {
             # Messages are delivered on the event loop, in their order, and not on a thread.

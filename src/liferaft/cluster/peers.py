@@ -32,7 +32,7 @@ from liferaft.cluster.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
 from liferaft.errors import AddressError, ProtocolError, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.outgoing import Timing
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface, oneway, role
@@ -88,7 +88,7 @@ class PeerConnections(Generic[StubT]):
         self._random = random
         self._token = token
         self._announced: dict[NodeId, None] = {}
-        self._connections: dict[NodeId, CallerConnection] = {}
+        self._connections: dict[NodeId, ClientConnection] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_started = False
         self.reach(addresses)
@@ -109,9 +109,9 @@ class PeerConnections(Generic[StubT]):
         """The nodes without a connection, each with its address and the reason."""
         found = sorted(self._connections.items())
         return [
-            f"{node_id} at {self.addresses[node_id]} ({each.trouble})"
+            f"{node_id} at {self.addresses[node_id]} ({each.failure})"
             for node_id, each in found
-            if each.trouble is not None
+            if each.failure is not None
         ]
 
     def reach(self, addresses: Mapping[NodeId, str]) -> None:
@@ -200,8 +200,8 @@ class PeerConnections(Generic[StubT]):
             await connection.aclose()
         await asyncio.gather(*self._closing)
 
-    def _connection(self, address: str, creator: CallerStubCreator, name: str) -> CallerConnection:
-        return CallerConnection(
+    def _connection(self, address: str, creator: CallerStubCreator, name: str) -> ClientConnection:
+        return ClientConnection(
             parse_addresses(address),
             interface=creator.interface,
             object=name,

@@ -15,9 +15,9 @@ The subpackages, each of which imports only those before it:
 How a call `todo.add("milk")` flows:
 
 1. `protocol.stub`: the stub puts the arguments in the order of the signature.
-2. `protocol.driver`: `CallDriver.call` passes the call to `CallerProtocol`, sends the frames that
+2. `protocol.driver`: `CallDriver.call` passes the call to `OutgoingCalls`, sends the frames that
    this returns, and waits for the reply.
-3. `protocol.outgoing`: `CallerProtocol` numbers the call within its session, encodes it, and sends
+3. `protocol.outgoing`: `OutgoingCalls` numbers the call within its session, encodes it, and sends
    it again until it is answered or its deadline passes.
 4. `server.server`: a `ServedConnection` decodes the frame and passes the call to the object's
    dispatcher.

@@ -17,7 +17,7 @@ from liferaft.errors import (
     Refused,
     SessionExpired,
 )
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.loop import running_loop
@@ -34,7 +34,7 @@ class Client:
         self.name: Final = name
         self.timeout: Final = timeout
         self.random: Final[random_module.Random] = world.random(f"{self.name} workload")
-        self.connections: Final[dict[str, CallerConnection]] = {}
+        self.connections: Final[dict[str, ClientConnection]] = {}
         self._world = world
         self._stubs: dict[str, Any] = {}
         self._renewals = 0

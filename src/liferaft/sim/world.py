@@ -33,7 +33,7 @@ from liferaft.raft.effects import Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.node import replicated_node
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.sim.chronicle import Chronicle, note
 from liferaft.sim.clock import Clock
@@ -435,7 +435,7 @@ class World:
         timeout: float,
         nodes: Sequence[NodeId] = (),
         metadata: dict[str, str] | None = None,
-    ) -> CallerConnection:
+    ) -> ClientConnection:
         """Return a client's connection to the cluster, from its own network address.
 
         The connection knows the addresses of `nodes`, or of the current members, and learns new
@@ -443,7 +443,7 @@ class World:
         """
         self.client_hosts.append(name)
         members = [node_id for node_id in self.node_ids if node_id in self.members.names]
-        return CallerConnection(
+        return ClientConnection(
             [Address("memory", node_id) for node_id in nodes or members],
             interface=creator.interface,
             object=object_name,

@@ -15,7 +15,7 @@ from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, NoLeader
 from liferaft.raft.types import NodeId
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.reads import Reads, view_metadata, view_suffix
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
@@ -58,7 +58,7 @@ class SimulatedCluster:
             raise ConfigurationError("the cluster has no object to host: pass a class")
         self.seed: Final = seed
         self._names: Final = tuple(makers)
-        self._connections: list[CallerConnection] = []
+        self._connections: list[ClientConnection] = []
         self._runner = asyncio.Runner(loop_factory=VirtualLoop)
         self._is_closed = False
         self.world: Final = World(

@@ -53,7 +53,7 @@ class SystemNetwork:
                 address, frame_bytes_max=self.frame_bytes_max, frame_timeout=self._frame_timeout
             )
         if self._tls is not None and self._client_credentials is None:
-            self._client_credentials = Credentials(self._tls, is_host=False)
+            self._client_credentials = Credentials(self._tls, is_server=False)
         return await connect_tcp(
             address,
             frame_bytes_max=self.frame_bytes_max,
@@ -76,7 +76,7 @@ class SystemNetwork:
                 frame_timeout=self._frame_timeout,
             )
         if self._tls is not None:
-            self._server_credentials = Credentials(self._tls, is_host=True)
+            self._server_credentials = Credentials(self._tls, is_server=True)
         elif not (self._is_insecure or address.is_loopback):
             raise AddressError(
                 f"{address} can be reached from other machines, and without TLS every process there"

@@ -39,15 +39,15 @@ class Tls(msgspec.Struct, frozen=True):
 class Credentials:
     """The certificates of a client or a server, as the files contain them now."""
 
-    def __init__(self, tls: Tls, *, is_host: bool) -> None:
+    def __init__(self, tls: Tls, *, is_server: bool) -> None:
         """Raise `ConfigurationError` if the files are not usable."""
         if bool(tls.certificate) != bool(tls.key):
             raise ConfigurationError("TLS needs both a certificate and its key: give both files")
-        if is_host and not tls.certificate:
+        if is_server and not tls.certificate:
             raise ConfigurationError("a server needs a certificate and its key for TLS")
         self.tls = tls
-        self._is_host = is_host
-        self._context = _new_context(tls, is_host=is_host)
+        self._is_host = is_server
+        self._context = _new_context(tls, is_server=is_server)
         self._files = self._state_of_files()
         try:
             self._load(self._context)
@@ -67,7 +67,7 @@ class Credentials:
             self._files = files
             try:
                 # Try a new context first: a certificate without its key would break this one.
-                self._load(_new_context(self.tls, is_host=self._is_host))
+                self._load(_new_context(self.tls, is_server=self._is_host))
                 self._load(self._context)
             except (OSError, ssl.SSLError) as error:
                 logger.warning("%s; the previous certificates stay in use", self._explain(error))
@@ -92,8 +92,8 @@ class Credentials:
         return f"cannot use the certificates in {names}: {reason}"
 
 
-def _new_context(tls: Tls, *, is_host: bool) -> ssl.SSLContext:
-    if is_host:
+def _new_context(tls: Tls, *, is_server: bool) -> ssl.SSLContext:
+    if is_server:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED if tls.authority else ssl.CERT_NONE
     else:

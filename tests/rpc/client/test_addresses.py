@@ -11,7 +11,7 @@ from liferaft.rpc.client.addresses import (
     BACKOFF_MAX,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_FIRST,
-    DISBELIEF_MAX,
+    REDIRECT_IGNORED_MAX,
     REDIRECTS_AT_ONCE_MAX,
     AddressBook,
 )
@@ -32,9 +32,9 @@ def test_no_address_is_an_error_that_says_so() -> None:
 def test_the_others_are_asked_in_turn_after_a_short_while() -> None:
     book = book_of(*parse_addresses("memory:a,memory:b,memory:c"))
 
-    pauses = [book.turn(0.0, is_gone=True)]
+    pauses = [book.choose_next(0.0, is_gone=True)]
     second = book.current
-    pauses.append(book.turn(0.0, is_gone=True))
+    pauses.append(book.choose_next(0.0, is_gone=True))
 
     assert (B, C) == (second, book.current)
     assert all(BACKOFF_FIRST / 2 <= pause <= BACKOFF_FIRST for pause in pauses)
@@ -42,7 +42,7 @@ def test_the_others_are_asked_in_turn_after_a_short_while() -> None:
 
 def test_the_only_address_is_asked_ever_more_seldom() -> None:
     book = book_of(A)
-    pauses = [book.turn(0.0, is_gone=True) for _ in range(10)]
+    pauses = [book.choose_next(0.0, is_gone=True) for _ in range(10)]
 
     for number, pause in enumerate(pauses):
         ceiling = min(BACKOFF_FIRST * 2**number, BACKOFF_MAX)
@@ -59,7 +59,7 @@ def test_one_that_is_gone_does_not_keep_the_caller_from_the_others() -> None:
         asked[address] += 1
         if address != A:
             book.redirected(A)  # the live nodes still name A as the leader
-        pause = book.turn(now, is_gone=address == A)
+        pause = book.choose_next(now, is_gone=address == A)
         longest = max(longest, pause)
         now += pause
 
@@ -71,9 +71,9 @@ def test_one_that_is_gone_does_not_keep_the_caller_from_the_others() -> None:
 def test_the_one_that_was_left_alone_for_longest_comes_first() -> None:
     book = book_of(A, B, C)
     for _ in range(5):
-        book.turn(0.0, is_gone=True, stays=True)
+        book.choose_next(0.0, is_gone=True, stays=True)
     for _ in range(3):
-        book.turn(0.0, is_gone=True)
+        book.choose_next(0.0, is_gone=True)
 
     assert B == book.current, "A waits ten times as long"
 
@@ -82,35 +82,35 @@ def test_a_host_that_is_named_is_asked_at_once() -> None:
     book = book_of(A, B, C)
     book.redirected(C)
 
-    assert 0.0 == book.turn(5.0, is_gone=False)
+    assert 0.0 == book.choose_next(5.0, is_gone=False)
     assert C == book.current
 
 
 def test_a_host_that_was_left_a_moment_ago_is_asked_at_once_when_it_is_named() -> None:
     """The server redirected the client before it became leader; this must not cause a delay."""
     book = book_of(A, B)
-    book.turn(0.0, is_gone=False)
+    book.choose_next(0.0, is_gone=False)
     book.redirected(A)
 
-    assert 0.0 == book.turn(0.001, is_gone=False)
+    assert 0.0 == book.choose_next(0.001, is_gone=False)
     assert A == book.current
 
 
 def test_a_host_that_was_gone_a_moment_ago_is_not_asked_at_once_when_it_is_named() -> None:
     book = book_of(A, B, C)
-    book.turn(0.0, is_gone=True)
+    book.choose_next(0.0, is_gone=True)
     book.redirected(A)
 
-    assert book.turn(0.001, is_gone=False) > 0.0
+    assert book.choose_next(0.001, is_gone=False) > 0.0
     assert C == book.current
 
 
 def test_it_is_asked_when_it_was_left_alone_for_long_enough() -> None:
     book = book_of(A, B, C)
-    book.turn(0.0, is_gone=True)
+    book.choose_next(0.0, is_gone=True)
     book.redirected(A)
 
-    assert 0.0 == book.turn(BACKOFF_FIRST, is_gone=False)
+    assert 0.0 == book.choose_next(BACKOFF_FIRST, is_gone=False)
     assert A == book.current
 
 
@@ -118,13 +118,13 @@ def test_one_that_was_gone_for_long_is_asked_at_once_when_it_is_named() -> None:
     """Another server names it, so it is probably reachable again."""
     book, now = book_of(A, B), 0.0
     while now < 30.0:
-        now += book.turn(now, is_gone=book.current == A)
+        now += book.choose_next(now, is_gone=book.current == A)
     if book.current == A:
-        now += book.turn(now, is_gone=True)
-    now += DISBELIEF_MAX
+        now += book.choose_next(now, is_gone=True)
+    now += REDIRECT_IGNORED_MAX
     book.redirected(A)
 
-    assert 0.0 == book.turn(now, is_gone=False)
+    assert 0.0 == book.choose_next(now, is_gone=False)
 
 
 def test_hosts_that_name_each_other_are_asked_ever_more_seldom() -> None:
@@ -132,7 +132,7 @@ def test_hosts_that_name_each_other_are_asked_ever_more_seldom() -> None:
     pauses = []
     for _ in range(20):
         book.redirected(B if book.current == A else A)
-        pauses.append(book.turn(now, is_gone=False))
+        pauses.append(book.choose_next(now, is_gone=False))
         now += pauses[-1]
 
     assert [0.0] * REDIRECTS_AT_ONCE_MAX == pauses[:REDIRECTS_AT_ONCE_MAX]
@@ -144,34 +144,34 @@ def test_a_loss_ends_a_row_of_redirects() -> None:
     book, now = book_of(A, B), 0.0
     for _ in range(REDIRECTS_AT_ONCE_MAX):
         book.redirected(B if book.current == A else A)
-        book.turn(now, is_gone=False)
-    now += book.turn(now, is_gone=True)
+        book.choose_next(now, is_gone=False)
+    now += book.choose_next(now, is_gone=True)
     book.redirected(C)
 
-    assert 0.0 == book.turn(now, is_gone=False)
+    assert 0.0 == book.choose_next(now, is_gone=False)
 
 
 def test_who_was_served_begins_anew_with_every_host() -> None:
     """Otherwise a client that has seen many leaders would need longer to find the next one."""
     book, now = book_of(A, B), 0.0
     for _ in range(12):
-        now += book.turn(now, is_gone=True)
-    book.helped()
+        now += book.choose_next(now, is_gone=True)
+    book.succeeded()
     now += BACKOFF_MAX
 
     asked = [book.current]
     while len(asked) < 4:
-        now += book.turn(now, is_gone=True)
+        now += book.choose_next(now, is_gone=True)
         asked.append(book.current)
 
     assert [A, B, A, B] == asked
-    assert book.turn(now, is_gone=True) <= 2 * BACKOFF_FIRST
+    assert book.choose_next(now, is_gone=True) <= 2 * BACKOFF_FIRST
 
 
 def test_the_same_host_is_asked_again_where_all_are_alike() -> None:
     book = book_of(A, B)
 
-    pauses = [book.turn(0.0, is_gone=False, stays=True) for _ in range(8)]
+    pauses = [book.choose_next(0.0, is_gone=False, stays=True) for _ in range(8)]
 
     assert A == book.current
     assert pauses[-1] >= BACKOFF_MAX / 2
@@ -180,22 +180,22 @@ def test_the_same_host_is_asked_again_where_all_are_alike() -> None:
 def test_an_address_beside_others_is_given_little_time_at_first() -> None:
     """The machine may be down and not answer, or it may be far away and need more time."""
     alone, book = book_of(A), book_of(A, B)
-    alone.turn(0.0, is_gone=True)
+    alone.choose_next(0.0, is_gone=True)
     given = list[tuple[Address, float]]()
     for _ in range(6):
         given.append((book.current, book.connect_timeout))
-        book.turn(0.0, is_gone=True)
+        book.choose_next(0.0, is_gone=True)
 
     assert CONNECT_TIMEOUT == alone.connect_timeout
     doubled = 2 * CONNECT_TIMEOUT_FIRST
     assert [(A, 1.0), (B, 1.0), (A, doubled), (B, doubled), (A, 3.0), (B, 3.0)] == given
-    book.helped()
+    book.succeeded()
     assert CONNECT_TIMEOUT_FIRST == book.connect_timeout
 
 
 def test_the_others_are_all_but_the_current_one() -> None:
     book = book_of(A, B, C)
-    book.turn(0.0, is_gone=True)
+    book.choose_next(0.0, is_gone=True)
 
     assert [C, A] == book.others
 
@@ -204,7 +204,7 @@ def test_the_current_address_does_not_give_way_to_one_that_is_named() -> None:
     known = [parse_address(f"memory:a{number}") for number in range(ADDRESSES_MAX)]
     book = book_of(*known)
     for _ in known[1:]:
-        book.turn(0.0, is_gone=True)
+        book.choose_next(0.0, is_gone=True)
     book.redirected(A)
 
     assert known[-1] == book.current
@@ -215,7 +215,7 @@ def test_redirects_cannot_grow_the_list_for_ever() -> None:
     book = book_of(A)
     for number in range(1000):
         book.redirected(parse_address(f"memory:b{number}"))
-        book.turn(0.0, is_gone=False)
+        book.choose_next(0.0, is_gone=False)
 
     assert ADDRESSES_MAX == len(book.addresses)
     assert A == book.addresses[0]

@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import NoSuchObject, OutcomeUnknown, StubClosed
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.driver import ThreadWaiter
 from liferaft.rpc.protocol.outgoing import GONE_AFTER
 from liferaft.rpc.protocol.stub import core_of
@@ -265,7 +265,7 @@ async def test_hosts_may_be_drained_one_after_the_other_while_calls_are_under_wa
 
         assert ["a", "b", "a", "b"] == await asyncio.gather(*calls)
         connection: Any = core_of(here.stub).connection
-        assert not connection._parting
+        assert not connection._closing
 
 
 @pytest.mark.parametrize("is_awaited", [True, False])
@@ -374,13 +374,13 @@ async def test_who_connects_as_a_host_begins_to_stop_is_connected_to_the_next(
         await liferaft.aserve(HouseObject(name), House, f"memory:{name}", network=inside)
         for name in "ab"
     ]
-    take = CallerConnection.frames_received
+    take = ClientConnection.frames_received
 
-    def take_with_more(self: CallerConnection, frames: list[bytes]) -> None:
+    def take_with_more(self: ClientConnection, frames: list[bytes]) -> None:
         is_bound = self.address_text.startswith("memory:a") and frames[-1] == BOUND
         take(self, [*frames, encode(wire.Leaving())] if is_bound else frames)
 
-    monkeypatch.setattr(CallerConnection, "frames_received", take_with_more)
+    monkeypatch.setattr(ClientConnection, "frames_received", take_with_more)
     stub = await liferaft.aconnect(House, "memory:a,memory:b", network=inside, timeout=2)
 
     assert connection_of(stub).is_bound

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from liferaft.rpc.client.connection import ANSWER_WITHIN, SILENCE_MIN, CallerConnection, Inquirer
+from liferaft.rpc.client.connection import ANSWER_WITHIN, SILENCE_MIN, ClientConnection, Inquirer
 from liferaft.rpc.protocol.dispatch import Redirected
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.stub import CallerStubCreator
@@ -83,36 +83,36 @@ def inquirer(network: Any, *, name: str = "Counter") -> Inquirer:
 async def test_a_host_that_serves_the_object_says_so() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: None}) as found:
-        assert A == await inquirer(network).who_serves(A, SESSION)
+        assert A == await inquirer(network).find_server(A, SESSION)
         assert [(SESSION, True)] == found[A].asked, "or it would open the session"
 
 
 async def test_a_host_that_does_not_serve_it_says_who_does() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: B}):
-        assert B == await inquirer(network).who_serves(A, SESSION)
+        assert B == await inquirer(network).find_server(A, SESSION)
 
 
 async def test_who_cannot_tell_is_no_answer() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: None}):
-        assert await inquirer(network, name="Nothing").who_serves(A, SESSION) is None
-        assert await inquirer(network).who_serves(B, SESSION) is None
+        assert await inquirer(network, name="Nothing").find_server(A, SESSION) is None
+        assert await inquirer(network).find_server(B, SESSION) is None
 
 
 async def test_what_is_no_answer_is_known_at_once() -> None:
     network, loop = MemoryNetwork(), asyncio.get_running_loop()
     await network.listen(B, lambda transport: transport.abort())
     async with replicas(network, {A: "nowhere in particular"}):
-        assert await inquirer(network).who_serves(A, SESSION) is None
-        assert await inquirer(network).who_serves(B, SESSION) is None
+        assert await inquirer(network).find_server(A, SESSION) is None
+        assert await inquirer(network).find_server(B, SESSION) is None
         assert loop.time() < ANSWER_WITHIN
 
 
 async def test_no_connection_is_left_of_a_question() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter, address="memory:a") as host:
-        await inquirer(network).who_serves(A, SESSION)
+        await inquirer(network).find_server(A, SESSION)
         await asyncio.sleep(0.1)
 
         assert 0 == host.server.connection_count
@@ -123,7 +123,7 @@ async def test_a_host_that_says_nothing_is_waited_for_in_vain_for_a_second() -> 
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(loss=1.0))
     loop = asyncio.get_running_loop()
     async with replicas(network, {A: None}):
-        answer = await inquirer(leaky).who_serves(A, SESSION)
+        answer = await inquirer(leaky).find_server(A, SESSION)
 
         assert answer is None
         assert ANSWER_WITHIN == pytest.approx(loop.time(), abs=0.01)
@@ -133,7 +133,7 @@ async def test_the_question_is_repeated_where_frames_are_lost() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(loss=0.4))
     async with replicas(network, {A: None}):
-        answers = [await inquirer(leaky).who_serves(A, SESSION) for _ in range(20)]
+        answers = [await inquirer(leaky).find_server(A, SESSION) for _ in range(20)]
 
         assert answers.count(A) > 10
 
@@ -296,7 +296,7 @@ async def test_closing_ends_the_question() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with replicas(network, {A: None, B: A}):
-        connection: CallerConnection = connection_to(leaky, Counter, "memory:a,memory:b")
+        connection: ClientConnection = connection_to(leaky, Counter, "memory:a,memory:b")
         counter: Any = CallerStubCreator(INTERFACE).create(connection)
         await counter.increment()
         leaky.cut_all()

@@ -12,7 +12,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import DeadlineExceeded, OutcomeUnknown, RemoteError, StubClosed, Unreachable
-from liferaft.rpc.protocol.object_dispatcher import HostReferences
+from liferaft.rpc.protocol.object_dispatcher import SessionReferences
 from liferaft.rpc.protocol.streams import SILENCE_MAX
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
@@ -226,7 +226,7 @@ async def test_a_caller_that_leaves_ends_what_the_host_reads_of_it() -> None:
 
 
 async def test_a_host_that_has_left_its_caller_wants_no_more_of_its_streams() -> None:
-    references = HostReferences(Interface.of(Reader), heard_at=lambda _: 0.0)
+    references = SessionReferences(Interface.of(Reader), received_at=lambda _: 0.0)
     sent: list[Any] = []
     references.attach(b"s" * 16, sent.append)
     references.answered(b"s" * 16, encode(Chunk(-7, 0, 0, [], is_last=True)))

@@ -9,16 +9,16 @@ from hypothesis import strategies as st
 from liferaft.errors import Overloaded, SessionExpired
 from liferaft.rpc.protocol.incoming import (
     SESSION_KEPT_MIN,
-    CalleeSession,
-    CalleeSessions,
+    Action,
+    IncomingSession,
+    IncomingSessions,
     Memory,
-    Verdict,
 )
 
-Sessions = CalleeSessions[int]
+Sessions = IncomingSessions[int]
 
 
-def admitted(sessions: Sessions, name: str, now: float = 0.0) -> CalleeSession[int]:
+def admitted(sessions: Sessions, name: str, now: float = 0.0) -> IncomingSession[int]:
     session_id = name.encode().ljust(16)
     sessions.admit(session_id, is_resumed=False, now=now)
     session = sessions.get(session_id)
@@ -26,8 +26,8 @@ def admitted(sessions: Sessions, name: str, now: float = 0.0) -> CalleeSession[i
     return session
 
 
-def answer(session: CalleeSession[int], number: int, reply: bytes) -> None:
-    assert Verdict.EXECUTE is session.receive(number, 1)
+def answer(session: IncomingSession[int], number: int, reply: bytes) -> None:
+    assert Action.EXECUTE is session.receive(number, 1)
     session.finish(number, reply)
 
 
@@ -51,8 +51,8 @@ def test_who_leaves_most_behind_pays_first_with_the_older_half() -> None:
     sessions.drop_replies()
 
     assert (10, 50, 60) == (modest.reply_bytes, greedy.reply_bytes, sessions.replies.count)
-    assert Verdict.FORGOTTEN is greedy.receive(5, 1)
-    assert Verdict.REPEAT is greedy.receive(6, 1)
+    assert Action.FORGOTTEN is greedy.receive(5, 1)
+    assert Action.REPEAT is greedy.receive(6, 1)
 
 
 def test_who_is_idle_makes_room_and_its_replies_with_it() -> None:
@@ -66,7 +66,7 @@ def test_who_is_idle_makes_room_and_its_replies_with_it() -> None:
 
 
 def test_no_limit_makes_a_host_forget_a_session_within_a_minute_of_its_last_call() -> None:
-    """Clients rely on this minimum: see `CallerProtocol`, `_session_expired`."""
+    """Clients rely on this minimum: see `OutgoingCalls`, `_session_expired`."""
     sessions = Sessions(Memory(sessions_max=1, session_idle_max=5.0))
     answer(admitted(sessions, "idle"), 1, b"reply")
     with pytest.raises(Overloaded):
@@ -106,7 +106,7 @@ def test_what_all_sessions_hold_is_counted(chance: random.Random) -> None:
         except Overloaded:
             continue
         number, acked_below = chance.randint(1, 12), chance.randint(1, 8)
-        if session.receive(number, acked_below) is Verdict.EXECUTE and chance.random() < 0.8:
+        if session.receive(number, acked_below) is Action.EXECUTE and chance.random() < 0.8:
             session.finish(number, b"x" * chance.randint(1, 30))
         if chance.random() < 0.2:
             session.acknowledge(chance.randint(1, 12))

@@ -157,7 +157,7 @@ def test_a_call_is_not_sent_again_while_a_large_answer_comes() -> None:
         hand.protocol.bytes_received(hand.now)
         assert [] == hand.pass_time(hand.now + 0.4)
 
-    assert hand.protocol.leave is None
+    assert hand.protocol.disconnect is None
     sent = hand.pass_time(hand.now + 2.0)
     assert wire.Call in {type(frame) for _, frame in sent}
 
@@ -185,7 +185,7 @@ def test_a_large_item_of_a_stream_is_given_time_by_its_length() -> None:
     hand.bind()
     streams = CallStreams(sending=(1,), receiving=())
     call = hand.protocol.call(
-        INCREMENT, (1,), now=hand.now, deadline=None, waiter="w", streams=streams, patience=100.0
+        INCREMENT, (1,), now=hand.now, deadline=None, waiter="w", streams=streams, silence_max=100.0
     )
     streams.senders[1].offer(msgspec.Raw(encode(bytes(10 * BYTES_PER_SECOND_MIN))))
     hand.protocol.send_streams(call, hand.now)

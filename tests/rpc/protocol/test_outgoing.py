@@ -50,7 +50,7 @@ def test_a_call_that_was_not_sent_ends_with_its_session_if_it_counts_on_the_host
     hand = Hand()
     hand.protocol.call(INCREMENT, (1,), now=0.0, deadline=None, waiter="w", **where)
     hand.call()
-    hand.protocol.begin_anew("the host was not heard of")
+    hand.protocol.start_new_session("the host was not heard of")
 
     outcomes, numbers = hand.outcomes(), list(hand.protocol.session.pending)
     if where == {"exported": [5]}:
@@ -151,7 +151,7 @@ def test_a_young_call_of_an_expired_session_is_sent_again_in_a_new_one() -> None
     hand.pass_time(hand.now + 1.0)
     hand.sent()
     hand.give(expired(1))
-    reason = hand.protocol.leave
+    reason = hand.protocol.disconnect
     hand.protocol.connection_lost(Unreachable("left"))
     hand.protocol.connection_opened(hand.now)
     greeting = hand.sent()[-1]
@@ -237,7 +237,7 @@ def test_an_expired_session_that_the_method_met_itself_is_an_answer() -> None:
     hand.give(decode_frame(encode_raised(1, SessionExpired("of another host"))))
 
     assert [wire.Failure] == [type(outcome) for outcome in hand.outcomes()]
-    assert hand.protocol.leave is None
+    assert hand.protocol.disconnect is None
 
 
 def test_a_mismatch_fails_what_waits_and_what_comes() -> None:
@@ -257,8 +257,8 @@ def test_a_refused_binding_keeps_its_class_as_the_reason(code: str) -> None:
     hand.call(deadline=1.0)
     hand.protocol.connection_opened(0.0)
     hand.give(wire.Welcome(1, ONE, 1000), wire.Unbound("", code, "not now"))
-    hand.protocol.connection_lost(hand.protocol.trouble)
-    hand.protocol.leave = None
+    hand.protocol.connection_lost(hand.protocol.failure)
+    hand.protocol.disconnect = None
     hand.pass_time(2.0)
 
     assert [getattr(errors, code)] == [type(outcome) for outcome in hand.outcomes()]
@@ -269,7 +269,7 @@ def test_a_redirect_of_a_waiting_call_asks_to_move() -> None:
     hand.bind()
     hand.call()
     hand.give(wire.Redirect(1, "127.0.0.1:7"))
-    leave = hand.protocol.leave
+    leave = hand.protocol.disconnect
 
     assert leave is not None
     assert "127.0.0.1:7" == leave.address
@@ -282,18 +282,18 @@ def test_a_late_redirect_moves_nobody(number: int) -> None:
     hand.call()
     hand.give(wire.Reply(1, msgspec.Raw(b"\x01")), wire.Redirect(number, "127.0.0.1:7"))
 
-    assert hand.protocol.leave is None
+    assert hand.protocol.disconnect is None
 
 
 def test_a_host_that_is_being_left_is_left_at_once_when_it_owes_nothing() -> None:
     hand = Hand()
     hand.bind()
-    hand.protocol.is_parting = True
+    hand.protocol.is_draining = True
     hand.protocol.connection_lost(Unreachable("lost"))
 
     assert [wire.Goodbye("the server stops", is_final=True)] == hand.bind()
-    assert hand.protocol.leave is not None
-    assert hand.protocol.leave.has_parted
+    assert hand.protocol.disconnect is not None
+    assert hand.protocol.disconnect.is_graceful
 
 
 def test_silence_is_asked_about_and_then_left() -> None:
@@ -303,8 +303,8 @@ def test_silence_is_asked_about_and_then_left() -> None:
 
     pings = [(5.0 + step / 2, wire.Ping(1)) for step in range(20)]
     assert pings == sent, "one that was lost says little"
-    assert hand.protocol.leave is not None
-    assert isinstance(hand.protocol.leave.reason, Unreachable)
+    assert hand.protocol.disconnect is not None
+    assert isinstance(hand.protocol.disconnect.reason, Unreachable)
 
 
 def test_a_host_is_not_taken_for_silent_because_it_was_not_asked() -> None:
@@ -320,7 +320,7 @@ def test_calls_that_end_early_do_not_hide_that_a_host_is_silent() -> None:
     hand = Hand()
     hand.bind()
     hand.now = 4.5
-    while hand.protocol.leave is None and hand.now < 20:
+    while hand.protocol.disconnect is None and hand.now < 20:
         hand.call(deadline=hand.now + 0.4)
         hand.left_at(hand.now + 0.4)
 
@@ -353,20 +353,20 @@ def test_nothing_more_is_sent_or_judged_while_what_was_sent_waits_to_leave() -> 
     hand.bind()
     hand.call()
     hand.sent()
-    hand.protocol.set_clogged(hand.now, is_clogged=True)
+    hand.protocol.set_sending_paused(hand.now, is_paused=True)
     assert [] == hand.pass_time(100.0)
-    assert hand.protocol.leave is None
+    assert hand.protocol.disconnect is None
 
-    hand.protocol.set_clogged(hand.now, is_clogged=False)
+    hand.protocol.set_sending_paused(hand.now, is_paused=False)
     assert 103.0 == hand.left_at(200.0)
 
 
 def test_an_idle_host_is_asked_again_once_what_was_sent_has_left() -> None:
     hand = Hand()
     hand.bind()
-    hand.protocol.set_clogged(hand.now, is_clogged=True)
+    hand.protocol.set_sending_paused(hand.now, is_paused=True)
     assert [] == hand.pass_time(6.0)
-    hand.protocol.set_clogged(hand.now, is_clogged=False)
+    hand.protocol.set_sending_paused(hand.now, is_paused=False)
 
     assert [(6.5, wire.Ping(1))] == hand.pass_time(6.9)
 
@@ -374,7 +374,7 @@ def test_an_idle_host_is_asked_again_once_what_was_sent_has_left() -> None:
 def test_a_new_connection_is_not_clogged() -> None:
     hand = Hand()
     hand.bind()
-    hand.protocol.set_clogged(hand.now, is_clogged=True)
+    hand.protocol.set_sending_paused(hand.now, is_paused=True)
     hand.protocol.connection_lost(Unreachable("lost"))
     hand.bind()
 
@@ -400,7 +400,7 @@ def test_a_host_of_another_version_is_left() -> None:
     hand = Hand()
     hand.protocol.connection_opened(0.0)
     hand.give(wire.Welcome(2, ONE, 1000))
-    leave = hand.protocol.leave
+    leave = hand.protocol.disconnect
 
     assert leave is not None
     assert isinstance(leave.reason, ProtocolError)

@@ -26,8 +26,8 @@ from liferaft.errors import (
     StubClosed,
 )
 from liferaft.rpc.protocol import references
-from liferaft.rpc.protocol.object_dispatcher import HostReferences
-from liferaft.rpc.protocol.references import HOST_LEASE, ReferenceTable
+from liferaft.rpc.protocol.object_dispatcher import SessionReferences
+from liferaft.rpc.protocol.references import SERVER_LEASE, ReferenceTable
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
@@ -451,8 +451,8 @@ def _stubborn(begun: asyncio.Event, ended: asyncio.Event) -> Callable[[int], Awa
 
 async def test_the_numbers_of_callbacks_go_on_when_a_caller_was_forgotten_for_a_while() -> None:
     """A client that did not notice this still keeps the answers to the earlier numbers."""
-    heard_at = 0.0
-    references = HostReferences(Interface.of(Bank), heard_at=lambda _: heard_at)
+    received_at = 0.0
+    references = SessionReferences(Interface.of(Bank), received_at=lambda _: received_at)
     frames: list[bytes] = []
     numbers = []
     for _ in range(2):
@@ -473,7 +473,7 @@ async def test_the_numbers_of_callbacks_go_on_when_a_caller_was_forgotten_for_a_
 
 async def test_the_numbers_of_references_go_on_when_a_caller_was_forgotten_for_a_while() -> None:
     """A recorded answer may contain an earlier number, which must not refer to a new object."""
-    references = HostReferences(Interface.of(Bank), heard_at=lambda _: 0.0)
+    references = SessionReferences(Interface.of(Bank), received_at=lambda _: 0.0)
     numbers = []
     for _ in range(2):
         table = references.of(b"s" * 16)
@@ -485,7 +485,7 @@ async def test_the_numbers_of_references_go_on_when_a_caller_was_forgotten_for_a
 
 
 async def test_what_two_callers_gave_each_other_is_gone_when_they_are() -> None:
-    references = HostReferences(Interface.of(Bank), heard_at=lambda _: 0.0)
+    references = SessionReferences(Interface.of(Bank), received_at=lambda _: 0.0)
     methods = Interface.of(Bank).methods
     sessions = [b"a" * 16, b"b" * 16]
     stubs = [references.of(each).arguments_in(methods["keep"], (7,))[0] for each in sessions]
@@ -632,7 +632,7 @@ async def test_the_lease_of_a_caller_that_went_silent_ends() -> None:
         assert (1, 1) == (here.exports_of_host, here.exports_of_caller)
 
         outside.set(outgoing=Leak(loss=1.0), incoming=Leak(loss=1.0))
-        await asyncio.sleep(HOST_LEASE * 1.5)
+        await asyncio.sleep(SERVER_LEASE * 1.5)
         assert (0, 0) == (here.exports_of_host, here.exports_of_caller)
 
         outside.set(outgoing=Leak(), incoming=Leak())
@@ -670,7 +670,7 @@ async def test_a_caller_that_was_away_for_long_begins_anew() -> None:
         with pytest.raises(NoSuchObject, match="has forgotten it"):
             await account.deposit(1)
         assert 7 == await again.deposit(7)
-        await asyncio.sleep(HOST_LEASE)
+        await asyncio.sleep(SERVER_LEASE)
         with pytest.raises(StubClosed, match="nothing was received"):
             await here.object.kept.saw("x", AccountObject("x"))
         assert 8 == await again.deposit(1)
@@ -790,15 +790,15 @@ async def test_a_call_that_was_given_up_is_not_begun_any_more() -> None:
             kept.append(account)
 
     async with await liferaft.aserve(KeeperObject(), Keeper, "memory:keeper", network=inside):
-        keeper = await liferaft.aconnect(Keeper, "memory:keeper", network=network)
+        reconnecting = await liferaft.aconnect(Keeper, "memory:keeper", network=network)
         network.cut_all(outgoing=True, incoming=False)
         with pytest.raises(DeadlineExceeded), liferaft.deadline(1):
-            await keeper.keep(AccountObject("ada"))
+            await reconnecting.keep(AccountObject("ada"))
         network.heal_all()
         await asyncio.sleep(5)
-        connection = connection_of(keeper)
+        connection = connection_of(reconnecting)
         held = connection.references.export_count, connection.pending_count
-        await liferaft.aclose(keeper)
+        await liferaft.aclose(reconnecting)
 
     assert [] == kept
     assert (0, 0) == held
@@ -857,10 +857,10 @@ async def test_who_holds_as_much_as_may_be_is_given_no_more(
     monkeypatch.setattr(references, "REFERENCES_MAX", 0)
     network = MemoryNetwork()
     async with await liferaft.aserve(KeeperObject(), Keeper, "memory:keeper", network=network):
-        keeper = await liferaft.aconnect(Keeper, "memory:keeper", network=network)
+        reconnecting = await liferaft.aconnect(Keeper, "memory:keeper", network=network)
         with pytest.raises(Overloaded, match="holds 0 references already") as refused:
-            await keeper.keep(AccountObject("ada"))
-        await liferaft.aclose(keeper)
+            await reconnecting.keep(AccountObject("ada"))
+        await liferaft.aclose(reconnecting)
 
     assert refused.value.is_of_a_call
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from liferaft.rpc.protocol.incoming import CalleeSession, Verdict
-from liferaft.rpc.protocol.outgoing import CallerSession
+from liferaft.rpc.protocol.incoming import Action, IncomingSession
+from liferaft.rpc.protocol.outgoing import OutgoingSession
 from liferaft.rpc.protocol.retransmission import RESEND_FIRST, RESEND_MAX, RESEND_MIN, RoundTrip
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.objects import Counter
@@ -15,17 +15,17 @@ from tests.rpc.objects import Counter
 METHOD = Interface.of(Counter).methods["increment"]
 
 
-def callee(replies_max: int = 100, reply_bytes_max: int = 10_000) -> CalleeSession[int]:
-    return CalleeSession(replies_max=replies_max, reply_bytes_max=reply_bytes_max)
+def callee(replies_max: int = 100, reply_bytes_max: int = 10_000) -> IncomingSession[int]:
+    return IncomingSession(replies_max=replies_max, reply_bytes_max=reply_bytes_max)
 
 
 def test_a_call_is_executed_once_however_often_it_comes() -> None:
     session = callee()
 
-    assert Verdict.EXECUTE is session.receive(1, 1)
-    assert Verdict.WORKING is session.receive(1, 1)
+    assert Action.EXECUTE is session.receive(1, 1)
+    assert Action.WORKING is session.receive(1, 1)
     session.finish(1, b"answer")
-    assert Verdict.REPEAT is session.receive(1, 1)
+    assert Action.REPEAT is session.receive(1, 1)
     assert b"answer" == session.reply(1)
 
 
@@ -34,7 +34,7 @@ def test_calls_may_arrive_in_any_order() -> None:
     session = callee()
     verdicts = [session.receive(number, 1) for number in (3, 1, 2)]
 
-    assert [Verdict.EXECUTE] * 3 == verdicts
+    assert [Action.EXECUTE] * 3 == verdicts
 
 
 def test_an_acknowledged_reply_is_dropped_and_its_call_never_runs_again() -> None:
@@ -44,7 +44,7 @@ def test_an_acknowledged_reply_is_dropped_and_its_call_never_runs_again() -> Non
     session.receive(2, 2)
 
     assert 0 == session.reply_bytes
-    assert Verdict.FORGOTTEN is session.receive(1, 1)
+    assert Action.FORGOTTEN is session.receive(1, 1)
 
 
 def test_a_call_that_was_turned_away_may_come_again() -> None:
@@ -52,7 +52,7 @@ def test_a_call_that_was_turned_away_may_come_again() -> None:
     session.receive(1, 1)
     session.withdraw(1)
 
-    assert Verdict.EXECUTE is session.receive(1, 1)
+    assert Action.EXECUTE is session.receive(1, 1)
 
 
 def test_a_reply_dropped_for_want_of_room_is_forgotten_not_executed_again() -> None:
@@ -61,8 +61,8 @@ def test_a_reply_dropped_for_want_of_room_is_forgotten_not_executed_again() -> N
         session.receive(number, 1)
         session.finish(number, b"answer")
 
-    assert Verdict.FORGOTTEN is session.receive(1, 1)
-    assert Verdict.REPEAT is session.receive(5, 1)
+    assert Action.FORGOTTEN is session.receive(1, 1)
+    assert Action.REPEAT is session.receive(5, 1)
 
 
 def test_replies_are_bounded_in_bytes() -> None:
@@ -122,7 +122,7 @@ def test_no_order_of_calls_repeats_and_acknowledgements_executes_twice(
     executed: list[int] = []
     running: list[int] = []
     for number, acked_below, is_finishing in steps:
-        if session.receive(number, acked_below) is Verdict.EXECUTE:
+        if session.receive(number, acked_below) is Action.EXECUTE:
             executed.append(number)
             running.append(number)
         if is_finishing and running:
@@ -133,7 +133,7 @@ def test_no_order_of_calls_repeats_and_acknowledgements_executes_twice(
 
 
 def test_the_caller_acknowledges_up_to_its_lowest_unanswered_call() -> None:
-    session: CallerSession[None] = CallerSession(b"s" * 16)
+    session: OutgoingSession[None] = OutgoingSession(b"s" * 16)
     for _ in range(3):
         session.add(METHOD, b"", None, None)
     session.settle(2)
@@ -146,7 +146,7 @@ def test_the_caller_acknowledges_up_to_its_lowest_unanswered_call() -> None:
 
 
 def test_a_repeated_answer_is_nobodys() -> None:
-    session: CallerSession[None] = CallerSession(b"s" * 16)
+    session: OutgoingSession[None] = OutgoingSession(b"s" * 16)
     call = session.add(METHOD, b"", None, None)
 
     assert call is session.settle(1)

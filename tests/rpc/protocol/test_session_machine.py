@@ -1,8 +1,8 @@
 """Calls run at most once and get an answer, though frames are lost, repeated and reordered.
 
-The client's protocol talks to a server made of `CalleeSession`s. The network between them keeps the
-frames in no particular order, and Hypothesis chooses which frame is delivered, and when. At the end
-the network is reliable, and no call may remain without an outcome.
+The client's protocol talks to a server made of `IncomingSession`s. The network between them keeps
+the frames in no particular order, and Hypothesis chooses which frame is delivered, and when. At the
+end the network is reliable, and no call may remain without an outcome.
 """
 
 import itertools
@@ -23,8 +23,8 @@ from liferaft.errors import (
     SessionExpired,
     Unreachable,
 )
-from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, CalleeSession, Verdict
-from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, CallerProtocol, State
+from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, Action, IncomingSession
+from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, OutgoingCalls, State
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import (
@@ -50,7 +50,7 @@ class Host:
     def __init__(self, incarnation: bytes, executed: Multiset[int]) -> None:
         self.incarnation = incarnation
         self.executed = executed
-        self.sessions: dict[bytes, CalleeSession[int]] = {}
+        self.sessions: dict[bytes, IncomingSession[int]] = {}
         self.greeted: dict[int, bytes] = {}
         self.running: dict[tuple[bytes, int], int] = {}
         self.bound: set[int] = set()
@@ -91,20 +91,22 @@ class Host:
         if session_id not in self.sessions and is_resumed:
             return wire.Unbound(frame.object, "expired", "it was dropped")
         self.bound.add(transport)
-        fresh = CalleeSession[int](replies_max=REPLIES_MAX, reply_bytes_max=REPLY_BYTES_MAX)
+        fresh = IncomingSession[int](replies_max=REPLIES_MAX, reply_bytes_max=REPLY_BYTES_MAX)
         self.sessions.setdefault(session_id, fresh).active_at = now
         return wire.Bound(frame.object, "Counter", is_durable=False)
 
-    def _call(self, session_id: bytes, session: CalleeSession[int], call: wire.Call) -> list[bytes]:
-        verdict = session.receive(call.number, call.acked_below)
-        if verdict is Verdict.EXECUTE:
+    def _call(
+        self, session_id: bytes, session: IncomingSession[int], call: wire.Call
+    ) -> list[bytes]:
+        action = session.receive(call.number, call.acked_below)
+        if action is Action.EXECUTE:
             arguments = INTERFACE.methods[call.method].arguments.decode(call.arguments)
             self.running[session_id, call.number] = arguments[0] if arguments else 0
             self.executed[self.running[session_id, call.number]] += 1
             return []
-        if verdict is Verdict.WORKING:
+        if action is Action.WORKING:
             return [encode(wire.Working(call.number))]
-        if verdict is Verdict.REPEAT:
+        if action is Action.REPEAT:
             return [joined(session.reply(call.number))]
         return [encode_failure(call.number, OutcomeUnknown("the reply is gone"))]
 
@@ -126,10 +128,10 @@ class SessionMachine(RuleBasedStateMachine):
         self.now = 0.0
         self.transport = 0
         self.waiters = itertools.count(1)
-        self.protocol: CallerProtocol[int] = CallerProtocol(
+        self.protocol: OutgoingCalls[int] = OutgoingCalls(
             object_name="",
             signatures=INTERFACE.signatures,
-            draw_session=lambda: random.randbytes(wire.SESSION_BYTES),
+            new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
         )
         self.executed: Multiset[int] = Multiset()
         self.host = Host(b"1" * 16, self.executed)
@@ -162,8 +164,8 @@ class SessionMachine(RuleBasedStateMachine):
             if isinstance(outcome, SessionExpired):
                 assert self.now - self.made[call.waiter] >= CERTAIN_WITHIN, "it was not executed"
         protocol.answers.clear()
-        if protocol.leave is not None:
-            reason = protocol.leave.reason
+        if protocol.disconnect is not None:
+            reason = protocol.disconnect.reason
             protocol.connection_lost(reason)
             self._open()
 

@@ -13,7 +13,7 @@ import pytest
 import liferaft
 from liferaft.errors import InvalidArgument
 from liferaft.ops.certificates import issue_certificate, make_authority
-from liferaft.rpc.protocol.outgoing import CallerProtocol
+from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import buffers
 from liferaft.rpc.wire.arrays import ALIGNMENT
@@ -373,8 +373,8 @@ async def test_arguments_nested_too_deep_are_refused_beside_a_large_one() -> Non
 def test_a_repeated_call_has_its_buffers_and_the_time_that_is_left() -> None:
     method = Interface.of(Store).methods["put"]
     array = np.arange(COUNT, dtype=np.float64)
-    protocol: CallerProtocol[str] = CallerProtocol(
-        object_name="Store", signatures={}, draw_session=lambda: b"s" * 16
+    protocol: OutgoingCalls[str] = OutgoingCalls(
+        object_name="Store", signatures={}, new_session_id=lambda: b"s" * 16
     )
     pending = protocol.call(method, (array,), now=0.0, deadline=9.0, waiter="w")
     before = decode_frame(joined(pending.frame))

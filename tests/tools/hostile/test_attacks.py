@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from liferaft.recipes.kv import KeyValue
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.incoming import Memory
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
@@ -58,8 +58,8 @@ class Host:
         return Target(self.address.host, self.address.port, "KeyValue", "get", encode((b"k",)))
 
     @contextlib.asynccontextmanager
-    async def caller(self, seed: int) -> AsyncIterator[CallerConnection]:
-        connection = CallerConnection(
+    async def caller(self, seed: int) -> AsyncIterator[ClientConnection]:
+        connection = ClientConnection(
             [self.address],
             interface=INTERFACE,
             network=SystemNetwork(),

@@ -1,6 +1,6 @@
 """The client's connections to servers.
 
-- `connection`: `CallerConnection` connects to one of several addresses and reconnects.
+- `connection`: `ClientConnection` connects to one of several addresses and reconnects.
   `FailoverConnection` moves to another server when the current one stops
 - `addresses`: which address to try next, and when
 - `balancing`: distributes calls over several servers

@@ -20,7 +20,7 @@ shorter value, which then doubles: a machine that is gone does not answer, and a
 long."""
 REDIRECTS_AT_ONCE_MAX: Final = 2
 """Maximum number of redirects followed without a pause, because nodes may redirect in a circle."""
-DISBELIEF_MAX: Final = 0.2
+REDIRECT_IGNORED_MAX: Final = 0.2
 """Seconds for which redirects to an unreachable server are ignored. Other nodes may not have
 noticed that it is gone; later they may know that it is back."""
 ADDRESSES_MAX: Final = 64
@@ -28,7 +28,7 @@ ADDRESSES_MAX: Final = 64
 
 
 @dataclass(slots=True, eq=False)
-class _Host:
+class _Server:
     """The state of one address."""
 
     address: Address
@@ -48,9 +48,9 @@ class AddressBook:
     def __init__(self, addresses: Sequence[Address], random: Random) -> None:
         if not addresses:
             raise AddressError("no address to connect to")
-        self._hosts = [_Host(address) for address in addresses]
-        self._current = self._hosts[0]
-        self._named: _Host | None = None
+        self._servers = [_Server(address) for address in addresses]
+        self._current = self._servers[0]
+        self._named: _Server | None = None
         self._redirects = 0
         self._is_seeking = False
         self._random = random
@@ -63,14 +63,14 @@ class AddressBook:
     @property
     def connect_timeout(self) -> float:
         """Timeout for connecting to the current address, in seconds."""
-        if len(self._hosts) == 1:
+        if len(self._servers) == 1:
             return CONNECT_TIMEOUT
         return min(CONNECT_TIMEOUT_FIRST * 2.0 ** min(self._current.attempts, 16), CONNECT_TIMEOUT)
 
     @property
     def addresses(self) -> list[Address]:
         """All known addresses, the configured ones first."""
-        return [host.address for host in self._hosts]
+        return [host.address for host in self._servers]
 
     @property
     def others(self) -> list[Address]:
@@ -79,23 +79,23 @@ class AddressBook:
 
     def redirected(self, address: Address) -> None:
         """Try this address next, because a server redirected the client there."""
-        for host in self._hosts:
+        for host in self._servers:
             if host.address == address:
                 self._named = host
                 return
-        if len(self._hosts) >= ADDRESSES_MAX:
-            self._hosts.remove(next(h for h in reversed(self._hosts) if h is not self._current))
-        self._named = _Host(address)
-        self._hosts.append(self._named)
+        if len(self._servers) >= ADDRESSES_MAX:
+            self._servers.remove(next(h for h in reversed(self._servers) if h is not self._current))
+        self._named = _Server(address)
+        self._servers.append(self._named)
 
-    def helped(self) -> None:
+    def succeeded(self) -> None:
         """Record that the current server works, which resets all backoffs."""
         if self._is_seeking:
             self._is_seeking = False
-            for host in self._hosts:
+            for host in self._servers:
                 host.attempts = 0
 
-    def turn(self, now: float, *, is_gone: bool, stays: bool = False) -> float:
+    def choose_next(self, now: float, *, is_gone: bool, stays: bool = False) -> float:
         """Choose the next address, and return how many seconds to wait before connecting.
 
         `is_gone` is True if the server was unreachable or silent, False if it refused the client.
@@ -105,7 +105,7 @@ class AddressBook:
         self._is_seeking = True
         left.attempts += 1
         left.again_at = now + self._pause(left.attempts)
-        left.gone_until = min(left.again_at, now + DISBELIEF_MAX) if is_gone else now
+        left.gone_until = min(left.again_at, now + REDIRECT_IGNORED_MAX) if is_gone else now
         self._redirects = 0 if named is None else self._redirects + 1
         if stays:
             return left.again_at - now
@@ -117,10 +117,10 @@ class AddressBook:
         self._current = min(self._others_first(), key=lambda host: max(host.again_at, earliest))
         return max(self._current.again_at, earliest) - now
 
-    def _others_first(self) -> list[_Host]:
+    def _others_first(self) -> list[_Server]:
         """Return all addresses in order, starting after the current one."""
-        start = self._hosts.index(self._current) + 1
-        return self._hosts[start:] + self._hosts[:start]
+        start = self._servers.index(self._current) + 1
+        return self._servers[start:] + self._servers[:start]
 
     def _pause(self, attempts: int) -> float:
         ceiling = min(BACKOFF_FIRST * 2.0 ** min(attempts - 1, 16), BACKOFF_MAX)

@@ -11,10 +11,10 @@ from typing import Any, Final, Literal
 import msgspec
 
 from liferaft.errors import OutcomeUnknown, Refused, Unreachable
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol import deadline as ambient
-from liferaft.rpc.protocol.outgoing import GivenBack
-from liferaft.rpc.protocol.streams import Follow, StartedStream, Tasks, begin_later
+from liferaft.rpc.protocol.outgoing import Reassignable
+from liferaft.rpc.protocol.streams import Follow, StartedStream, Tasks, start_deferred
 from liferaft.rpc.schema.interface import MethodSignature
 
 Balance = Literal["failover", "round-robin", "least-pending"]
@@ -25,11 +25,11 @@ class BalancedConnection:
     """Connections to several equal servers of one stateless object, used as one.
 
     A call that no server has received is passed to another if its server goes away, and so is an
-    idempotent one. Any other call waits for its server. See `CallerConnection` for the methods. The
-    connections must be created with `gives_back`.
+    idempotent one. Any other call waits for its server. See `ClientConnection` for the methods. The
+    connections must be created with `is_balanced`.
     """
 
-    def __init__(self, connections: Sequence[CallerConnection], balance: Balance) -> None:
+    def __init__(self, connections: Sequence[ClientConnection], balance: Balance) -> None:
         self.interface = connections[0].interface
         self.timeout = connections[0].timeout
         self._connections = list(connections)
@@ -59,7 +59,7 @@ class BalancedConnection:
             connection.open()
 
     async def wait_bound(self) -> None:
-        """Wait until one server has the object; raises what `CallerConnection.wait_bound` does."""
+        """Wait until one server has the object; raises what `ClientConnection.wait_bound` does."""
         waits = [asyncio.ensure_future(each.wait_bound()) for each in self._connections]
         left = list(waits)
         try:
@@ -85,12 +85,12 @@ class BalancedConnection:
         time_left: float | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """Make a call to one of the servers; see `CallerConnection.call`."""
+        """Make a call to one of the servers; see `ClientConnection.call`."""
         loop = asyncio.get_running_loop()
         if time_left is None and (time_left := ambient.time_left()) is None:
             time_left = self.timeout
         until = None if time_left is None else loop.time() + time_left
-        given_back: GivenBack | None = None
+        given_back: Reassignable | None = None
         try:
             while True:
                 left = None if until is None else until - loop.time()
@@ -101,7 +101,7 @@ class BalancedConnection:
                     return await connection.call(
                         method, arguments, time_left=left, metadata=metadata
                     )
-                except GivenBack as error:
+                except Reassignable as error:
                     given_back = error
                 except Unreachable:
                     if until is not None and loop.time() >= until:
@@ -147,7 +147,7 @@ class BalancedConnection:
                 )
             )
 
-        return begin_later(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
 
     def notify(
         self,
@@ -171,7 +171,7 @@ class BalancedConnection:
         await asyncio.gather(*(connection.aclose() for connection in self._connections))
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _wait_for_one(self, time_left: float | None) -> tuple[CallerConnection, float | None]:
+    async def _wait_for_one(self, time_left: float | None) -> tuple[ClientConnection, float | None]:
         """Return a connected server for the next call, and the time left then.
 
         Raises what `wait_bound` does.
@@ -186,7 +186,7 @@ class BalancedConnection:
             with contextlib.nullcontext() if left is None else ambient.deadline(left):
                 await self.wait_bound()
 
-    def _pick(self) -> CallerConnection:
+    def _pick(self) -> ClientConnection:
         """Return the connection for the next call, preferably a bound one."""
         self._turn += 1
         turn = self._turn % len(self._connections)
@@ -195,15 +195,15 @@ class BalancedConnection:
         return self._choose(bound or in_turn)
 
 
-def _first(connections: list[CallerConnection]) -> CallerConnection:
+def _first(connections: list[ClientConnection]) -> ClientConnection:
     return connections[0]
 
 
-def _least_pending(connections: list[CallerConnection]) -> CallerConnection:
+def _least_pending(connections: list[ClientConnection]) -> ClientConnection:
     return min(connections, key=lambda connection: connection.pending_count)
 
 
-_CHOICES: Final[dict[str, Callable[[list[CallerConnection]], CallerConnection]]] = {
+_CHOICES: Final[dict[str, Callable[[list[ClientConnection]], ClientConnection]]] = {
     "round-robin": _first,
     "least-pending": _least_pending,
 }

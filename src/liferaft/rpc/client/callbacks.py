@@ -27,7 +27,7 @@ TIME_LEFT_MAX: Final = 1e7
 """Seconds; limits the value from the server, so that no timer overflows."""
 
 
-class CallbackHost:
+class CallbackServer:
     """Serves the server's calls to objects of this client; lives on the connection's loop.
 
     The calls arrive over the client's own connection and go through the `interceptors`. `answer`

@@ -1,8 +1,8 @@
 """The client's connection to a server: connects to one of several addresses, and reconnects.
 
-- `CallerConnection` keeps a connection to one of its addresses.
+- `ClientConnection` keeps a connection to one of its addresses.
 - `FailoverConnection` is what a stub uses. When a server announces that it stops, it makes a
-  `CallerConnection` to another server for new calls, while the old one receives its last replies.
+  `ClientConnection` to another server for new calls, while the old one receives its last replies.
 - `Inquirer` asks the other servers of a cluster who serves an object while the current one is
   silent.
 
@@ -32,21 +32,21 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.client.addresses import AddressBook
-from liferaft.rpc.client.callbacks import CallbackHost
+from liferaft.rpc.client.callbacks import CallbackServer
 from liferaft.rpc.protocol.bridge import FORKED
 from liferaft.rpc.protocol.driver import CallDriver, ThreadWaiter, Waiter
 from liferaft.rpc.protocol.interception import Interceptor
 from liferaft.rpc.protocol.outgoing import (
     GONE_AFTER,
-    CallerProtocol,
-    Leave,
+    Disconnect,
+    OutgoingCalls,
     PendingCall,
     State,
     Timing,
     copy_error,
     give_up,
 )
-from liferaft.rpc.protocol.references import CALLER_LEASE
+from liferaft.rpc.protocol.references import CLIENT_LEASE
 from liferaft.rpc.protocol.retransmission import RESEND_CAP, RESEND_FIRST
 from liferaft.rpc.protocol.streams import StreamedCall
 from liferaft.rpc.schema.interface import Interface, MethodSignature
@@ -66,14 +66,14 @@ ANSWER_WITHIN: Final = 1.0
 """Seconds for each server. During an election a server delays its answer for half of this."""
 
 
-def is_in_doubt(protocol: CallerProtocol[object], now: float) -> bool:
+def is_silent(protocol: OutgoingCalls[object], now: float) -> bool:
     """Return whether the server of a durable object owes a reply and has been silent.
 
     Called when a call was not answered in the usual time.
     """
     if not protocol.is_durable or not protocol.state.is_bound or not protocol.session.pending:
         return False
-    return now - protocol.heard_at >= SILENCE_MIN
+    return now - protocol.received_at >= SILENCE_MIN
 
 
 class Inquirer:
@@ -94,21 +94,21 @@ class Inquirer:
         # As if the session was bound before, so that the server does not open it.
         self._bind = wire.Bind(object_name, signatures, is_resumed=True)
 
-    async def who_serves(self, address: Address, session: bytes) -> Address | None:
+    async def find_server(self, address: Address, session: bytes) -> Address | None:
         """Ask the server at `address` who serves the object; None if it does not know."""
         hello = wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session, self._token)
         try:
             async with asyncio.timeout(ANSWER_WITHIN):
                 transport = await self._network.connect(address)
                 try:
-                    return await _Question(transport, address, hello, self._bind).answered()
+                    return await _Probe(transport, address, hello, self._bind).answered()
                 finally:
                     transport.abort()
         except (LiferaftError, TimeoutError):
             return None  # another server may know
 
 
-class _Question:
+class _Probe:
     """A handshake over one connection, up to its result; implements `Receiver`."""
 
     def __init__(
@@ -134,27 +134,27 @@ class _Question:
             for data in frames:
                 self._take(decode_frame(data))
         except (ProtocolError, AddressError):
-            self._tell(None)
+            self._finish(None)
 
     def _take(self, frame: wire.Frame) -> None:
         if isinstance(frame, wire.Welcome):
             self._next = self._bind
             self._transport.send(encode(self._bind))
         elif isinstance(frame, wire.Bound):
-            self._tell(self._address)
+            self._finish(self._address)
         elif isinstance(frame, wire.Redirect) and frame.address is not None:
-            self._tell(parse_address(frame.address))
+            self._finish(parse_address(frame.address))
         else:
-            self._tell(None)
+            self._finish(None)
 
-    def _tell(self, answer: Address | None) -> None:
+    def _finish(self, answer: Address | None) -> None:
         if not self._answer.done():
             self._answer.set_result(answer)
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         """See `Receiver`."""
         del reason
-        self._tell(None)
+        self._finish(None)
 
     def bytes_received(self) -> None:
         """See `Receiver`. Nothing to do, as the answers are small."""
@@ -172,12 +172,12 @@ SETTLED_AFTER: Final = 1.0
 """Seconds after which a connection counts as successful."""
 
 
-_open: "weakref.WeakSet[CallerConnection]" = weakref.WeakSet()
+_open: "weakref.WeakSet[ClientConnection]" = weakref.WeakSet()
 _forked: list[object] = []
 """Tasks of the parent's event loop, kept alive because they cannot be ended in the child."""
 
 
-class CallerConnection(CallDriver):
+class ClientConnection(CallDriver):
     """Keeps a connection to one object at one of several addresses."""
 
     def __init__(
@@ -190,7 +190,7 @@ class CallerConnection(CallDriver):
         object: str = "",  # noqa: A002 - what it is called on the wire
         timeout: float | None = 10.0,
         timing: Timing | None = None,
-        gives_back: bool = False,
+        is_balanced: bool = False,
         token: str = "",
         metadata: dict[str, str] | None = None,
         interceptors: Sequence[Interceptor] = (),
@@ -198,7 +198,7 @@ class CallerConnection(CallDriver):
     ) -> None:
         """Create the connection; `open` connects it.
 
-        `timeout` limits each call without an ambient deadline, in seconds. With `gives_back`, a
+        `timeout` limits each call without an ambient deadline, in seconds. With `is_balanced`, a
         call that another server may execute raises `Unreachable` as soon as this one is gone.
         `token` authenticates the client. `metadata` is sent with every call. `interceptors` apply
         to calls of references, as in `CallDriver`, and `callback_interceptors` to calls by the
@@ -207,12 +207,12 @@ class CallerConnection(CallDriver):
         self._book = AddressBook(addresses, random)
         self._random = random
         self._owner: FailoverConnection | None = None
-        protocol: CallerProtocol[Waiter] = CallerProtocol(
+        protocol: OutgoingCalls[Waiter] = OutgoingCalls(
             object_name=object,
             signatures=interface.signatures,
-            draw_session=lambda: random.randbytes(wire.SESSION_BYTES),
+            new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
             timing=timing,
-            gives_back=gives_back,
+            is_balanced=is_balanced,
             token=token,
             metadata=metadata,
             frame_bytes_max=network.frame_bytes_max,
@@ -225,16 +225,16 @@ class CallerConnection(CallDriver):
         )
         self._inquiry: asyncio.Task[None] | None = None
         self._transport: Transport | None = None
-        self._line: _Line | None = None
+        self._events: _ConnectionEvents | None = None
         # The last connection that was left with a `Goodbye`.
-        self._parting: Transport | None = None
-        self._keeper: asyncio.Task[None] | None = None
-        self._callbacks: CallbackHost | None = None
+        self._closing: Transport | None = None
+        self._reconnecting: asyncio.Task[None] | None = None
+        self._callbacks: CallbackServer | None = None
         self._callback_interceptors = callback_interceptors
 
     def __repr__(self) -> str:
         state = "closed" if self._is_closed else self._protocol.state.name.lower()
-        return f"<CallerConnection {self.interface.name} at {self.address_text} {state}>"
+        return f"<ClientConnection {self.interface.name} at {self.address_text} {state}>"
 
     @property
     def addresses(self) -> list[Address]:
@@ -252,9 +252,9 @@ class CallerConnection(CallDriver):
         return self._protocol.state is State.BOUND
 
     @property
-    def trouble(self) -> LiferaftError | None:
+    def failure(self) -> LiferaftError | None:
         """Why there is no connection at present, None if there is one."""
-        return None if self._protocol.state.is_bound else self._protocol.trouble
+        return None if self._protocol.state.is_bound else self._protocol.failure
 
     def open(self, owner: "FailoverConnection | None" = None) -> None:
         """Start to connect, and reconnect when the connection is lost; called once, on the loop.
@@ -264,9 +264,11 @@ class CallerConnection(CallDriver):
         """
         self._owner = owner
         self._check_open()
-        assert self._keeper is None
+        assert self._reconnecting is None
         self._loop = asyncio.get_running_loop()
-        self._keeper = self._loop.create_task(self._keep_connected(), name="liferaft connection")
+        self._reconnecting = self._loop.create_task(
+            self._keep_connected(), name="liferaft connection"
+        )
         _open.add(self)
 
     async def wait_bound(self) -> None:
@@ -278,17 +280,17 @@ class CallerConnection(CallDriver):
         """
         self._check_open()
         protocol = self._protocol
-        if protocol.is_trouble_lasting:
-            raise copy_error(protocol.trouble)
+        if protocol.is_failure_permanent:
+            raise copy_error(protocol.failure)
         if protocol.state is State.BOUND:
             return
-        if self._verdict is None or self._verdict.done():
-            self._verdict = self._loop.create_future()
+        if self._bound_waiter is None or self._bound_waiter.done():
+            self._bound_waiter = self._loop.create_future()
         try:
             async with asyncio.timeout(self._time_left()):
-                await asyncio.shield(self._verdict)
+                await asyncio.shield(self._bound_waiter)
         except TimeoutError:
-            reason = copy_error(protocol.trouble)
+            reason = copy_error(protocol.failure)
             if type(reason) is ConnectionLost:
                 # Nothing was executed, because no object was bound.
                 reason = Unreachable(
@@ -301,30 +303,32 @@ class CallerConnection(CallDriver):
 
     def close(self) -> None:
         """Close the connection. Unanswered calls raise `StubClosed`. May be called again."""
-        if self._parting is not None:
-            self._parting.abort()
+        if self._closing is not None:
+            self._closing.abort()
         if self._is_closed:
             return
         self._set_closed("is closed")
         self._protocol.fail_all(StubClosed(f"the {self.interface.name} stub was closed"))
-        if self._verdict is not None and not self._verdict.done():
-            self._verdict.set_exception(StubClosed(f"the {self.interface.name} stub was closed"))
-            self._verdict.exception()  # marks it as retrieved, because there may be no waiting task
+        if self._bound_waiter is not None and not self._bound_waiter.done():
+            self._bound_waiter.set_exception(
+                StubClosed(f"the {self.interface.name} stub was closed")
+            )
+            self._bound_waiter.exception()  # marks it as retrieved; no task may be waiting
         if self._transport is not None:
             self._transport.send(encode(wire.Goodbye("closed by the client", is_final=True)))
             self._transport.close()
-        self._carry_out()
-        if self._keeper is not None:
-            self._keeper.cancel()
+        self._flush()
+        if self._reconnecting is not None:
+            self._reconnecting.cancel()
 
     async def aclose(self) -> None:
         """Close the connection, and wait until its socket is closed."""
-        transports, keeper = (self._transport, self._parting), self._keeper
+        transports, reconnecting = (self._transport, self._closing), self._reconnecting
         self.close()
         if self._callbacks is not None:
             await self._callbacks.stop()
-        if keeper is not None:
-            await asyncio.wait([keeper])
+        if reconnecting is not None:
+            await asyncio.wait([reconnecting])
         for transport in transports:
             if transport is not None:
                 await transport.wait_closed()
@@ -337,27 +341,27 @@ class CallerConnection(CallDriver):
             self._protocol.receive(frames, self._loop.time())
             if self._protocol.incoming:
                 self._take_incoming()
-            if self._protocol.state is State.LEAVING and self._heir is None:
-                self._part()
+            if self._protocol.state is State.LEAVING and self._successor is None:
+                self._start_draining()
         except ProtocolError as error:
             logger.warning("%s: %s; the connection is closed", self.address_text, ascii(str(error)))
-            self._leave(Leave(error))
-        self._carry_out()
+            self._leave(Disconnect(error))
+        self._flush()
 
     def bytes_received(self) -> None:
         """Record that a part of a large frame arrived."""
         self._protocol.bytes_received(self._loop.time())
 
-    def set_clogged(self, *, is_clogged: bool) -> None:
+    def set_sending_paused(self, *, is_paused: bool) -> None:
         """Record whether sent data still waits in a buffer."""
-        self._protocol.set_clogged(self._loop.time(), is_clogged=is_clogged)
-        self._carry_out()
+        self._protocol.set_sending_paused(self._loop.time(), is_paused=is_paused)
+        self._flush()
 
     def _take_incoming(self) -> None:
         """Execute the server's calls to objects of this client."""
         incoming, self._protocol.incoming = self._protocol.incoming, []
         if self._callbacks is None:
-            self._callbacks = CallbackHost(
+            self._callbacks = CallbackServer(
                 self.references,
                 answer=self._answer_callback,
                 interceptors=self._callback_interceptors,
@@ -376,33 +380,33 @@ class CallerConnection(CallDriver):
 
     # Carrying out the protocol's decisions.
 
-    def _hand_out_answers(self) -> None:
-        super()._hand_out_answers()
+    def _deliver_answers(self) -> None:
+        super()._deliver_answers()
         if self._protocol.state.is_bound:
-            self._book.helped()
+            self._book.succeeded()
 
     def _tell_state(self) -> None:
-        verdict, protocol = self._verdict, self._protocol
-        if verdict is None or verdict.done():
+        waiter, protocol = self._bound_waiter, self._protocol
+        if waiter is None or waiter.done():
             return
         if protocol.state is State.BOUND:
-            verdict.set_result(None)
-        elif protocol.is_trouble_lasting:
-            verdict.set_exception(copy_error(protocol.trouble))
-            verdict.exception()  # as in close
+            waiter.set_result(None)
+        elif protocol.is_failure_permanent:
+            waiter.set_exception(copy_error(protocol.failure))
+            waiter.exception()  # as in close
         else:
             return
-        self._verdict = None
+        self._bound_waiter = None
 
-    def _leave(self, leave: Leave) -> None:
+    def _leave(self, leave: Disconnect) -> None:
         if leave.address is not None:
             self._redirected(leave.address)
-        if leave.has_parted and self._transport is not None:
-            self._parting = self._transport
-            self._parting.close()
-        if self._line is not None:
+        if leave.is_graceful and self._transport is not None:
+            self._closing = self._transport
+            self._closing.close()
+        if self._events is not None:
             is_gone = leave.address is None and not isinstance(leave.reason, Refused)
-            self._line.end(leave.reason, is_gone=is_gone)
+            self._events.end(leave.reason, is_gone=is_gone)
 
     def _redirected(self, text: str) -> None:
         try:
@@ -411,7 +415,7 @@ class CallerConnection(CallDriver):
             logger.warning("a server redirects to %s: %s", ascii(text), error)
 
     async def _keep_connected(self) -> None:
-        while not self._has_parted():
+        while not self._is_drained():
             self._check_lease()
             address, is_gone = self._book.current, True
             timeout = self._book.connect_timeout
@@ -423,59 +427,59 @@ class CallerConnection(CallDriver):
                 if str(address) not in reason:
                     reason = f"{address}: {reason}"
                 self._protocol.connection_lost(Unreachable(reason))
-                self._carry_out()
+                self._flush()
                 self._hand_over(is_refused=isinstance(error, LiferaftError))
             else:
                 is_gone = await self._use(transport)
-            if self._has_parted():
+            if self._is_drained():
                 break
-            stays = self._protocol.is_trouble_lasting
-            pause = self._book.turn(self._loop.time(), is_gone=is_gone, stays=stays)
+            stays = self._protocol.is_failure_permanent
+            pause = self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
             await asyncio.sleep(pause)
-        await self._end_parted()
+        await self._close_drained()
 
     # Leaving a server that is about to stop.
 
-    def _has_parted(self) -> bool:
+    def _is_drained(self) -> bool:
         """Whether the connection has left its server and has all replies."""
-        return self._heir is not None and not self._protocol.session.pending
+        return self._successor is not None and not self._protocol.session.pending
 
-    def _part(self) -> None:
+    def _start_draining(self) -> None:
         """Pass new calls to the owner, and end when the server has answered the old ones."""
         if self._owner is None:
             return
         here, others = self._book.current, self._book.others
         self._book = AddressBook([here], self._random)
-        self._heir, self._protocol.is_parting = self._owner, True
-        self._owner.succeed(self, [*others, here])
-        if self._verdict is not None and not self._verdict.done():
-            self._verdict.set_result(None)
+        self._successor, self._protocol.is_draining = self._owner, True
+        self._owner.replace(self, [*others, here])
+        if self._bound_waiter is not None and not self._bound_waiter.done():
+            self._bound_waiter.set_result(None)
 
     def _hand_over(self, *, is_refused: bool) -> None:
         """Pass the remaining calls to the owner if the server was stopping and is gone."""
         protocol = self._protocol
-        is_late = self._loop.time() - protocol.heard_at > GONE_AFTER
-        if self._owner is not None and self._heir is not None and (is_refused or is_late):
+        is_late = self._loop.time() - protocol.received_at > GONE_AFTER
+        if self._owner is not None and self._successor is not None and (is_refused or is_late):
             self._owner.take_over(give_up(protocol))
-            self._carry_out()
+            self._flush()
 
     def take_over(self, calls: Sequence[PendingCall[Waiter]]) -> None:
         """Continue calls that another server left unanswered and that may run twice."""
         for call in calls:
             self._protocol.take_over(call, self._loop.time())
-        self._carry_out()
+        self._flush()
 
-    async def _end_parted(self) -> None:
+    async def _close_drained(self) -> None:
         """Close without errors, because the stub and stubs of references are still in use."""
         assert self._owner is not None
         self._protocol.forget()
-        self._carry_out()
+        self._flush()
         self._set_closed("has left its server, which stopped")
         if self._callbacks is not None:
             await self._callbacks.stop()
-        if self._parting is not None:
-            await self._parting.wait_closed()
-        self._owner.parted(self)
+        if self._closing is not None:
+            await self._closing.wait_closed()
+        self._owner.drained(self)
 
     def _set_closed(self, why: str) -> None:
         self._is_closed, self._why_closed = True, why
@@ -492,19 +496,21 @@ class CallerConnection(CallDriver):
         references, protocol = self._references, self._protocol
         if references is None or references.table.is_empty:
             return
-        if self._loop.time() - protocol.heard_at > CALLER_LEASE:
-            protocol.begin_anew(f"nothing was received from the server for {CALLER_LEASE:g} s")
-            self._carry_out()
+        if self._loop.time() - protocol.received_at > CLIENT_LEASE:
+            protocol.start_new_session(
+                f"nothing was received from the server for {CLIENT_LEASE:g} s"
+            )
+            self._flush()
 
     def _time_passed(self) -> None:
         super()._time_passed()
-        line = self._line
+        line = self._events
         if line is None or self._inquiry is not None or not self._book.others:
             return
-        if is_in_doubt(self._protocol, self._loop.time()):
+        if is_silent(self._protocol, self._loop.time()):
             self._inquiry = self._loop.create_task(self._inquire(line), name="liferaft inquiry")
 
-    async def _inquire(self, line: "_Line") -> None:
+    async def _inquire(self, line: "_ConnectionEvents") -> None:
         """Leave the server if it stays silent and another one has taken its place."""
         found = await self._find_another()
         if found is not None:
@@ -516,17 +522,17 @@ class CallerConnection(CallDriver):
 
     async def _find_another(self) -> Address | None:
         """Return the address of the object's new server, None if the current one answers."""
-        protocol, silent_since = self._protocol, self._protocol.heard_at
+        protocol, silent_since = self._protocol, self._protocol.received_at
         for _ in range(PINGS):
             if self._send is not None:
                 self._send(encode(wire.Ping(protocol.session.acked_below)))
             await asyncio.sleep(max(PING_WITHIN, protocol.round_trip.interval))
         for address in self._book.others:
-            if protocol.heard_at != silent_since:
+            if protocol.received_at != silent_since:
                 return None
-            found = await self._inquirer.who_serves(address, protocol.session.session_id)
+            found = await self._inquirer.find_server(address, protocol.session.session_id)
             if found not in (None, self._book.current):
-                return found if protocol.heard_at == silent_since else None
+                return found if protocol.received_at == silent_since else None
         return None
 
     async def _end_inquiry(self) -> None:
@@ -538,24 +544,24 @@ class CallerConnection(CallDriver):
     async def _use(self, transport: Transport) -> bool:
         """Use the connection until it ends or must be left; return whether its server is gone."""
         opened_at = self._loop.time()
-        line = _Line(self, self._loop.create_future())
-        self._transport, self._line = transport, line
+        line = _ConnectionEvents(self, self._loop.create_future())
+        self._transport, self._events = transport, line
         self._send = transport.send
         transport.start(line)
         self._protocol.connection_opened(opened_at)
-        self._carry_out()
+        self._flush()
         reason: LiferaftError | None = None
         try:
             reason = await line.ended
         finally:
-            self._transport = self._line = self._send = None
+            self._transport = self._events = self._send = None
             line.is_current = False
             if not self._is_closed and not transport.is_closed:
                 transport.abort()
             self._protocol.connection_lost(reason or ConnectionLost(f"{transport.peer}: closed"))
-            self._carry_out()
+            self._flush()
             if self._loop.time() - opened_at > SETTLED_AFTER:
-                self._book.helped()
+                self._book.succeeded()
             await self._end_inquiry()
         return line.is_gone
 
@@ -565,15 +571,15 @@ class CallerConnection(CallDriver):
         """Mark the connection as the parent's; called in a process that was just forked."""
         self._is_closed = True
         self._why_closed = FORKED
-        if self._keeper is not None:
-            _forked.append(self._keeper)
+        if self._reconnecting is not None:
+            _forked.append(self._reconnecting)
 
 
-class _Line:
+class _ConnectionEvents:
     """Receives the events of one network connection, and ignores those that come after its end."""
 
     def __init__(
-        self, connection: CallerConnection, ended: asyncio.Future[LiferaftError | None]
+        self, connection: ClientConnection, ended: asyncio.Future[LiferaftError | None]
     ) -> None:
         self.is_current = True
         self.is_gone = True
@@ -603,12 +609,12 @@ class _Line:
     def sending_paused(self) -> None:
         """See `Receiver`. `UNANSWERED_MAX` already limits the data that waits."""
         if self.is_current:
-            self._connection.set_clogged(is_clogged=True)
+            self._connection.set_sending_paused(is_paused=True)
 
     def sending_resumed(self) -> None:
         """See `Receiver`."""
         if self.is_current:
-            self._connection.set_clogged(is_clogged=False)
+            self._connection.set_sending_paused(is_paused=False)
 
 
 def _suspended() -> float:
@@ -640,21 +646,21 @@ class FailoverConnection:
     """Uses one of several servers, and moves to the next one when that one stops.
 
     A server that is drained tells its clients to leave. New calls then go to the next address over
-    a new `CallerConnection`, while the old one receives its last replies and ends. `make` creates
+    a new `ClientConnection`, while the old one receives its last replies and ends. `make` creates
     the connections, each to some addresses, in the order in which they are tried.
     """
 
     def __init__(
-        self, addresses: Sequence[Address], make: Callable[[Sequence[Address]], CallerConnection]
+        self, addresses: Sequence[Address], make: Callable[[Sequence[Address]], ClientConnection]
     ) -> None:
         self._make = make
-        self._parting: dict[CallerConnection, None] = {}
+        self._closing: dict[ClientConnection, None] = {}
         self._current = make(addresses)
         self.interface = self._current.interface
         self.timeout = self._current.timeout
 
     @property
-    def current(self) -> CallerConnection:
+    def current(self) -> ClientConnection:
         """The connection that takes new calls."""
         return self._current
 
@@ -678,7 +684,7 @@ class FailoverConnection:
         self._current.open(self)
 
     async def wait_bound(self) -> None:
-        """Wait until calls can be sent; raises what `CallerConnection.wait_bound` does."""
+        """Wait until calls can be sent; raises what `ClientConnection.wait_bound` does."""
         while True:
             current = self._current
             await current.wait_bound()
@@ -694,7 +700,7 @@ class FailoverConnection:
         time_left: float | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """Make a call; see `CallerConnection.call`."""
+        """Make a call; see `ClientConnection.call`."""
         return self._current.call(method, arguments, time_left=time_left, metadata=metadata)
 
     def call_from_thread(
@@ -705,7 +711,7 @@ class FailoverConnection:
         time_left: float | None,
         tell: Callable[..., None],
     ) -> Any:
-        """Make a call from a thread; see `CallerConnection.call_from_thread`."""
+        """Make a call from a thread; see `ClientConnection.call_from_thread`."""
         return self._current.call_from_thread(method, arguments, time_left=time_left, tell=tell)
 
     def call_streaming(
@@ -729,7 +735,7 @@ class FailoverConnection:
         time_left: float | None,
         metadata: Mapping[str, str] | None = None,
     ) -> StreamedCall:
-        """Start a call whose result is a stream; see `CallerConnection.start_streaming`."""
+        """Start a call whose result is a stream; see `ClientConnection.start_streaming`."""
         return self._current.start_streaming(
             method, arguments, time_left=time_left, metadata=metadata
         )
@@ -746,24 +752,24 @@ class FailoverConnection:
 
     def close(self) -> None:
         """Close all connections. Unanswered calls raise `StubClosed`. May be called again."""
-        for connection in (self._current, *self._parting):
+        for connection in (self._current, *self._closing):
             connection.close()
 
     async def aclose(self) -> None:
         """Close all connections, and wait until their sockets are closed."""
-        await asyncio.gather(*(each.aclose() for each in (self._current, *self._parting)))
+        await asyncio.gather(*(each.aclose() for each in (self._current, *self._closing)))
 
-    # Called by the connections: see `liferaft.rpc.protocol.driver.Heir`.
+    # Called by the connections: see `liferaft.rpc.protocol.driver.Successor`.
 
-    def succeed(self, leaving: CallerConnection, addresses: Sequence[Address]) -> None:
+    def replace(self, leaving: ClientConnection, addresses: Sequence[Address]) -> None:
         """Send new calls to the first of the addresses that answers, from now on."""
-        self._parting[leaving] = None
+        self._closing[leaving] = None
         self._current = self._make(addresses)
         self._current.open(self)
 
-    def parted(self, connection: CallerConnection) -> None:
+    def drained(self, connection: ClientConnection) -> None:
         """Forget a connection that has received its last reply."""
-        self._parting.pop(connection, None)
+        self._closing.pop(connection, None)
 
     def begin(
         self,

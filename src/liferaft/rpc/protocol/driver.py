@@ -1,11 +1,11 @@
-"""Makes calls over a connection: the asyncio driver of a `CallerProtocol`.
+"""Makes calls over a connection: the asyncio driver of a `OutgoingCalls`.
 
 `CallDriver` reports events to the protocol and carries out what it decides. It is used on one event
-loop only. Derived classes make the connection: `client.connection.CallerConnection` connects to a
+loop only. Derived classes make the connection: `client.connection.ClientConnection` connects to a
 server, and `object_dispatcher.CallbackConnection` uses the connection that a client opened.
 
-`CallerReferences` and `ReferenceConnection` do the same for objects that the other end passed by
-reference.
+`ConnectionReferences` and `ReferenceConnection` do the same for objects that the other end passed
+by reference.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from liferaft.errors import (
 from liferaft.rpc.protocol import deadline as ambient
 from liferaft.rpc.protocol.bridge import LoopRunner
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.protocol.outgoing import CallerProtocol, Leave, PendingCall
+from liferaft.rpc.protocol.outgoing import Disconnect, OutgoingCalls, PendingCall
 from liferaft.rpc.protocol.references import RELEASE, RELEASE_OBJECT, ReferenceTable
 from liferaft.rpc.protocol.streams import StreamedCall
 from liferaft.rpc.protocol.stub import reference_stub
@@ -149,7 +149,7 @@ class ReferenceConnection:
             raise of_a_call(NoSuchObject(text))
 
 
-class CallerReferences:
+class ConnectionReferences:
     """The references of one connection, created when it has the first one.
 
     `ReferenceTable` counts references but knows no calls. This class adds what follows from the
@@ -160,10 +160,10 @@ class CallerReferences:
     def __init__(
         self,
         driver: "CallDriver",
-        protocol: CallerProtocol[Any],
+        protocol: OutgoingCalls[Any],
         loop: asyncio.AbstractEventLoop,
         *,
-        carry_out: Callable[[], None],
+        flush: Callable[[], None],
         interceptors: Sequence[Interceptor],
         first_number: int,
     ) -> None:
@@ -173,7 +173,7 @@ class CallerReferences:
         self._driver = driver
         self._protocol = protocol
         self._loop = loop
-        self._carry_out = carry_out
+        self._flush = flush
         self._interceptors = interceptors
         self._is_release_due = False
 
@@ -235,7 +235,7 @@ class CallerReferences:
         )
         # One call at a time. References that are released meanwhile are reported with the next.
         waiter.add_done_callback(lambda _: self._release())
-        self._carry_out()
+        self._flush()
 
 
 Waiter = Any
@@ -274,7 +274,7 @@ class ThreadWaiter:
             return self._outcome
 
 
-class Heir(Connection, Protocol):
+class Successor(Connection, Protocol):
     """The connection that takes new calls while this one leaves its server."""
 
     def start_streaming(
@@ -302,7 +302,7 @@ class CallDriver:
 
     def __init__(
         self,
-        protocol: CallerProtocol[Waiter],
+        protocol: OutgoingCalls[Waiter],
         *,
         interface: Interface,
         timeout: float | None,
@@ -319,12 +319,12 @@ class CallDriver:
         self._why_closed = "is closed"
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: float | None = None
-        self._references: CallerReferences | None = None
+        self._references: ConnectionReferences | None = None
         self._first_reference = 1
         # Takes new calls while this connection leaves its server; set by derived classes.
-        self._heir: Heir | None = None
+        self._successor: Successor | None = None
         # Set while a task waits for the connection to be bound; set by derived classes.
-        self._verdict: asyncio.Future[None] | None = None
+        self._bound_waiter: asyncio.Future[None] | None = None
 
     @property
     def takes_values(self) -> bool:
@@ -371,10 +371,10 @@ class CallDriver:
             time_left = self.timeout
         # Checked here and not in a function, because this runs for every call.
         is_full = len(protocol.session.pending) >= UNANSWERED_MAX
-        is_moved = self._heir is not None or self._is_closed
+        is_moved = self._successor is not None or self._is_closed
         if is_moved or is_full or (time_left is not None and time_left <= 0):
-            if self._heir is not None and object is None:
-                return await self._heir.call(
+            if self._successor is not None and object is None:
+                return await self._successor.call(
                     method, arguments, time_left=time_left, metadata=metadata
                 )
             self._check_callable(method, time_left)
@@ -400,12 +400,12 @@ class CallDriver:
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             self._take_back(exported)
             raise self._unfit(method, arguments, error) from error
-        self._carry_out()
+        self._flush()
         try:
             outcome = await waiter
         except asyncio.CancelledError:
             protocol.cancel(call)
-            self._carry_out()
+            self._flush()
             raise
         if type(outcome) is wire.Reply:
             return self.read(method, outcome)
@@ -443,8 +443,8 @@ class CallDriver:
         time_left: float | None,
     ) -> None:
         """Start a call for a waiting thread. Errors are passed to the thread as its outcome."""
-        if self._heir is not None:
-            self._heir.begin(waiter, method, arguments, time_left)
+        if self._successor is not None:
+            self._successor.begin(waiter, method, arguments, time_left)
             return
         now = self._loop.time()
         waiter.driver = self
@@ -466,13 +466,13 @@ class CallDriver:
                 else method.arguments.unfit(arguments, error)
             )
         else:
-            self._carry_out()
+            self._flush()
 
     def _give_up(self, waiter: ThreadWaiter) -> None:
         driver = waiter.driver
         if driver is not None and waiter.call is not None and not waiter.done():
             driver._protocol.cancel(waiter.call)  # noqa: SLF001 - of its own class
-            driver._carry_out()  # noqa: SLF001
+            driver._flush()  # noqa: SLF001
 
     def start_streaming(
         self,
@@ -488,8 +488,8 @@ class CallDriver:
         The call ends with its streams. Without an ambient deadline it has none, but it ends early
         if nothing is received from the server for `timeout` seconds.
         """
-        if self._heir is not None and object is None:
-            return self._heir.start_streaming(
+        if self._successor is not None and object is None:
+            return self._successor.start_streaming(
                 method, arguments, time_left=time_left, metadata=metadata
             )
         if self._is_closed:
@@ -499,11 +499,11 @@ class CallDriver:
 
         def flush() -> None:
             protocol.send_streams(begun[0], self._loop.time())
-            self._carry_out()
+            self._flush()
 
         def cancel() -> None:
             protocol.cancel(begun[0])
-            self._carry_out()
+            self._flush()
 
         streamed = StreamedCall(method, flush=flush, cancel=cancel)
         rest = streamed.write(arguments)
@@ -515,7 +515,7 @@ class CallDriver:
                 deadline=None if time_left is None else now + time_left,
                 waiter=streamed.outcome,
                 streams=streamed.streams,
-                patience=self.timeout,
+                silence_max=self.timeout,
                 metadata=dict(metadata) if metadata else None,
                 object_name=object,
             )
@@ -524,7 +524,7 @@ class CallDriver:
             raise self._unfit(method, rest, error) from error
         begun.append(call)
         call.on_progress = streamed.progress.wake
-        self._carry_out()
+        self._flush()
         return streamed
 
     async def call_streaming(
@@ -556,8 +556,8 @@ class CallDriver:
         object: str | None = None,  # noqa: A002 - as in call
     ) -> None:
         """Send a one-way call. Without a connection it is lost."""
-        if self._heir is not None and object is None:
-            self._heir.notify(method, arguments, metadata=metadata)
+        if self._successor is not None and object is None:
+            self._successor.notify(method, arguments, metadata=metadata)
             return
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
@@ -567,11 +567,11 @@ class CallDriver:
             )
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise self._unfit(method, arguments, error) from error
-        self._carry_out()
+        self._flush()
 
     # Carrying out the protocol's decisions.
 
-    def _carry_out(self) -> None:
+    def _flush(self) -> None:
         protocol = self._protocol
         outgoing = protocol.outgoing
         if outgoing:
@@ -581,31 +581,31 @@ class CallDriver:
                     send(frame)
             outgoing.clear()
         if protocol.progressed:
-            self._tell_progress()
+            self._report_progress()
         if protocol.answers:
-            self._hand_out_answers()
+            self._deliver_answers()
         if protocol.has_forgotten:
             protocol.has_forgotten = False
             self._forget_references()
-        if self._verdict is not None:
+        if self._bound_waiter is not None:
             self._tell_state()
-        if protocol.leave is not None:
-            leave, protocol.leave = protocol.leave, None
+        if protocol.disconnect is not None:
+            leave, protocol.disconnect = protocol.disconnect, None
             self._leave(leave)
         due = protocol.deadline()
         if due is not None and (self._timer_at is None or due < self._timer_at):
             self._arm(due)
 
-    def _hand_out_answers(self) -> None:
+    def _deliver_answers(self) -> None:
         answers = self._protocol.answers
         for call, outcome in answers:
             if call.exported is not None:
-                self._referring().settle(call, outcome)
+                self._connection_references().settle(call, outcome)
             if not call.waiter.done():
                 call.waiter.set_result(outcome)
         answers.clear()
 
-    def _tell_progress(self) -> None:
+    def _report_progress(self) -> None:
         progressed, self._protocol.progressed = self._protocol.progressed, []
         for call in progressed:
             if call.on_progress is not None:
@@ -614,7 +614,7 @@ class CallDriver:
     def _tell_state(self) -> None:
         """Report changes of the connection's state; defined by derived classes."""
 
-    def _leave(self, leave: Leave) -> None:
+    def _leave(self, leave: Disconnect) -> None:
         """Close the current connection; defined by derived classes."""
 
     # References.
@@ -622,15 +622,15 @@ class CallDriver:
     @property
     def references(self) -> ReferenceTable:
         """The references between the two ends; created at the first use."""
-        return self._referring().table
+        return self._connection_references().table
 
-    def _referring(self) -> CallerReferences:
+    def _connection_references(self) -> ConnectionReferences:
         if self._references is None:
-            self._references = CallerReferences(
+            self._references = ConnectionReferences(
                 self,
                 self._protocol,
                 self._loop,
-                carry_out=self._carry_out,
+                flush=self._flush,
                 interceptors=self._interceptors,
                 first_number=self._first_reference,
             )
@@ -638,7 +638,7 @@ class CallDriver:
 
     def _take_back(self, exported: list[int] | None) -> None:
         if exported is not None:
-            self._referring().take_back(exported)
+            self._connection_references().take_back(exported)
 
     def _forget_references(self) -> None:
         """Clear the references, because the other end has forgotten them."""
@@ -661,7 +661,7 @@ class CallDriver:
     def _time_passed(self) -> None:
         self._timer = self._timer_at = None
         self._protocol.time_passed(self._loop.time())
-        self._carry_out()
+        self._flush()
 
     # Helpers.
 

@@ -297,10 +297,10 @@ class CallStreams:
 
     def due(self) -> float | None:
         """Return when `frames` must be called next; 0 for now."""
-        dues = [due for sender in self.senders.values() if (due := sender.due()) is not None]
+        deadlines = [due for sender in self.senders.values() if (due := sender.due()) is not None]
         if any(receiver.needs_credit for receiver in self.receivers.values()):
             return 0.0
-        return min(dues, default=None)
+        return min(deadlines, default=None)
 
     def arrives_at(self, since: float) -> float:
         """Return the latest arrival of large items in all streams; see `Sender`."""

@@ -1,8 +1,8 @@
 """The calls that one end serves: duplicate detection and stored replies. Without I/O and clock.
 
-`CalleeSession` stores each reply until the client acknowledges it. A repeated call is answered from
-there and not executed again. `CalleeSessions` has the sessions of all clients and limits their
-memory. `Refusals` remembers refused calls, so that a delayed copy of one is not executed.
+`IncomingSession` stores each reply until the client acknowledges it. A repeated call is answered
+from there and not executed again. `IncomingSessions` has the sessions of all clients and limits
+their memory. `Refusals` remembers refused calls, so that a delayed copy of one is not executed.
 
 Invariants: `acked_below` and `forgotten_below` only grow. A call that was executed is never
 executed again; if its reply had to be dropped to free memory, the client gets `OutcomeUnknown`.
@@ -23,7 +23,7 @@ SESSION_KEPT_MIN: Final = 60.0
 ExecutionT = TypeVar("ExecutionT")
 
 
-class Verdict(enum.Enum):
+class Action(enum.Enum):
     """What the server does with a call that arrived."""
 
     EXECUTE = enum.auto()
@@ -32,10 +32,10 @@ class Verdict(enum.Enum):
     FORGOTTEN = enum.auto()
 
 
-EXECUTE: Final = Verdict.EXECUTE
-WORKING: Final = Verdict.WORKING
-REPEAT: Final = Verdict.REPEAT
-FORGOTTEN: Final = Verdict.FORGOTTEN
+EXECUTE: Final = Action.EXECUTE
+WORKING: Final = Action.WORKING
+REPEAT: Final = Action.REPEAT
+FORGOTTEN: Final = Action.FORGOTTEN
 # Constants, because looking up a member of an enumeration is as slow as a call in Python 3.11.
 
 
@@ -48,7 +48,7 @@ class ReplyBytes:
         self.count = 0
 
 
-class CalleeSession(Generic[ExecutionT]):
+class IncomingSession(Generic[ExecutionT]):
     """The server's half of a session: running calls, and replies that were not acknowledged yet.
 
     `running` maps the number of each running call to its execution, or to None until that starts.
@@ -82,7 +82,7 @@ class CalleeSession(Generic[ExecutionT]):
         is_empty = not self.running and not self._replies
         return is_empty and self.acked_below == self.forgotten_below == 1
 
-    def receive(self, number: int, acked_below: int) -> Verdict:
+    def receive(self, number: int, acked_below: int) -> Action:
         """Return what to do with call `number`. After EXECUTE it counts as running.
 
         REPEAT: send `reply(number)` again. FORGOTTEN: the call may have been executed; its reply
@@ -186,13 +186,13 @@ class Memory(msgspec.Struct, frozen=True):
     stream_bytes_max: int = 32 * 1024 * 1024
 
 
-class CalleeSessions(Generic[ExecutionT]):
+class IncomingSessions(Generic[ExecutionT]):
     """The sessions of all clients, by their ids of 16 bytes."""
 
     def __init__(self, memory: Memory) -> None:
         self.replies: Final = ReplyBytes()
         self._memory = memory
-        self._sessions: dict[bytes, CalleeSession[ExecutionT]] = {}
+        self._sessions: dict[bytes, IncomingSession[ExecutionT]] = {}
         # Returns the session with this id, or None. The dictionary's method, as every call uses it.
         self.get: Final = self._sessions.get
 
@@ -223,7 +223,7 @@ class CalleeSessions(Generic[ExecutionT]):
             self._drop_unused()
             if len(self._sessions) >= memory.sessions_max:
                 raise Overloaded("the server has too many sessions", RETRY_AFTER)
-        fresh = self._sessions[session_id] = CalleeSession[ExecutionT](
+        fresh = self._sessions[session_id] = IncomingSession[ExecutionT](
             replies_max=memory.replies_max,
             reply_bytes_max=memory.session_reply_bytes_max,
             total=self.replies,
@@ -246,7 +246,7 @@ class CalleeSessions(Generic[ExecutionT]):
         sessions = self._sessions.values()
         return any(each.active_at >= since and not each.has_left for each in sessions)
 
-    def heard_at(self, session_id: bytes) -> float | None:
+    def received_at(self, session_id: bytes) -> float | None:
         """Return when the session was last active, None if it is unknown."""
         known = self._sessions.get(session_id)
         return None if known is None else known.active_at

@@ -14,13 +14,13 @@ import msgspec
 
 from liferaft.rpc.protocol import deadline as ambient
 from liferaft.rpc.protocol.streams import (
+    DeferredStream,
     Follow,
-    LaterStream,
     StartedStream,
     Tasks,
-    begin_later,
-    cannot_be_made_again,
+    not_repeatable,
     spawn,
+    start_deferred,
 )
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 
@@ -83,7 +83,7 @@ def _around(interceptor: Interceptor, proceed: Proceed) -> Proceed:
 class Connection(Protocol):
     """What a stub needs: one connection, several, or one with interceptors.
 
-    Parameters and exceptions are described at `liferaft.rpc.client.connection.CallerConnection`.
+    Parameters and exceptions are described at `liferaft.rpc.client.connection.ClientConnection`.
     """
 
     interface: Interface
@@ -216,7 +216,7 @@ class InterceptedConnection:
         def send(invocation: Invocation) -> Awaitable[Any]:
             nonlocal is_begun
             if is_begun:
-                raise cannot_be_made_again()
+                raise not_repeatable()
             is_begun = True
             return self._inner.call_streaming(
                 method, invocation.arguments, time_left=time_left, metadata=invocation.metadata
@@ -231,7 +231,7 @@ class InterceptedConnection:
         *,
         time_left: float | None,
         metadata: Mapping[str, str] | None = None,
-    ) -> LaterStream:
+    ) -> DeferredStream:
         """See `Connection`. For interceptors the call ends with its stream."""
 
         def begin(follow: Follow) -> Awaitable[Any]:
@@ -247,7 +247,7 @@ class InterceptedConnection:
 
             return self._through(method, arguments, metadata, send)
 
-        return begin_later(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
 
     def notify(
         self,

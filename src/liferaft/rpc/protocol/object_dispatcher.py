@@ -4,7 +4,7 @@
 method, and stores the reply. Its sessions are in memory and end with the process. It does not know
 connections: `server.server` passes the calls to it, and on a client `client.callbacks`.
 
-`HostReferences` has the objects that clients passed by reference. The server calls them with a
+`SessionReferences` has the objects that clients passed by reference. The server calls them with a
 `CallbackConnection`, over the connection that the client opened.
 """
 
@@ -41,14 +41,14 @@ from liferaft.rpc.protocol.incoming import (
     EXECUTE,
     REPEAT,
     WORKING,
-    CalleeSession,
-    CalleeSessions,
+    IncomingSession,
+    IncomingSessions,
     Memory,
 )
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, chained
-from liferaft.rpc.protocol.outgoing import CallerProtocol, Timing
-from liferaft.rpc.protocol.references import HOST_LEASE, RELEASES, ReferenceTable, Target
-from liferaft.rpc.protocol.streams import HostedStreams, cannot_be_made_again, run_streaming
+from liferaft.rpc.protocol.outgoing import OutgoingCalls, Timing
+from liferaft.rpc.protocol.references import RELEASES, SERVER_LEASE, ReferenceTable, Target
+from liferaft.rpc.protocol.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.protocol.workers import STOPPING, Job, Workers
 from liferaft.rpc.schema.interface import Interface, MethodSignature, is_awaited
 from liferaft.rpc.wire import frames as wire
@@ -63,7 +63,7 @@ from liferaft.rpc.wire.codec import (
 from liferaft.rpc.wire.frames import Chunk, Credit, Notify, Reply
 
 
-class HostInterception:
+class ServedInterceptors:
     """The interceptors around the calls of one object.
 
     An intercepted call runs as a task. Its method still runs where it would without interceptors:
@@ -108,7 +108,7 @@ class HostInterception:
 
         async def execute(invocation: Invocation) -> Any:
             if job.is_begun and signature.has_streams:
-                raise cannot_be_made_again()
+                raise not_repeatable()
             job.is_begun = True
             cancellation.executing(job)
             return await run(signature.prepare(function, invocation.arguments))
@@ -125,14 +125,14 @@ NEVER: Final = 1e7
 """Seconds. Only the client sends pings to find out whether the other end is alive."""
 
 
-class HostReferences:
+class SessionReferences:
     """The references between one object and its clients, by session.
 
     A callback uses the connection that the client's session has at present. Callbacks have their
     own numbers and replies, which end with the client's session. A client that was silent for
-    `HOST_LEASE` seconds loses its references.
+    `SERVER_LEASE` seconds loses its references.
 
-    `heard_at` returns when a session was last active, in the loop's time. Calls to objects of
+    `received_at` returns when a session was last active, in the loop's time. Calls to objects of
     clients go through the `interceptors`.
     """
 
@@ -140,12 +140,12 @@ class HostReferences:
         self,
         interface: Interface,
         *,
-        heard_at: Callable[[bytes], float | None],
+        received_at: Callable[[bytes], float | None],
         interceptors: Sequence[Interceptor] = (),
     ) -> None:
         self._interceptors = interceptors
         self._interface = interface
-        self._heard_at = heard_at
+        self._received_at = received_at
         self._tables: dict[bytes, ReferenceTable] = {}
         self._connections: dict[bytes, CallbackConnection] = {}
         self._sends: dict[bytes, Callable[[CallFrame], None]] = {}
@@ -249,13 +249,13 @@ class HostReferences:
     def _watch(self) -> None:
         if self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(HOST_LEASE / 4, self._look, loop)
+            self._timer = loop.call_later(SERVER_LEASE / 4, self._check_client, loop)
 
-    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _check_client(self, loop: asyncio.AbstractEventLoop) -> None:
         self._timer = None
         for session in list(self._connections):
-            heard_at = self._heard_at(session)
-            if heard_at is None or loop.time() - heard_at > HOST_LEASE:
+            received_at = self._received_at(session)
+            if received_at is None or loop.time() - received_at > SERVER_LEASE:
                 self.leave(session, "nothing was received from the client for too long")
         if self._connections:
             self._watch()
@@ -274,10 +274,10 @@ class CallbackConnection(CallDriver):
         interceptors: Sequence[Interceptor] = (),
     ) -> None:
         """Create the connection. Calls without an ambient deadline end after `timeout` seconds."""
-        protocol: CallerProtocol[Waiter] = CallerProtocol(
+        protocol: OutgoingCalls[Waiter] = OutgoingCalls(
             object_name="",
             signatures={},
-            draw_session=lambda: CALLBACK_SESSION,
+            new_session_id=lambda: CALLBACK_SESSION,
             timing=Timing(NEVER, NEVER, NEVER, NEVER),
             calls_back=True,
         )
@@ -295,12 +295,12 @@ class CallbackConnection(CallDriver):
         """Continue over the connection on which the client's session was bound last."""
         self._send = send
         self._protocol.attached(self._loop.time())
-        self._carry_out()
+        self._flush()
 
     def frame_received(self, data: bytes) -> None:
         """Process a frame of the client; raises `ProtocolError` for an invalid one."""
         self._protocol.receive([data], self._loop.time())
-        self._carry_out()
+        self._flush()
 
     def close(self) -> None:
         """Give up every call, because the client is gone."""
@@ -313,7 +313,7 @@ class CallbackConnection(CallDriver):
         self._is_closed = True
         self._why_closed = f"is no more: {reason}"
         self._protocol.fail_all(ConnectionLost(reason))
-        self._carry_out()
+        self._flush()
         self._send = None
         if self._timer is not None:
             self._timer.cancel()
@@ -328,11 +328,11 @@ class _Execution(Job, eq=False, kw_only=True):
 
     dispatcher: "ObjectDispatcher"
     request: Request
-    session: "CalleeSession[_Execution]"
+    session: "IncomingSession[_Execution]"
     number: int
     size_bytes: int
     signature: MethodSignature
-    streams: HostedStreams | None = None
+    streams: ServedStreams | None = None
     # The table, the encoded and the decoded arguments with references. If an interceptor refuses
     # the call, the references are given back.
     given: tuple[ReferenceTable, tuple[Any, ...], tuple[Any, ...]] | None = None
@@ -409,15 +409,15 @@ class ObjectDispatcher:
             interface.methods, functions, dict.fromkeys(interface.methods, interface.name)
         )
         self._memory = memory or Memory()
-        self._sessions: Final = CalleeSessions[_Execution](self._memory)
-        self.references = HostReferences(
-            interface, heard_at=self._sessions.heard_at, interceptors=callback_interceptors
+        self._sessions: Final = IncomingSessions[_Execution](self._memory)
+        self.references = SessionReferences(
+            interface, received_at=self._sessions.received_at, interceptors=callback_interceptors
         )
         self._has_references = any(m.has_references for m in interface.methods.values())
         self._workers = Workers(threads=threads, is_serial=is_serial)
-        self._interception: HostInterception | None = None
+        self._interception: ServedInterceptors | None = None
         if interceptors:
-            self._interception = HostInterception(interceptors, name=name or interface.name)
+            self._interception = ServedInterceptors(interceptors, name=name or interface.name)
         self._is_called_back = is_called_back
         self._clock: Callable[[], float]
         self._execution_count = 0
@@ -460,15 +460,15 @@ class ObjectDispatcher:
             request.answer(encode_expired(number))
             return
         session.active_at = self._clock()
-        verdict = session.receive(number, call.acked_below)
-        if verdict is EXECUTE:
+        action = session.receive(number, call.acked_below)
+        if action is EXECUTE:
             self._execute(request, session)
-        elif verdict is WORKING:
+        elif action is WORKING:
             execution = session.running[number]
             assert execution is not None, "it begins in the turn in which it arrives"
             execution.request = request
             request.working()
-        elif verdict is REPEAT:
+        elif action is REPEAT:
             request.answer(session.reply(number))
         else:
             request.answer(
@@ -575,7 +575,7 @@ class ObjectDispatcher:
         self.references.stop()
         await self._workers.stop()
 
-    def _execute(self, request: Request, session: CalleeSession[_Execution]) -> None:
+    def _execute(self, request: Request, session: IncomingSession[_Execution]) -> None:
         call = request.call
         number = call.number
         try:
@@ -687,11 +687,11 @@ class ObjectDispatcher:
     async def _run_blocking(self, call: Callable[[], Any]) -> Any:
         return await asyncio.wrap_future(self._workers.submit(call))
 
-    def _open_streams(self, execution: _Execution, signature: MethodSignature) -> HostedStreams:
-        streams = execution.streams = HostedStreams(
+    def _open_streams(self, execution: _Execution, signature: MethodSignature) -> ServedStreams:
+        streams = execution.streams = ServedStreams(
             signature,
             request=lambda: execution.request,
-            heard_at=lambda: execution.session.active_at,
+            received_at=lambda: execution.session.active_at,
             is_called_back=self._is_called_back,
             give_up=lambda reason: self._interrupt(execution, reason),
             window=self._window(),

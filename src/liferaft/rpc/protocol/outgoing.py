@@ -1,11 +1,11 @@
 """The calls that one end makes, without I/O and without a clock.
 
-`CallerProtocol` is the state of one connection: the handshake, the calls without a reply, and
+`OutgoingCalls` is the state of one connection: the handshake, the calls without a reply, and
 whether the server still answers. `driver.CallDriver` reports events to it (`connection_opened`,
 `receive`, `time_passed`, `connection_lost`) and then carries out `outgoing`, `answers` and `leave`.
 Times are passed in as `now`, in seconds.
 
-Delivery is at most once. Calls are numbered within a session (`CallerSession`). A call without a
+Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
 
 Invariants:
@@ -87,27 +87,27 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     interval: float = 0.0
     resend_at: float = 0.0
     made_at: float = 0.0
-    # A call with streams is given up when nothing was received from the server for `patience`
+    # A call with streams is given up when nothing was received from the server for `silence_max`
     # seconds, counted from `made_at` at the earliest.
     streams: "CallStreams | None" = None
     on_progress: Callable[[], None] | None = None  # belongs to the driver, as `waiter` does
-    patience: float | None = None
+    silence_max: float | None = None
     # The references in the arguments, if the method has any; the driver settles them.
     exported: list[int] | None = None
     # Set if the call goes to a referenced object instead of the connection's.
     object_name: str | None = None
 
-    def end(self, heard_at: float) -> float:
-        """Return when the call is given up, if nothing is received after `heard_at`."""
+    def end(self, received_at: float) -> float:
+        """Return when the call is given up, if nothing is received after `received_at`."""
         end = math.inf if self.deadline is None else self.deadline
-        if self.patience is not None:
-            end = min(end, max(self.made_at, heard_at) + self.patience)
+        if self.silence_max is not None:
+            end = min(end, max(self.made_at, received_at) + self.silence_max)
         return end
 
-    def due(self, heard_at: float, *, is_sending: bool) -> float | None:
+    def due(self, received_at: float, *, is_sending: bool) -> float | None:
         """Return when the call must be sent again or given up, whichever is first."""
         if self.streams is not None:
-            return self._due_with(self.streams, heard_at, is_sending=is_sending)
+            return self._due_with(self.streams, received_at, is_sending=is_sending)
         if not is_sending:
             return self.deadline
         if self.deadline is None or self.resend_at < self.deadline:
@@ -115,9 +115,9 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
         return self.deadline
 
     def _due_with(
-        self, streams: "CallStreams", heard_at: float, *, is_sending: bool
+        self, streams: "CallStreams", received_at: float, *, is_sending: bool
     ) -> float | None:
-        due = self.end(heard_at)
+        due = self.end(received_at)
         if is_sending:
             of_streams = streams.due()
             due = min(due, self.resend_at, math.inf if of_streams is None else of_streams)
@@ -143,13 +143,13 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
         return self.object_name is not None or bool(self.exported)
 
     @property
-    def counts_on_the_host(self) -> bool:
+    def uses_peer_reference(self) -> bool:
         """Whether the call uses a reference that the server handed out."""
         is_home = any(number < 0 for number in self.exported or ())
         return self.object_name is not None or is_home
 
 
-class CallerSession(Generic[WaiterT]):
+class OutgoingSession(Generic[WaiterT]):
     """The client's half of a session: calls without a reply, in the order of their numbers."""
 
     def __init__(self, session_id: bytes) -> None:
@@ -187,7 +187,7 @@ class CallerSession(Generic[WaiterT]):
         return self.pending.pop(number, None)
 
 
-GROWS_AFTER: Final = 1.0
+LARGE_REPLY_GAP_MAX: Final = 1.0
 """Seconds. While parts of a large reply arrive at shorter intervals, no call is repeated."""
 
 
@@ -205,45 +205,45 @@ class Timing(msgspec.Struct, frozen=True):
     silence_idle_max: float = 15.0
 
 
-class Silence:
+class Liveness:
     """How long a server has sent nothing although it was asked. Times are the event loop's."""
 
     def __init__(self, timing: Timing) -> None:
         # Start of the connection; last frame over it, or its start; last frame over any connection.
-        self.begun_at = self.heard_at = self.word_at = 0.0
+        self.begun_at = self.received_at = self.any_received_at = 0.0
         self._timing = timing
         self._pinged_at = 0.0
         # The first request after an idle time.
         self._asked_at = 0.0
         # Last part of a large frame, and whether sent data still waits in a buffer.
-        self._grew_at = -math.inf
-        self._is_clogged = False
+        self._bytes_at = -math.inf
+        self._is_sending_paused = False
 
     def begin(self, now: float) -> None:
         """Start again for a new connection."""
-        self.begun_at = self.heard_at = self._pinged_at = now
-        self._is_clogged = False
+        self.begun_at = self.received_at = self._pinged_at = now
+        self._is_sending_paused = False
 
-    def hears(self, now: float) -> None:
+    def frame_received(self, now: float) -> None:
         """Record that a frame was received."""
-        self.heard_at = self.word_at = now
+        self.received_at = self.any_received_at = now
 
-    def grows(self, now: float) -> None:
+    def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame was received."""
-        self.heard_at = self.word_at = self._grew_at = now
+        self.received_at = self.any_received_at = self._bytes_at = now
 
-    def set_clogged(self, now: float, *, is_clogged: bool) -> None:
+    def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether sent data still waits in a buffer; the silence counts from now."""
-        self._is_clogged = is_clogged
+        self._is_sending_paused = is_paused
         self._asked_at = self._pinged_at = now
 
-    def is_held_up(self, now: float) -> bool:
+    def is_congested(self, now: float) -> bool:
         """Whether a repeated call would wait in a buffer, or a large reply is arriving."""
-        return self._is_clogged or now - self._grew_at < GROWS_AFTER
+        return self._is_sending_paused or now - self._bytes_at < LARGE_REPLY_GAP_MAX
 
     def ask(self, now: float) -> None:
         """Record a request to an idle server, unless an earlier one is still unanswered."""
-        if self._asked_at <= self.heard_at:
+        if self._asked_at <= self.received_at:
             self._asked_at = now
 
     def ping(self, now: float, *, is_busy: bool) -> None:
@@ -252,21 +252,21 @@ class Silence:
         if not is_busy:
             self.ask(now)
 
-    def dues(self, *, is_busy: bool, arrives_at: float) -> tuple[float, float]:
+    def deadlines(self, *, is_busy: bool, arrives_at: float) -> tuple[float, float]:
         """Return when to send the next ping, and when to consider the server gone.
 
         `arrives_at` is the latest arrival of large calls; no reply is expected before.
         """
-        if self._is_clogged:
+        if self._is_sending_paused:
             return math.inf, math.inf
-        timing, since = self._timing, max(self.heard_at, self._pinged_at)
+        timing, since = self._timing, max(self.received_at, self._pinged_at)
         if is_busy:
             # An idle server may have been silent for long because it was not asked.
-            silent_since = max(self.heard_at, self._asked_at, arrives_at)
+            silent_since = max(self.received_at, self._asked_at, arrives_at)
             return since + timing.ping_busy, silent_since + timing.silence_busy_max
         # One ping may be lost, so the next ones follow at the short interval.
-        pause = timing.ping_busy if self._pinged_at > self.heard_at else timing.ping_idle
-        return since + pause, self.heard_at + timing.silence_idle_max
+        pause = timing.ping_busy if self._pinged_at > self.received_at else timing.ping_idle
+        return since + pause, self.received_at + timing.silence_idle_max
 
 
 class State(enum.Enum):
@@ -285,22 +285,22 @@ class State(enum.Enum):
         return self is State.BOUND or self is State.LEAVING
 
 
-class Leave(msgspec.Struct, frozen=True):
+class Disconnect(msgspec.Struct, frozen=True):
     """Tells the driver to close the connection and to connect again.
 
     `address` is the address to use, None for the next known one. `reason` is the error for calls
-    that were never sent, if their deadline passes first. With `is_lasting` the next attempt would
-    fail in the same way, so calls do not wait for it. With `has_parted` a `Goodbye` was sent and
+    that were never sent, if their deadline passes first. With `is_permanent` the next attempt would
+    fail in the same way, so calls do not wait for it. With `is_graceful` a `Goodbye` was sent and
     must still be delivered.
     """
 
     reason: LiferaftError
     address: str | None = None
-    is_lasting: bool = False
-    has_parted: bool = False
+    is_permanent: bool = False
+    is_graceful: bool = False
 
 
-class GivenBack(OutcomeUnknown):
+class Reassignable(OutcomeUnknown):
     """The server may have executed the call, and another server may execute it again. Internal."""
 
 
@@ -311,11 +311,11 @@ def is_refusal(frame: wire.Reply | wire.Failure) -> bool:
     return frame.type_name in {"Overloaded", "NoLeader", "Refused"}
 
 
-def why_unsent(trouble: LiferaftError) -> LiferaftError:
+def unsent_error(failure: LiferaftError) -> LiferaftError:
     """Return the error for a call that was never sent. It implies that nothing was executed."""
-    if type(trouble) is ConnectionLost:
-        trouble = Unreachable(str(trouble))
-    return copy_error(trouble)
+    if type(failure) is ConnectionLost:
+        failure = Unreachable(str(failure))
+    return copy_error(failure)
 
 
 def copy_error(error: LiferaftError) -> LiferaftError:
@@ -355,17 +355,17 @@ class CallerCalls(Generic[WaiterT]):
         """
         self.state = State.DOWN
         self.object_name = object_name
-        self.trouble: LiferaftError = Unreachable("no connection was made yet")
-        self.is_trouble_lasting = False
+        self.failure: LiferaftError = Unreachable("no connection was made yet")
+        self.is_failure_permanent = False
         self.outgoing: list[CallFrame] = []
         self.answers: list[tuple[PendingCall[WaiterT], Outcome]] = []
         # Calls whose streams received something. The driver empties the list.
         self.progressed: list[PendingCall[WaiterT]] = []
         # Calls by the server to objects of this side. The driver empties the list.
         self.incoming: list[tuple[wire.Frame, bytes]] = []
-        self.session: CallerSession[WaiterT] = CallerSession(session_id)
+        self.session: OutgoingSession[WaiterT] = OutgoingSession(session_id)
         self.round_trip = RoundTrip()
-        self._silence: Final = Silence(timing or Timing())
+        self._liveness: Final = Liveness(timing or Timing())
         self._due: float | None = None
         self._frame_bytes_max = frame_bytes_max
         self._metadata = metadata  # sent with every call
@@ -375,9 +375,9 @@ class CallerCalls(Generic[WaiterT]):
         self._suspended_before = 0.0
 
     @property
-    def heard_at(self) -> float:
+    def received_at(self) -> float:
         """When anything was last received from the server, over any connection."""
-        return self._silence.word_at
+        return self._liveness.any_received_at
 
     # Calls.
 
@@ -390,7 +390,7 @@ class CallerCalls(Generic[WaiterT]):
         deadline: float | None,
         waiter: WaiterT,
         streams: CallStreams | None = None,
-        patience: float | None = None,
+        silence_max: float | None = None,
         metadata: dict[str, str] | None = None,
         object_name: str | None = None,
         exported: list[int] | None = None,
@@ -399,10 +399,10 @@ class CallerCalls(Generic[WaiterT]):
 
         If `arguments` is a tuple, it is encoded here together with the frame. Large buffers in it
         are not copied and must not change before the reply. A call with `streams` is given up when
-        nothing was received from the server for `patience` seconds.
+        nothing was received from the server for `silence_max` seconds.
         """
-        if self.is_trouble_lasting:
-            raise copy_error(self.trouble)
+        if self.is_failure_permanent:
+            raise copy_error(self.failure)
         if self._metadata is not None:
             metadata = {**metadata, **self._metadata} if metadata else self._metadata
         session = self.session
@@ -422,7 +422,7 @@ class CallerCalls(Generic[WaiterT]):
         if len(session.pending) == 1:
             self._suspended_before = self._suspended()
         if streams is not None:
-            call.streams, call.patience = streams, patience
+            call.streams, call.silence_max = streams, silence_max
         if self.state is _BOUND or (self.state is _LEAVING and object_name is not None):
             self.outgoing.append(frame)
             call.sent_count = 1
@@ -430,8 +430,8 @@ class CallerCalls(Generic[WaiterT]):
             call.interval = self.round_trip.interval
             call.resend_at = now + call.interval + travel_time(frame)
             if len(session.pending) == 1:
-                self._silence.ask(now)
-        due = call.due(self._silence.heard_at, is_sending=call.sent_count > 0)
+                self._liveness.ask(now)
+        due = call.due(self._liveness.received_at, is_sending=call.sent_count > 0)
         if due is not None and (self._due is None or due < self._due):
             self._due = due
         return call
@@ -499,40 +499,40 @@ class CallerCalls(Generic[WaiterT]):
         return self._due
 
     def _next_due(self) -> float | None:
-        dues = [
-            call.due(self._silence.heard_at, is_sending=self._is_sending(call))
+        deadlines = [
+            call.due(self._liveness.received_at, is_sending=self._is_sending(call))
             for call in self.session.pending.values()
         ]
         if self.state is not State.DOWN:
-            dues += self._silence_dues()
-            dues += self._connection_dues()
-        return min((due for due in dues if due is not None), default=None)
+            deadlines += self._liveness_deadlines()
+            deadlines += self._connection_dues()
+        return min((due for due in deadlines if due is not None), default=None)
 
-    def _silence_dues(self) -> tuple[float, float]:
+    def _liveness_deadlines(self) -> tuple[float, float]:
         pending = self.session.pending.values()
         is_busy = bool(pending) or not self.state.is_bound
         arrives_at = max((call.arrives_at for call in pending), default=0.0)
-        return self._silence.dues(is_busy=is_busy, arrives_at=arrives_at)
+        return self._liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
     def _connection_dues(self) -> list[float]:
-        """Return when the handshake must continue; defined by `CallerProtocol`."""
+        """Return when the handshake must continue; defined by `OutgoingCalls`."""
         return []
 
     def _expire(self, call: PendingCall[WaiterT]) -> None:
         self.cancel(call)
         if call.streams is not None and call.sent_count and not self.state.is_bound:
-            error: LiferaftError = ConnectionLost(f"{call.method.name}: {self.trouble}")
+            error: LiferaftError = ConnectionLost(f"{call.method.name}: {self.failure}")
         elif call.sent_count:
             error = DeadlineExceeded(
                 f"{call.method.name}: no answer within the deadline; it may have been executed"
             )
         else:
-            error = why_unsent(self.trouble)
+            error = unsent_error(self.failure)
         self.answers.append((call, error))
 
     def _repeat(self, call: PendingCall[WaiterT], now: float) -> None:
         if call.resend_at <= now:
-            if self._silence.is_held_up(now):
+            if self._liveness.is_congested(now):
                 call.resend_at = now + call.interval
             else:
                 self._send_call(call, min(2 * call.interval, RESEND_CAP), now)
@@ -571,7 +571,7 @@ class CallerCalls(Generic[WaiterT]):
             self.answer(call, too_large(call.method.name, call.frame, self._frame_bytes_max))
             return
         self.outgoing.append(call.frame)
-        if call.begun_at < self._silence.begun_at:
+        if call.begun_at < self._liveness.begun_at:
             call.begun_at, call.has_arrived = now, False
         call.sent_count += 1
         call.sent_at = now
@@ -625,7 +625,7 @@ class CallerCalls(Generic[WaiterT]):
         self.send_streams(call, now)
 
     def _leave_when_done(self) -> None:
-        """Leave a server that stops, once it has answered; defined by `CallerProtocol`."""
+        """Leave a server that stops, once it has answered; defined by `OutgoingCalls`."""
 
 
 SUSPENDED_MIN: Final = 1.0
@@ -633,7 +633,7 @@ SUSPENDED_MIN: Final = 1.0
 other."""
 
 
-class CallerProtocol(CallerCalls[WaiterT]):
+class OutgoingCalls(CallerCalls[WaiterT]):
     """The state of a client's connection to one object, including reconnections."""
 
     def __init__(
@@ -641,10 +641,10 @@ class CallerProtocol(CallerCalls[WaiterT]):
         *,
         object_name: str,
         signatures: dict[str, str],
-        draw_session: Callable[[], bytes],
+        new_session_id: Callable[[], bytes],
         timing: Timing | None = None,
         frame_bytes_max: int = FRAME_BYTES_MAX,
-        gives_back: bool = False,
+        is_balanced: bool = False,
         token: str = "",
         metadata: dict[str, str] | None = None,
         calls_back: bool = False,
@@ -653,30 +653,30 @@ class CallerProtocol(CallerCalls[WaiterT]):
         """See `CallerCalls` for `calls_back` and `suspended`."""
         super().__init__(
             object_name=object_name,
-            session_id=draw_session(),
+            session_id=new_session_id(),
             timing=timing,
             frame_bytes_max=frame_bytes_max,
             metadata=metadata,
             calls_back=calls_back,
             suspended=suspended,
         )
-        self.leave: Leave | None = None
+        self.disconnect: Disconnect | None = None
         # How often the server has forgotten its references. The driver resets the flag.
         self.epoch = 0
         self.has_forgotten = False
         self.is_durable = False
         # Set by the driver when another connection has the new calls. Then this one stays LEAVING.
-        self.is_parting = False
+        self.is_draining = False
         self._asked = object_name
         self._signatures = signatures
-        self._draw_session = draw_session
+        self._draw_session = new_session_id
         self._bound_incarnation: bytes | None = None
         # Whether a server may already have opened the session.
         self._has_greeted = False
         self._incarnation = b""
         self._handshake_at = 0.0
         self._handshake_interval = 0.0
-        self._gives_back = gives_back
+        self._gives_back = is_balanced
         self._token = token
 
     # Events that the driver reports.
@@ -691,17 +691,17 @@ class CallerProtocol(CallerCalls[WaiterT]):
             self.session.session_id = self._draw_session()
         self._has_greeted = True
         self.state = State.GREETING
-        self.leave = None
-        if type(self.trouble) is Unreachable:
-            self.trouble = Unreachable("the server does not answer the handshake")
-        self._silence.begin(now)
+        self.disconnect = None
+        if type(self.failure) is Unreachable:
+            self.failure = Unreachable("the server does not answer the handshake")
+        self._liveness.begin(now)
         self._handshake_interval = self.round_trip.interval
-        self._shake_hands(now)
+        self._send_handshake(now)
 
     def attached(self, now: float) -> None:
         """Continue over another connection whose handshake was done elsewhere."""
         self.state = State.BOUND
-        self._silence.begin(now)
+        self._liveness.begin(now)
         for call in list(self.session.pending.values()):
             self._send_call(call, self.round_trip.interval, now)
         self._due = self._next_due()
@@ -711,24 +711,24 @@ class CallerProtocol(CallerCalls[WaiterT]):
         self.state = State.DOWN
         self.outgoing.clear()
         # "No leader" from one node explains more than that another node is down.
-        is_known = isinstance(self.trouble, NoLeader) and isinstance(reason, Unreachable)
-        if not (self.is_trouble_lasting or is_known):
-            self.trouble = reason
-        self._give_back()
+        is_known = isinstance(self.failure, NoLeader) and isinstance(reason, Unreachable)
+        if not (self.is_failure_permanent or is_known):
+            self.failure = reason
+        self._return_unaccepted()
 
-    def _give_back(self) -> None:
+    def _return_unaccepted(self) -> None:
         """End the calls that another server may take, if the driver asked for it."""
         if self._gives_back:
             for call in list(self.session.pending.values()):
-                text = f"{call.method.name}: {self.trouble}"
+                text = f"{call.method.name}: {self.failure}"
                 if not call.sent_count:
                     self.answer(call, Unreachable(text))
                 elif call.may_run_twice and self.state is State.DOWN:
-                    self.answer(call, GivenBack(text))
+                    self.answer(call, Reassignable(text))
 
     def receive(self, frames: list[bytes], now: float) -> None:
         """Process the frames of one socket read; raises `ProtocolError` for an invalid one."""
-        self._silence.hears(now)
+        self._liveness.frame_received(now)
         session = self.session
         for data in frames:
             frame = decode_frame(data)
@@ -746,17 +746,17 @@ class CallerProtocol(CallerCalls[WaiterT]):
 
     def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame arrived, so the server is alive."""
-        self._silence.grows(now)
+        self._liveness.bytes_received(now)
 
-    def set_clogged(self, now: float, *, is_clogged: bool) -> None:
+    def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether sent data waits in a buffer; the transport then detects a dead peer."""
-        self._silence.set_clogged(now, is_clogged=is_clogged)
+        self._liveness.set_sending_paused(now, is_paused=is_paused)
         self._due = self._next_due()
 
     def time_passed(self, now: float) -> None:
         """Handle deadlines, repeat calls, send pings, and leave a silent server."""
         for call in list(self.session.pending.values()):
-            if call.end(self._silence.heard_at) <= now:
+            if call.end(self._liveness.received_at) <= now:
                 self._expire(call)
             elif self._is_sending(call):
                 self._repeat(call, now)
@@ -764,15 +764,15 @@ class CallerProtocol(CallerCalls[WaiterT]):
             self._due = self._next_due()
             return
         if not self.state.is_bound and self._handshake_at <= now:
-            self._shake_hands(now)
-        ping_at, gone_at = self._silence_dues()
+            self._send_handshake(now)
+        ping_at, gone_at = self._liveness_deadlines()
         if gone_at <= now:
-            self._quit(Unreachable("the server no longer answers"))
+            self._disconnect(Unreachable("the server no longer answers"))
         elif ping_at <= now:
             self._ping(now)
         self._due = self._next_due()
 
-    def begin_anew(self, why: str) -> None:
+    def start_new_session(self, why: str) -> None:
         """Start a new session while disconnected. Calls that were sent get `SessionExpired`."""
         assert self.state is State.DOWN
         self._begin_session(why, certain_after=math.inf)
@@ -781,12 +781,12 @@ class CallerProtocol(CallerCalls[WaiterT]):
         """Record that the server has forgotten all references.
 
         Calls that were not sent yet continue if they refer only to objects of this side: see
-        `CallerReferences.forget`.
+        `ConnectionReferences.forget`.
         """
         self.epoch += 1
         self.has_forgotten = True
         for call in list(self.session.pending.values()):
-            if not call.sent_count and call.counts_on_the_host:
+            if not call.sent_count and call.uses_peer_reference:
                 text = f"{call.method.name}: the server changed and has forgotten the references"
                 self.answer(call, Unreachable(text))
 
@@ -797,10 +797,10 @@ class CallerProtocol(CallerCalls[WaiterT]):
         return [] if self.state.is_bound else [self._handshake_at]
 
     def _ping(self, now: float) -> None:
-        self._silence.ping(now, is_busy=bool(self.session.pending))
+        self._liveness.ping(now, is_busy=bool(self.session.pending))
         self._send_if_bound(wire.Ping(self.session.acked_below))
 
-    def _shake_hands(self, now: float) -> None:
+    def _send_handshake(self, now: float) -> None:
         if self.state is State.GREETING:
             name, version = wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION
             frame: wire.Frame = wire.Hello(name, version, self.session.session_id, self._token)
@@ -818,17 +818,19 @@ class CallerProtocol(CallerCalls[WaiterT]):
         if self.state is not State.GREETING:
             return
         if frame.version != wire.PROTOCOL_VERSION:
-            self._quit(ProtocolError(f"the server speaks version {frame.version}"), is_lasting=True)
+            self._disconnect(
+                ProtocolError(f"the server speaks version {frame.version}"), is_permanent=True
+            )
             return
         self._incarnation = frame.incarnation
         self._frame_bytes_max = min(self._frame_bytes_max, frame.frame_bytes_max)
         if self._bound_incarnation not in (None, frame.incarnation) and not self.is_durable:
-            self._host_restarted()
+            self._server_restarted()
         self.state = State.BINDING
         self._handshake_interval = self.round_trip.interval
-        self._shake_hands(now)
+        self._send_handshake(now)
 
-    def _host_restarted(self) -> None:
+    def _server_restarted(self) -> None:
         """End the calls that were sent: the new process does not know them."""
         self._bound_incarnation = None
         self.forget()
@@ -842,10 +844,10 @@ class CallerProtocol(CallerCalls[WaiterT]):
     def _bound(self, frame: wire.Bound, now: float) -> None:
         if self.state is not State.BINDING or frame.asked != self._asked:
             return
-        self.state = State.LEAVING if self.is_parting else State.BOUND
+        self.state = State.LEAVING if self.is_draining else State.BOUND
         self.object_name = frame.object
-        self.is_trouble_lasting = False
-        self.trouble = Unreachable("the connection was lost")
+        self.is_failure_permanent = False
+        self.failure = Unreachable("the connection was lost")
         self.is_durable = frame.is_durable
         self._bound_incarnation = self._incarnation
         for call in list(self.session.pending.values()):
@@ -859,14 +861,14 @@ class CallerProtocol(CallerCalls[WaiterT]):
         if frame.code == wire.EXPIRED:
             self._session_expired(frame.message, now)
         elif frame.code == "mismatch":
-            self._quit(InterfaceMismatch(frame.message), is_lasting=True)
+            self._disconnect(InterfaceMismatch(frame.message), is_permanent=True)
         elif frame.code == "missing":
-            self._quit(NoSuchObject(frame.message), is_lasting=True)
+            self._disconnect(NoSuchObject(frame.message), is_permanent=True)
         else:
             error = our_error(frame.code, frame.message)
-            is_lasting = isinstance(error, Unauthenticated)
+            is_permanent = isinstance(error, Unauthenticated)
             refusal = error if isinstance(error, Refused) else Refused(frame.message)
-            self._quit(refusal, is_lasting=is_lasting)
+            self._disconnect(refusal, is_permanent=is_permanent)
 
     def _failed(self, frame: wire.Failure, now: float) -> None:
         if frame.kind != wire.EXPIRED:
@@ -892,7 +894,7 @@ class CallerProtocol(CallerCalls[WaiterT]):
         )
         self.state = State.DOWN
         self.outgoing.clear()
-        self._quit(Refused(f"the server has forgotten the session: {message}"))
+        self._disconnect(Refused(f"the server has forgotten the session: {message}"))
 
     def _begin_session(self, message: str, *, certain_after: float) -> None:
         """Continue in a new session with each call that was not executed or may run twice.
@@ -902,7 +904,7 @@ class CallerProtocol(CallerCalls[WaiterT]):
         """
         self.forget()
         expired = self.session
-        self.session = CallerSession(self._draw_session())
+        self.session = OutgoingSession(self._draw_session())
         self._bound_incarnation, self._has_greeted = None, False
         for call in expired.pending.values():
             is_plain = call.streams is None and not call.has_references
@@ -918,24 +920,24 @@ class CallerProtocol(CallerCalls[WaiterT]):
         if not (number in pending if number else self.state is State.BINDING):
             return  # a late copy: the call was answered meanwhile
         if frame.address is None:
-            self._quit(
+            self._disconnect(
                 NoLeader(
                     "no leader takes calls at present: too few nodes of the cluster may run or"
                     " reach each other. `liferaft member list` and the nodes' logs tell more"
                 )
             )
         else:
-            self._quit(Unreachable(f"redirected to {frame.address}"), address=frame.address)
+            self._disconnect(Unreachable(f"redirected to {frame.address}"), address=frame.address)
 
     def _goodbye(self, frame: wire.Goodbye, _now: float) -> None:
         kind: type[LiferaftError] = ConnectionLost if self.state.is_bound else Unreachable
         error = ProtocolError if frame.is_final else kind
-        self._quit(error(f"the server ended the connection: {frame.reason}"))
+        self._disconnect(error(f"the server ended the connection: {frame.reason}"))
 
-    def _host_leaves(self, _frame: wire.Leaving, _now: float) -> None:
+    def _server_stopping(self, _frame: wire.Leaving, _now: float) -> None:
         if self.state is State.BOUND:
             self.state = State.LEAVING
-            self._give_back()
+            self._return_unaccepted()
             self._leave_when_done()
 
     @override
@@ -945,44 +947,44 @@ class CallerProtocol(CallerCalls[WaiterT]):
             call.sent_count for call in self.session.pending.values()
         ):
             self._send_if_bound(wire.Goodbye("the server stops", is_final=True))
-            self._quit(ConnectionLost("the server stops"), has_parted=True)
+            self._disconnect(ConnectionLost("the server stops"), is_graceful=True)
 
     def _pong(self, _frame: wire.Pong, _now: float) -> None:
         """Do nothing more: `receive` has recorded that the server answers."""
 
-    def _quit(
+    def _disconnect(
         self,
         reason: LiferaftError,
         *,
         address: str | None = None,
-        is_lasting: bool = False,
-        has_parted: bool = False,
+        is_permanent: bool = False,
+        is_graceful: bool = False,
     ) -> None:
-        self.trouble = reason
-        self.is_trouble_lasting = is_lasting
-        if is_lasting:
+        self.failure = reason
+        self.is_failure_permanent = is_permanent
+        if is_permanent:
             for call in list(self.session.pending.values()):
                 if not call.sent_count:
                     self.answer(call, copy_error(reason))
-        if self.leave is None:
-            self.leave = Leave(reason, address, is_lasting, has_parted)
+        if self.disconnect is None:
+            self.disconnect = Disconnect(reason, address, is_permanent, is_graceful)
 
 
 _INCOMING: Final = frozenset({wire.Call, wire.Cancel, wire.Notify})
 """Frames with which a server calls objects of this side. The driver passes them on."""
 
 _HANDLERS: Final[dict[type, Callable[..., None]]] = {
-    wire.Welcome: CallerProtocol._welcome,  # noqa: SLF001 - the class's own table
-    wire.Bound: CallerProtocol._bound,  # noqa: SLF001
-    wire.Unbound: CallerProtocol._unbound,  # noqa: SLF001
-    wire.Failure: CallerProtocol._failed,  # noqa: SLF001
-    wire.Redirect: CallerProtocol._redirected,  # noqa: SLF001
-    wire.Working: CallerProtocol._working,  # noqa: SLF001
-    wire.Chunk: CallerProtocol._streamed,  # noqa: SLF001
-    wire.Credit: CallerProtocol._streamed,  # noqa: SLF001
-    wire.Pong: CallerProtocol._pong,  # noqa: SLF001
-    wire.Goodbye: CallerProtocol._goodbye,  # noqa: SLF001
-    wire.Leaving: CallerProtocol._host_leaves,  # noqa: SLF001
+    wire.Welcome: OutgoingCalls._welcome,  # noqa: SLF001 - the class's own table
+    wire.Bound: OutgoingCalls._bound,  # noqa: SLF001
+    wire.Unbound: OutgoingCalls._unbound,  # noqa: SLF001
+    wire.Failure: OutgoingCalls._failed,  # noqa: SLF001
+    wire.Redirect: OutgoingCalls._redirected,  # noqa: SLF001
+    wire.Working: OutgoingCalls._working,  # noqa: SLF001
+    wire.Chunk: OutgoingCalls._streamed,  # noqa: SLF001
+    wire.Credit: OutgoingCalls._streamed,  # noqa: SLF001
+    wire.Pong: OutgoingCalls._pong,  # noqa: SLF001
+    wire.Goodbye: OutgoingCalls._goodbye,  # noqa: SLF001
+    wire.Leaving: OutgoingCalls._server_stopping,  # noqa: SLF001
 }
 
 GONE_AFTER: Final = 10.0
@@ -991,7 +993,7 @@ longer waits for clients that lost their connection. See
 `liferaft.rpc.server.server.RETURN_WITHIN`."""
 
 
-def give_up(protocol: CallerProtocol[WaiterT]) -> list[PendingCall[WaiterT]]:
+def give_up(protocol: OutgoingCalls[WaiterT]) -> list[PendingCall[WaiterT]]:
     """Answer the calls of a server that is gone, and return those that another may execute.
 
     There must be no connection.
@@ -1006,5 +1008,5 @@ def give_up(protocol: CallerProtocol[WaiterT]) -> list[PendingCall[WaiterT]]:
             text = f"the server stopped; {name} may have been executed"
             protocol.answer(call, OutcomeUnknown(text))
         else:
-            protocol.answer(call, Unreachable(f"{name}: {protocol.trouble}"))
+            protocol.answer(call, Unreachable(f"{name}: {protocol.failure}"))
     return left

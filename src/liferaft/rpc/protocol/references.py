@@ -33,12 +33,12 @@ class Releases(Protocol):
 RELEASES: Final = Interface.of(Releases)
 RELEASE: Final = RELEASES.methods["release"]
 
-HOST_LEASE: Final = 60.0
+SERVER_LEASE: Final = 60.0
 """Seconds of silence after which a server drops the references of a client. A connected client
 sends something every five seconds."""
-CALLER_LEASE: Final = 30.0
+CLIENT_LEASE: Final = 30.0
 """Seconds of silence after which a client drops the references of its server. Shorter than
-`HOST_LEASE`, so that a server never forgets references that its client still uses."""
+`SERVER_LEASE`, so that a server never forgets references that its client still uses."""
 
 
 class Target(NamedTuple):
@@ -237,7 +237,7 @@ class ReferenceTable:
         try:
             return method.walk_arguments(values, take)
         except InvalidArgument:
-            self._give_back([number for number, _ in came])
+            self._return_unaccepted([number for number, _ in came])
             raise
 
     def not_taken(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
@@ -248,9 +248,9 @@ class ReferenceTable:
         """
         numbers: list[int] = []
         method.walk_arguments(values, lambda _, number: numbers.append(number))
-        self._give_back(numbers)
+        self._return_unaccepted(numbers)
 
-    def _give_back(self, numbers: list[int]) -> None:
+    def _return_unaccepted(self, numbers: list[int]) -> None:
         with self._lock:
             for number in numbers:
                 count = self._counts.get(number)

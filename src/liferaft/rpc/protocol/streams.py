@@ -5,8 +5,8 @@
 - `StreamReader` and `send_all` are used by both ends.
 - `StreamedCall` is a call with streams at the end that makes it. The user gets a `ResultStream`, or
   a `BlockingStream` or `BridgedStream` if the connection is on another event loop.
-- `HostedStreams` is the same call at the end that serves it.
-- `LaterStream` is the result of a call that starts later, for example after its interceptors.
+- `ServedStreams` is the same call at the end that serves it.
+- `DeferredStream` is the result of a call that starts later, for example after its interceptors.
 """
 
 import asyncio
@@ -427,11 +427,11 @@ def _next(items: Iterator[Any]) -> Any:
 
 SILENCE_MAX: Final = 60.0
 """Seconds of silence after which the streams of a client are given up."""
-LOOK_INTERVAL: Final = 10.0
+CHECK_INTERVAL: Final = 10.0
 """Seconds between checks whether the client is still active."""
 
 
-class HostedStreams:
+class ServedStreams:
     """The streams of a running call, at the end that serves it. Lives on the server's loop.
 
     Methods that are awaited get and return async iterators. Blocking methods get iterators that
@@ -439,8 +439,8 @@ class HostedStreams:
     worker threads, a few items at a time, so that it occupies no thread while the client has
     enough.
 
-    `request` returns the request to which frames are sent, and `heard_at` when the client was last
-    active. If that is too long ago, `give_up` is called. Each stream buffers at most `window`
+    `request` returns the request to which frames are sent, and `received_at` when the client was
+    last active. If that is too long ago, `give_up` is called. Each stream buffers at most `window`
     bytes. `is_called_back` is True on a client that serves a call of its server.
     """
 
@@ -449,7 +449,7 @@ class HostedStreams:
         signature: MethodSignature,
         *,
         request: Callable[[], Request],
-        heard_at: Callable[[], float],
+        received_at: Callable[[], float],
         give_up: Callable[[LiferaftError], None],
         window: int,
         is_called_back: bool = False,
@@ -463,7 +463,7 @@ class HostedStreams:
         self._signature = signature
         self._sign = -1 if is_called_back else 1
         self._request = request
-        self._heard_at = heard_at
+        self._received_at = received_at
         self._give_up = give_up
         self._loop = asyncio.get_running_loop()
         self._progress = Progress()
@@ -551,11 +551,11 @@ class HostedStreams:
             self._timer.cancel()
         now = self._loop.time()
         due = self._streams.due()
-        at = now + LOOK_INTERVAL if due is None else min(max(due, now), now + LOOK_INTERVAL)
-        self._timer = self._loop.call_at(at, self._look)
+        at = now + CHECK_INTERVAL if due is None else min(max(due, now), now + CHECK_INTERVAL)
+        self._timer = self._loop.call_at(at, self._check_client)
 
-    def _look(self) -> None:
-        if self._loop.time() - self._heard_at() > SILENCE_MAX:
+    def _check_client(self) -> None:
+        if self._loop.time() - self._received_at() > SILENCE_MAX:
             self._give_up(ConnectionLost("nothing was received from the client for too long"))
         self._flush()
 
@@ -584,7 +584,7 @@ class BlockingReader(Iterator[Any]):
 
 
 async def run_streaming(
-    streams: HostedStreams,
+    streams: ServedStreams,
     call: Callable[[], Any],
     *,
     job: Job,
@@ -697,17 +697,17 @@ Follow = Callable[[Callable[[], StartedStream]], Awaitable[None]]
 """Starts a call, passes its items on, and returns when it has ended, or raises its exception."""
 
 
-def cannot_be_made_again() -> ConfigurationError:
+def not_repeatable() -> ConfigurationError:
     """Return the error for an interceptor that repeats a call with streams."""
     return ConfigurationError("a call with a stream has begun: it cannot be made again")
 
 
-def begin_later(
+def start_deferred(
     begin: Callable[[Follow], Awaitable[Any]],
     *,
     tasks: Tasks,
     is_closed: Callable[[], bool],
-) -> "LaterStream":
+) -> "DeferredStream":
     """Return the stream of a call that `begin` starts in a new task, one of `tasks`.
 
     `is_closed` tells whether the task was cancelled because the stub was closed.
@@ -716,7 +716,7 @@ def begin_later(
 
     async def follow(start: Callable[[], StartedStream]) -> None:
         if items.done():
-            raise cannot_be_made_again()
+            raise not_repeatable()
         started = start()
         items.set_result(started.reader())
         try:
@@ -727,7 +727,7 @@ def begin_later(
 
     call = spawn(begin(follow), tasks)
     call.add_done_callback(functools.partial(_ended, items, is_closed))
-    return LaterStream(call, items)
+    return DeferredStream(call, items)
 
 
 def spawn(work: Awaitable[Any], tasks: Tasks) -> "asyncio.Future[Any]":
@@ -758,7 +758,7 @@ def _ended(
         items.exception()  # marks it as retrieved; the reader raises it, if there is one
 
 
-class LaterStream(AsyncIterator[Any]):
+class DeferredStream(AsyncIterator[Any]):
     """The result of a call that starts later: after its interceptors, or when a server is found.
 
     The call is cancelled when this object is deleted, so the call's task must not refer to it.
@@ -768,7 +768,7 @@ class LaterStream(AsyncIterator[Any]):
         self._call = call
         self._items = items
 
-    def reader(self) -> "LaterStream":
+    def reader(self) -> "DeferredStream":
         """See `StartedStream`."""
         return self
 

@@ -18,7 +18,7 @@ from liferaft.rpc.protocol.interception import Interceptor
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
-from liferaft.rpc.server.directory import host_directory
+from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.transport.address import Address
 from liferaft.transport.base import Network
@@ -140,7 +140,7 @@ class CalleeStub:
             limits=self._limits,
             tokens=self._tokens,
         )
-        host_directory(server)
+        serve_directory(server)
         for name, dispatcher in list(self._dispatchers.items()):
             if dispatcher.session_count:
                 # After a restart clients start new sessions, so the old ones are dropped.

@@ -51,7 +51,7 @@ class ServerDirectory:
         return plain
 
 
-def host_directory(server: Server) -> None:
+def serve_directory(server: Server) -> None:
     """Add a directory to the server. It also lists objects that are added later."""
     dispatcher = ObjectDispatcher(ServerDirectory(server), Interface.of(Directory), threads=0)
     server.host(DIRECTORY_OBJECT, dispatcher)

@@ -55,7 +55,7 @@ SWEEP_INTERVAL: Final = 5.0
 
 
 TOO_MANY: Final = "it has too many connections"
-TURN_AWAY_WITHIN: Final = 0.1
+REJECT_WITHIN: Final = 0.1
 """Seconds; closing a TLS connection waits for the client, and the file descriptor is needed."""
 RESERVED_MAX: Final = 64
 """Connections in addition to those of clients: for handshakes, and reserved objects."""
@@ -178,7 +178,7 @@ class Server:
         self.is_draining = True
         leaving = encode(wire.Leaving())
         until = self.loop.time() + timeout
-        while self._is_waited_for() and (left := until - self.loop.time()) > 0:
+        while self._has_clients() and (left := until - self.loop.time()) > 0:
             for served in list(self._transports):
                 if served not in self._greeting:
                     served.send(leaving)
@@ -186,14 +186,14 @@ class Server:
             # Until the next connection ends, or `Leaving` must be repeated.
             await _wait_at_most(self._connection_ended, min(left, LEAVING_INTERVAL))
 
-    def _is_waited_for(self) -> bool:
+    def _has_clients(self) -> bool:
         """Whether a client is connected, or lost its connection recently."""
         since = self.loop.time() - RETURN_WITHIN
         return len(self._transports) > len(self._greeting) or any(
             each.is_missed(since) for each in self.dispatchers.values()
         )
 
-    def turns_away(self, session: bytes, dispatcher: Dispatcher) -> bool:
+    def refuses(self, session: bytes, dispatcher: Dispatcher) -> bool:
         """Whether a session is refused because the server is draining and does not know it."""
         return self.is_draining and not dispatcher.may_come_back(session)
 
@@ -207,7 +207,7 @@ class Server:
         listener, self._listener = self._listener, None
         assert self._sweeper is not None
         self._sweeper.cancel()
-        self._tell_warnings()
+        self._log_omitted_warnings()
         await listener.close()
         tasks = list(self._tasks)
         for task in tasks:
@@ -249,7 +249,7 @@ class Server:
         self._dropped.pop(served, None)
         self._connection_ended.set()
 
-    def take_place(self, served: "ServedConnection", name: str) -> None:
+    def count_client(self, served: "ServedConnection", name: str) -> None:
         """Count the connection as a client's, unless the object `name` is reserved.
 
         Raises `Overloaded` if there are too many clients.
@@ -288,7 +288,7 @@ class Server:
         if self._warnings <= WARNINGS_MAX:
             logger.warning("%s: %s; its connection is closed", ascii(peer), ascii(what))
 
-    def _tell_warnings(self) -> None:
+    def _log_omitted_warnings(self) -> None:
         left_out, self._warnings = self._warnings - WARNINGS_MAX, 0
         if left_out > 0:
             logger.warning("%s: %d more warnings like these were left out", self.address, left_out)
@@ -300,7 +300,7 @@ class Server:
         places = self._clients_max + self._reserved_max
         if len(self._transports) >= places and not self._make_room():
             self.warn(transport.peer, "there are too many connections")
-            self._turn_away(transport)
+            self._reject(transport)
             return
         served = ServedConnection(self, transport)
         self._transports[served] = self._greeting[served] = None
@@ -319,23 +319,23 @@ class Server:
         self.forget(oldest)
         self._dropped[oldest] = None
         oldest.end(TOO_MANY, is_final=False)
-        self._turn_away(oldest.transport)
+        self._reject(oldest.transport)
         return True
 
-    def _turn_away(self, transport: Transport) -> None:
+    def _reject(self, transport: Transport) -> None:
         """Send the reason, and close the connection soon even if the client does not read it."""
         if not transport.is_closed:
             transport.send(encode(wire.Goodbye(TOO_MANY, is_final=False)))
             transport.close()
-        self.loop.call_later(TURN_AWAY_WITHIN, transport.abort)
+        self.loop.call_later(REJECT_WITHIN, transport.abort)
 
     def _sweep(self) -> None:
-        self._tell_warnings()
+        self._log_omitted_warnings()
         if len(self._clients) < self._clients_max:
             self._refused_clients = 0
         now = self.loop.time()
         for served in list(self._transports):
-            if not served.is_paused and now - served.heard_at > self.limits.silence_max:
+            if not served.is_paused and now - served.received_at > self.limits.silence_max:
                 served.end("nothing was heard for too long", is_final=False)
         self._sweeper = self.loop.call_later(SWEEP_INTERVAL, self._sweep)
 
@@ -362,7 +362,7 @@ class ServedConnection:
     def __init__(self, server: "Server", transport: Transport) -> None:
         loop = server.loop
         self.transport = transport
-        self.heard_at = loop.time()
+        self.received_at = loop.time()
         self.is_paused = False
         self.in_flight: dict[int, None] = {}
         self.session: bytes | None = None
@@ -388,7 +388,7 @@ class ServedConnection:
         """See `Receiver`."""
         if self._is_ended:
             return
-        self.heard_at = now = self._server.loop.time()
+        self.received_at = now = self._server.loop.time()
         try:
             for data in frames:
                 frame = decode_frame(data)
@@ -410,7 +410,7 @@ class ServedConnection:
 
     def bytes_received(self) -> None:
         """See `Receiver`."""
-        self.heard_at = self._server.loop.time()
+        self.received_at = self._server.loop.time()
 
     def sending_paused(self) -> None:
         """See `Receiver`. The transport reads nothing meanwhile, and resumes by itself."""
@@ -419,7 +419,7 @@ class ServedConnection:
     def sending_resumed(self) -> None:
         """See `Receiver`."""
         self.is_paused = False
-        self.heard_at = self._server.loop.time()
+        self.received_at = self._server.loop.time()
 
     def end(self, reason: str, *, is_final: bool) -> None:
         """Send a `Goodbye` and close the connection."""
@@ -480,11 +480,11 @@ class ServedConnection:
                 raise Unauthenticated(text)
             name, dispatcher = self._server.find(asked)
             difference = find_difference(frame.signatures, dispatcher)
-            if self._server.turns_away(self.session, dispatcher):
+            if self._server.refuses(self.session, dispatcher):
                 self.end("the server stops", is_final=False)
                 return
             if difference is None:
-                self._server.take_place(self, name)
+                self._server.count_client(self, name)
                 # A late copy of the `Bind` must not open a session that was forgotten meanwhile.
                 is_resumed = frame.is_resumed or asked in self._bound
                 await dispatcher.admit(self.session, is_resumed=is_resumed, send=self.send)

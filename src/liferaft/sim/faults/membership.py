@@ -19,7 +19,7 @@ from liferaft.errors import ChangeRefused, DeadlineExceeded, LiferaftError, Outc
 from liferaft.raft.effects import ConfigurationChanged, Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, NodeId
-from liferaft.rpc.client.connection import CallerConnection
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.chronicle import note
@@ -96,7 +96,7 @@ class Operator:
         self._calls += 1
         host = f"{self._name} {self._calls}"
         creator = CallerStubCreator(Interface.of(NodeAdmin))
-        connection = CallerConnection(
+        connection = ClientConnection(
             [address],
             interface=creator.interface,
             object=ADMIN_OBJECT,
