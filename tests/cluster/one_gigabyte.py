@@ -5,7 +5,7 @@
 The nodes (3 by default) are separate processes with values of 1 KiB that cannot be compressed. The
 leader is asked for its status every few milliseconds. The longest response time is the longest time
 in which it was blocked or had no processor. Times in which the machine itself was paused are
-reported separately (see `onlookers`).
+reported separately (see `latency_probes`).
 """
 
 import asyncio
@@ -24,7 +24,7 @@ import uvloop
 import liferaft
 from liferaft.cluster.admin import NodeAdmin
 from liferaft.ops.processes import LocalCluster, free_addresses
-from tests.cluster.onlookers import Interval, merged, onlooker
+from tests.cluster.latency_probes import Interval, merged, onlooker
 from tools.bench.raft import AsyncKeyValue
 
 VALUE_BYTES = 1024

@@ -26,7 +26,10 @@ async def test_processes_that_depend_on_the_order_of_a_set_stop_with_the_reason(
     tmp_path: Path,
 ) -> None:
     """Three processes have three orders, so no state has a majority, and all nodes stop."""
-    objects, options = ["Careless=tests.cluster.careless:Careless"], ("--compare-interval=0.5",)
+    objects, options = (
+        ["Careless=tests.cluster.nondeterministic:Careless"],
+        ("--compare-interval=0.5",),
+    )
     cluster = LocalCluster(3, objects=objects, directory=tmp_path, options=options)
     async with asyncio.timeout(60), cluster:
         stub = await aconnect(AsyncCareless, cluster.address, timeout=5.0)

@@ -12,7 +12,7 @@ from liferaft.errors import DiskFailed, DiskFull
 from liferaft.raft.effects import ConfigurationChanged
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.settings import Settings
+from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.raft.harness import Cluster as Cores
 

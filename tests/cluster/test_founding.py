@@ -22,9 +22,8 @@ from liferaft.cluster.node import Node
 from liferaft.errors import DataDirectoryError, LiferaftError, Removed, Unreachable
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.loop import run_simulated
-from liferaft.sim.settings import Settings
-from liferaft.sim.world import World
+from liferaft.sim.environment.loop import run_simulated
+from liferaft.sim.world import Settings, World
 from liferaft.storage.backup import restore_backup
 from liferaft.storage.directory import Directory, Founding, Identity, open_directory
 from liferaft.storage.faulty_disk import FaultyDisk

@@ -7,8 +7,8 @@ import pytest
 import liferaft
 from liferaft.errors import InvalidArgument
 from liferaft.recipes.kv import KeyValue
-from liferaft.sim import network
-from liferaft.sim.network import Conditions
+from liferaft.sim.environment import network
+from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 
 SLOW = Conditions(bytes_per_second=1_000_000)

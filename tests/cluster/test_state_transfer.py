@@ -10,7 +10,7 @@ import liferaft
 from liferaft.errors import LiferaftError, RemoteError
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.sim.settings import Settings
+from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 
 

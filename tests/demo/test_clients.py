@@ -2,7 +2,7 @@
 
 from liferaft.demo.client import Added, AddStarted, Completed, Failed, Listed
 from liferaft.demo.clients import Record, Tally
-from liferaft.ops.verdict import Witness
+from liferaft.ops.verification import Witness
 
 
 def test_an_item_without_an_acknowledgement_is_unknown() -> None:

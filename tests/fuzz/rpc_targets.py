@@ -21,7 +21,7 @@ from liferaft.rpc.schema.interface import Interface, oneway, raises
 from liferaft.rpc.server.server import Server
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_failure
-from liferaft.sim.loop import VirtualLoop
+from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.transport.address import parse_address
 from liferaft.transport.frames import FrameSplitter, encode_frame, joined
 from liferaft.transport.memory import MemoryNetwork

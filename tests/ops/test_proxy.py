@@ -13,9 +13,15 @@ import pytest
 
 import liferaft
 from liferaft.errors import AddressError, ConfigurationError
-from liferaft.ops.frame_proxy import FrameProxy
-from liferaft.ops.proxy import HELD_BYTES_MAX, ByteProxy, Conditions
-from liferaft.ops.proxy_control import ByteProxyControl, FrameProxyControl, ProxyControl
+from liferaft.ops.proxy import (
+    HELD_BYTES_MAX,
+    ByteProxy,
+    ByteProxyControl,
+    Conditions,
+    FrameProxy,
+    FrameProxyControl,
+    ProxyControl,
+)
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak
 

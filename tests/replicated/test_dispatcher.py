@@ -16,8 +16,8 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Limits
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
-from liferaft.sim.builtin_workload import AsyncTodo
-from liferaft.sim.loop import run_simulated
+from liferaft.sim.environment.loop import run_simulated
+from liferaft.sim.workloads import AsyncTodo
 from liferaft.sim.world import World
 from liferaft.transport.address import Address
 

@@ -12,7 +12,7 @@ import pytest
 from liferaft.errors import LiferaftError, Overloaded
 from liferaft.raft.config import RaftConfig
 from liferaft.recipes.kv import KeyValue
-from liferaft.sim.settings import Settings
+from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 
 SLOW = Settings(

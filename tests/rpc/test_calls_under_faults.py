@@ -19,7 +19,7 @@ from liferaft.interceptors.retries import retry
 from liferaft.rpc.client.balancing import Balance
 from liferaft.rpc.protocol.interception import Interceptor
 from liferaft.transport.memory import MemoryNetwork
-from tests.rpc.foul_weather import QUIET, foul_weather, leaky
+from tests.rpc.random_faults import QUIET, foul_weather, leaky
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

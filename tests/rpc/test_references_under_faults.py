@@ -21,8 +21,8 @@ from liferaft.interceptors.retries import retry
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.memory import MemoryNetwork
-from tests.rpc.foul_weather import QUIET, TOLD, foul_weather, leaky
 from tests.rpc.objects import connection_of
+from tests.rpc.random_faults import QUIET, TOLD, foul_weather, leaky
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

@@ -21,9 +21,8 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.configuration import encoded
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import query
-from liferaft.sim.network import FAIR, Conditions
-from liferaft.sim.settings import Settings
-from liferaft.sim.world import DATA
+from liferaft.sim.environment.network import FAIR, Conditions
+from liferaft.sim.world import DATA, Settings
 from liferaft.testing.simulated import SimulatedCluster
 
 PATIENCE: Final = 60.0

@@ -4,8 +4,7 @@ import msgspec
 import pytest
 
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.result import SimulationFailed
-from liferaft.sim.run import simulate
+from liferaft.sim.run import SimulationFailed, simulate
 from tests.sim.breakers import BREAKERS, LOAD, PROFILE, Breaker
 from tests.sim.member_breakers import MEMBER_BREAKERS
 from tests.sim.upgrade_breakers import UPGRADE_BREAKERS

@@ -8,14 +8,12 @@ from collections import Counter
 
 import pytest
 
+from liferaft.sim.checks.coverage import MARKS
+from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 from liferaft.sim.faults import membership, upgrades
 from liferaft.sim.faults.schedule import KINDS
-from liferaft.sim.marks import MARKS
-from liferaft.sim.membership import MEMBER_MARKS
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.programs import UPGRADE_MARKS
-from liferaft.sim.result import SimulationResult
-from liferaft.sim.run import simulate
+from liferaft.sim.run import SimulationResult, simulate
 
 SEEDS = 300
 MARKED = 120

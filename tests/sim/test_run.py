@@ -7,11 +7,9 @@ import pytest
 from typing_extensions import override
 
 from liferaft.errors import InvariantViolated
-from liferaft.sim.builtin_workload import BuiltinWorkload
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.result import SimulationFailed
-from liferaft.sim.run import simulate
-from liferaft.sim.workload import Client
+from liferaft.sim.run import SimulationFailed, simulate
+from liferaft.sim.workloads import BuiltinWorkload, Client
 from liferaft.sim.world import World
 
 SHORT = SimulationOptions(seconds=3.0)

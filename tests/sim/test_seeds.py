@@ -1,10 +1,14 @@
-"""Running many seeds gives the results of the single seeds, with any number of processes."""
+"""Running many seeds gives the results of the single seeds, with any number of processes.
+
+Shrinking shortens a failing run that still violates the same property.
+"""
 
 import pytest
 
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.seeds import Outcome, SeedFailure, run_seeds, summarize
-from liferaft.sim.simulator import known_marks
+from liferaft.sim.run import SimulationFailed, known_marks, simulate
+from liferaft.sim.seeds import Outcome, SeedFailure, run_seeds, shrink, summarize
+from tests.sim.breakers import forget_the_vote
 
 SHORT = SimulationOptions(seconds=1.0, profile="network")
 
@@ -27,3 +31,24 @@ def test_a_failed_seed_is_told_and_the_others_count() -> None:
     summary = summarize(7, [failure])
 
     assert (1, False, (failure,)) == (summary.seeds, summary.is_ok, summary.failures)
+
+
+@pytest.mark.slow
+def test_most_faults_turn_out_to_be_needless(monkeypatch: pytest.MonkeyPatch) -> None:
+    forget_the_vote(monkeypatch)
+    options = SimulationOptions(seconds=6.0)
+    with pytest.raises(SimulationFailed) as caught:
+        simulate(0, options)
+    tries: list[int] = []
+
+    shorter, failure = shrink(
+        0, options, caught.value, tries_max=40, on_try=lambda count, _: tries.append(count)
+    )
+
+    assert shorter.keep is not None
+    assert len(shorter.keep) < len(caught.value.steps)
+    assert failure.violated_property == caught.value.violated_property
+    assert len(tries) <= 40
+    with pytest.raises(SimulationFailed) as again:
+        simulate(0, shorter)
+    assert failure.violation == again.value.violation

@@ -1,9 +1,12 @@
-"""Operations on the nodes of a simulated world."""
+"""Operations on the nodes of a simulated world.
+
+Only a minority of disks is damaged at a time, and only data that other nodes hold is lost.
+"""
 
 import asyncio
 
 from liferaft.raft.types import NodeId
-from liferaft.sim.loop import running_loop
+from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
 from tests.sim.worlds import told
 
@@ -32,3 +35,73 @@ def test_who_is_struck_while_it_is_shut_down_was_not_stopped_by_that() -> None:
         assert not await world.shut_down(leader), "nothing runs there any more"
 
     told(story)
+
+
+def followers(world: World, leader: NodeId) -> list[NodeId]:
+    return [node_id for node_id in world.node_ids if node_id != leader]
+
+
+def test_a_majority_of_disks_stays_sound() -> None:
+    async def story(world: World, leader: NodeId) -> None:
+        one, other, third, _ = followers(world, leader)
+        world.damage.add(one, lambda: None)
+        assert not world.damage.can_damage(one), "it is damaged already"
+        assert world.damage.can_damage(other)
+        world.damage.add(other, lambda: None)
+
+        assert [one, other] == world.damage.damaged
+        assert not world.damage.can_damage(third), "of five only two may be"
+        world.damage.mend(one)
+        assert world.damage.can_damage(third)
+
+    told(story, nodes=5)
+
+
+def test_what_was_damaged_is_put_back_last_first() -> None:
+    async def story(world: World, leader: NodeId) -> None:
+        undone: list[int] = []
+        world.damage.add(leader, lambda: undone.append(1))
+        world.damage.add(leader, lambda: undone.append(2), lambda: undone.append(3))
+        world.damage.mend(leader)
+        world.damage.mend(leader)
+
+        assert [3, 2, 1] == undone
+
+    told(story)
+
+
+def test_who_follows_a_leader_that_has_all_of_it_elsewhere_may_forget() -> None:
+    async def story(world: World, leader: NodeId) -> None:
+        one, other = followers(world, leader)
+        await _all_stored(world)
+
+        assert not world.damage.can_forget(leader)
+        assert world.damage.can_forget(one)
+        assert world.damage.can_forget(other), "who forgot before has it all again"
+
+    told(story)
+
+
+def test_nobody_forgets_while_another_is_down_or_damaged() -> None:
+    async def story(world: World, leader: NodeId) -> None:
+        one, other = followers(world, leader)
+        await _all_stored(world)
+        world.damage.add(other, lambda: None)
+        assert not world.damage.can_forget(one)
+        world.damage.mend(other)
+        world.crash(other)
+
+        assert not world.damage.can_forget(one)
+
+    told(story)
+
+
+async def _all_stored(world: World) -> None:
+    """Wait until every node has stored all of the leader's entries and knows them as committed."""
+    async with asyncio.timeout(20.0):
+        while any(  # noqa: ASYNC110 - virtual time
+            core.commit_index != core.last_index
+            or core.statistics().stable_index != world.safety.committed_index
+            for core in world.cores().values()
+        ):
+            await asyncio.sleep(0.05)

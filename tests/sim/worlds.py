@@ -5,9 +5,8 @@ from collections.abc import Awaitable, Callable
 
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.loop import run_simulated
-from liferaft.sim.settings import Settings
-from liferaft.sim.world import World
+from liferaft.sim.environment.loop import run_simulated
+from liferaft.sim.world import Settings, World
 
 
 def told(story: Callable[[World, NodeId], Awaitable[None]], *, nodes: int = 3) -> None:

@@ -22,7 +22,7 @@ import msgspec
 
 from liferaft.errors import DamagedLog, DataDirectoryError
 from liferaft.raft.types import Entry, HardState
-from liferaft.sim.loop import run_simulated
+from liferaft.sim.environment.loop import run_simulated
 from liferaft.storage.directory import Identity, open_directory, segment_path
 from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.storage.log_index import EMPTY

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from liferaft.raft.types import Entry, HardState
-from liferaft.sim.loop import VirtualLoop
+from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.storage.faulty_disk import FaultyDisk, Operation
 from liferaft.storage.recovery import hard_state_follows
 from liferaft.storage.wal import RETRY_INTERVAL, SEAL_AFTER

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from liferaft.errors import ConnectionLost
-from liferaft.sim.loop import VirtualLoop
+from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.transport.address import Address
 from liferaft.transport.leaky import Leak, LeakySocket
 from liferaft.transport.memory import MemoryNetwork

@@ -13,14 +13,12 @@ from rich.console import Console
 from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.ops.hosting import new_event_loop
+from liferaft.ops.node import new_event_loop
 from tools.bench.failover import bench_failover
-from tools.bench.measure import Measurement
-from tools.bench.open_load import Offered
+from tools.bench.load import Measurement, Offered
 from tools.bench.overload import Overload, bench_overload
 from tools.bench.raft import bench_raft
-from tools.bench.report import write_report
-from tools.bench.rpc import bench_idle, bench_rpc, missing_packages
+from tools.bench.rpc import bench_idle, bench_rpc, missing_packages, write_report
 from tools.command_line import run_app
 
 APP: Final = App(

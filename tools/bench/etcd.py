@@ -18,7 +18,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 from liferaft.errors import LiferaftError, Unreachable
-from tools.bench.measure import Measurement
+from tools.bench.load import Measurement
 
 HOST = "127.0.0.1"
 START_SECONDS = 30.0

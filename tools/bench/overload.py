@@ -6,25 +6,52 @@ this load and twice this load are measured in turns.
 
 On a machine with two or more cores, the nodes share one core and the load generator has the others.
 Otherwise a higher load would take CPU time from the nodes.
+
+The commands of `Work` use CPU time.
+With trivial commands, the load generator would be as busy as the cluster.
 """
 
 import asyncio
+import hashlib
 import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
 from liferaft.api import aclose, aconnect
 from liferaft.errors import Overloaded
 from liferaft.ops.processes import LocalCluster
-from tools.bench.measure import measure
-from tools.bench.open_load import Offered, offer
-from tools.bench.work import AsyncWork
+from tools.bench.load import Offered, measure, offer
 from tools.memory import resident_bytes
+
+DIGESTS: Final = 200
+"""The number of digests per command, which take about 0.1 ms in total on each replica."""
+
+
+class Work:
+    """Computes many digests for each command."""
+
+    def __init__(self) -> None:
+        self.digest = b""
+
+    def add(self, data: bytes) -> None:
+        """Update the state with `data`."""
+        digest = self.digest + data
+        for _ in range(DIGESTS):
+            digest = hashlib.sha256(digest).digest()
+        self.digest = digest
+
+
+class AsyncWork(Protocol):
+    """The interface of `Work` for async clients."""
+
+    async def add(self, data: bytes) -> None:
+        """Update the state with `data`."""
+
 
 NODES: Final = 3
 CONNECTIONS: Final = 16
@@ -90,7 +117,7 @@ class Overload(msgspec.Struct, frozen=True):
 
 async def bench_overload(*, rounds: int, seconds: float, size_bytes: int) -> Overload:
     """Find the saturating load, and measure it and twice this load in each of `rounds` rounds."""
-    objects = ["tools.bench.work:Work"]
+    objects = ["tools.bench.overload:Work"]
     async with LocalCluster(NODES, objects=objects) as cluster:
         await cluster.wait_leader()
         with _parted_cores([cluster.pid(node) for node in cluster.nodes]) as is_pinned:

@@ -12,7 +12,7 @@ from liferaft.api import aclose, aconnect
 from liferaft.ops.processes import LocalCluster
 from liferaft.rpc.protocol.reads import Reads, Within
 from tools.bench import etcd
-from tools.bench.measure import Measurement, measure
+from tools.bench.load import Measurement, measure
 
 NODES = 3
 LEASE_CLOCK_ERROR: Final = 0.1

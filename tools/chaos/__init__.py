@@ -1,9 +1,13 @@
 """Fault injection on real processes: `python -m tools.chaos`.
 
 A run starts a local cluster of `liferaft node` processes and client processes that call it through
-`liferaft.connect`, injects faults, and checks the history of all calls. Signals, leaky proxies,
-strace and file systems on loop devices make the faults.
+`liferaft.connect`, injects faults, and checks the history of all calls.
 
-`run` runs rounds of `faults`; `sweep` kills a node at each of its system calls; `power` cuts the
-power of disks; `soak` runs all three. `judge` checks the histories, `report` writes the result.
+- Kinds of run: `run` injects random `faults` in rounds, as set by `options`; `sweep` kills a
+  `single_node` at each of its system calls; `power` cuts the power of disks; `soak` runs all three.
+- Clients: `client_pool` starts the `client` processes. Each writes a `history`, which `checks`
+  verifies.
+- System tools: `strace` makes system calls fail, `loop_disk` is a file system that can lose power,
+  and `requirements` finds out whether this machine supports them.
+- Output: `progress` during the run, `report` after it.
 """

@@ -16,17 +16,16 @@ from rich.console import Console
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from tools.chaos.faults import chosen, skipped
+from tools.chaos.faults.schedule import chosen, skipped
 from tools.chaos.loop_disk import enter_private_mounts
-from tools.chaos.narrator import LiveNarrator, Narrator, PlainNarrator, SilentNarrator
-from tools.chaos.needs import Need, lacking
 from tools.chaos.options import ChaosOptions, checked
-from tools.chaos.points import calls_of
 from tools.chaos.power import PowerCuts, PowerOptions
+from tools.chaos.progress import LiveNarrator, Narrator, PlainNarrator, SilentNarrator
 from tools.chaos.report import Report, doubts_of, sentences
+from tools.chaos.requirements import Need, lacking
 from tools.chaos.run import run_rounds
 from tools.chaos.soak import Soak
-from tools.chaos.sweep import Sweep, SweepOptions
+from tools.chaos.sweep import Sweep, SweepOptions, calls_of
 from tools.command_line import run_app
 
 _DEFAULTS: Final = ChaosOptions()

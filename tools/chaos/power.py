@@ -20,12 +20,11 @@ import msgspec
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.ops.inspection import inspect
 from liferaft.ops.processes import LocalCluster
-from liferaft.ops.verdict import NodeView, Witness, find_problems
+from liferaft.ops.verification import NodeView, Witness, find_problems, inspect
 from liferaft.raft.types import NodeId
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
-from tools.chaos.solo import AsyncTodo
+from tools.chaos.single_node import AsyncTodo
 
 TODO: Final = "Todo=liferaft.recipes.todo:TodoList"
 

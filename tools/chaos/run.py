@@ -13,21 +13,20 @@ from typing import Final, Protocol
 from liferaft import api
 from liferaft.cluster.admin import NodeStatus
 from liferaft.errors import LiferaftError
-from liferaft.ops.inspection import inspect
 from liferaft.ops.processes import LocalCluster
-from liferaft.ops.verdict import PROBLEMS_MAX, NodeView, longest_gap
+from liferaft.ops.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap
 from liferaft.raft.types import NodeId
-from tools.chaos.crew import Crew
-from tools.chaos.faults import chosen, deal, skipped
+from tools.chaos.checks import judge, tally, write_times
+from tools.chaos.client_pool import Crew
+from tools.chaos.faults.context import Fault, Lane, Stage
+from tools.chaos.faults.schedule import chosen, deal, skipped
 from tools.chaos.history import Call, write_history
-from tools.chaos.judge import judge, tally, write_times
 from tools.chaos.loop_disk import LoopDisk
-from tools.chaos.narrator import Narrator, Scene
-from tools.chaos.needs import Need, lacking
 from tools.chaos.options import ChaosOptions, rounds_of
 from tools.chaos.power import save_disks
+from tools.chaos.progress import Narrator, Scene
 from tools.chaos.report import ChaosReport, RoundReport, summed
-from tools.chaos.stage import Fault, Lane, Stage
+from tools.chaos.requirements import Need, lacking
 
 KEYS_HISTORY: Final = "keys.jsonl"
 """The file with all calls on keys of a round, for `liferaft check --model kv`."""

@@ -5,14 +5,13 @@ from typing import Final
 
 import msgspec
 
-from tools.chaos.narrator import Narrator
-from tools.chaos.needs import Need, lacking
 from tools.chaos.options import ChaosOptions
-from tools.chaos.points import ALL, calls_of
 from tools.chaos.power import PowerCuts, PowerOptions, PowerReport
+from tools.chaos.progress import Narrator
 from tools.chaos.report import Report, SoakReport
+from tools.chaos.requirements import Need, lacking
 from tools.chaos.run import run_rounds
-from tools.chaos.sweep import Sweep, SweepOptions, SweepReport
+from tools.chaos.sweep import ALL, Sweep, SweepOptions, SweepReport, calls_of
 
 ROUNDS_SHARE: Final = 0.5
 """The share of the time for rounds. Sweeps and power cuts share the rest."""

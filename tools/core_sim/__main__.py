@@ -6,7 +6,7 @@ from typing import Final
 from cyclopts import App, Parameter
 
 from liferaft.cli.sim import RunOptions, run_simulations
-from liferaft.sim.simulator import Simulator
+from liferaft.sim.run import Simulator
 from tools.command_line import run_app
 from tools.core_sim.marks import known_marks
 from tools.core_sim.options import CoreOptions

@@ -9,7 +9,7 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.effects import ConfigurationChanged, Effect
 from liferaft.raft.events import Event, Received
 from liferaft.raft.types import Configuration, NodeId, Snapshot
-from liferaft.sim.chronicle import Chronicle
+from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.triggers import Moment
 from tools.core_sim.disk import CoreDisk
 from tools.core_sim.marks import Marks
@@ -58,7 +58,7 @@ class Surroundings:
         config: RaftConfig,
         watcher: Watcher,
         marks: Marks,
-        chronicle: Chronicle,
+        fault_log: FaultLog,
         pace: SnapshotPace,
         reads: ReadKind,
     ) -> None:
@@ -68,7 +68,7 @@ class Surroundings:
         self.config: Final = config
         self.watcher: Final = watcher
         self.marks: Final = marks
-        self.chronicle: Final = chronicle
+        self.fault_log: Final = fault_log
         self.pace: Final = pace
         self.reads: Final = reads
         self.machines: Final[list[Machine]] = []
@@ -133,7 +133,7 @@ class Machine:
         assert self.process is None, f"{self.node_id} runs already"
         assert not self.is_retired, f"{self.node_id} was removed"
         self.lives += 1
-        self._around.chronicle.end(self.node_id, "down")
+        self._around.fault_log.end(self.node_id, "down")
         self.process = Process(self, self._around, self._random)
         self._around.watcher.started(self)
 
@@ -145,8 +145,8 @@ class Machine:
         self.trigger = None
         self.deferred.clear()
         self._pauses, self.is_paused = 0, False
-        self._around.chronicle.end(self.node_id, "paused")
-        self._around.chronicle.begin(self.node_id, "down", why)
+        self._around.fault_log.end(self.node_id, "paused")
+        self._around.fault_log.begin(self.node_id, "down", why)
         self.disk.crash()
 
     # Called by the scheduler.
@@ -207,7 +207,7 @@ class Machine:
         """
         self._pauses += 1
         self.is_paused = True
-        self._around.chronicle.begin(self.node_id, "paused", "paused")
+        self._around.fault_log.begin(self.node_id, "paused", "paused")
         return self.lives
 
     def resume(self, life: int) -> None:
@@ -221,7 +221,7 @@ class Machine:
     def resume_all(self) -> None:
         """Undo every pause."""
         self._pauses, self.is_paused = 0, False
-        self._around.chronicle.end(self.node_id, "paused")
+        self._around.fault_log.end(self.node_id, "paused")
         calls, self.deferred = self.deferred, []
         scheduler = self._around.scheduler
         for function, argument in calls:

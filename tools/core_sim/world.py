@@ -3,7 +3,7 @@
 The run depends only on the seed and the options. Its digest covers every event and effect of every
 node, in order.
 
-- After every turn of a node: the safety properties in liferaft.sim.safety.
+- After every turn of a node: the safety properties in liferaft.sim.checks.safety.
 - After some turns, because they are slow: the invariants in liferaft.raft.invariants. These are the
   turns that change a role, and one in `SAMPLED` others.
 - With every answer to a client: linearizability, and that no acknowledged write is lost.
@@ -27,12 +27,11 @@ from liferaft.raft.events import Event
 from liferaft.raft.invariants import Observation, check_state, check_transition
 from liferaft.raft.invariants import observe as look_at
 from liferaft.raft.types import Configuration, Snapshot
-from liferaft.sim.chronicle import Chronicle, FaultSpan
-from liferaft.sim.observer import TurnObserver
+from liferaft.sim.checks.safety import SafetyChecker
+from liferaft.sim.environment.fault_log import FaultLog, FaultSpan
 from liferaft.sim.options import FaultStep, SimulationOptions
-from liferaft.sim.result import SimulationFailed, SimulationResult
-from liferaft.sim.run import undisturbed
-from liferaft.sim.safety import SafetyChecker
+from liferaft.sim.report.events import TurnObserver
+from liferaft.sim.run import SimulationFailed, SimulationResult, undisturbed
 from tools.core_sim.clients import Client, History, Load
 from tools.core_sim.disk import CoreDisk
 from tools.core_sim.faults import ALL_KINDS, FAMILY_OF, counts_of, draw_schedule
@@ -60,19 +59,19 @@ def simulate_core(
     options: SimulationOptions,
     *,
     observers: Sequence[TurnObserver] = (),
-    chronicle: Chronicle | None = None,
+    fault_log: FaultLog | None = None,
 ) -> SimulationResult:
     """Run one cluster of Raft cores under faults, and check its guarantees.
 
-    `chronicle` records the faults. Raises `SimulationFailed` when a guarantee is violated.
+    `fault_log` records the faults. Raises `SimulationFailed` when a guarantee is violated.
     """
-    chronicle = chronicle or Chronicle()
-    world = CoreWorld(seed, options, observers, chronicle)
+    fault_log = fault_log or FaultLog()
+    world = CoreWorld(seed, options, observers, fault_log)
     try:
         with undisturbed():
             return world.run()
     except (InvariantViolated, AssertionError) as violation:
-        chronicle.violated()
+        fault_log.violated()
         raise SimulationFailed(
             seed,
             str(violation) or repr(violation),
@@ -80,7 +79,7 @@ def simulate_core(
             tuple((step.number, step.at) for step in world.schedule),
         ) from violation
     finally:
-        chronicle.finish()
+        fault_log.finish()
 
 
 class CoreWorld:
@@ -91,13 +90,13 @@ class CoreWorld:
         seed: int,
         options: SimulationOptions,
         observers: Sequence[TurnObserver] = (),
-        chronicle: Chronicle | None = None,
+        fault_log: FaultLog | None = None,
     ) -> None:
         nodes, profile = options.nodes, options.profile
         self.seed: Final = seed
         self.scheduler: Final = Scheduler()
-        chronicle = chronicle or Chronicle()
-        chronicle.now = lambda: self.scheduler.now
+        fault_log = fault_log or FaultLog()
+        fault_log.now = lambda: self.scheduler.now
         self.marks: Final[Marks] = no_marks()
         self._seconds = options.seconds
         self._faults: Counter[str] = Counter()
@@ -120,7 +119,7 @@ class CoreWorld:
         lease = None if calm or plan.needs_wild_clocks else draw_lease(self._source("leases"))
         first = Configuration(voters=tuple(f"n{number + 1}" for number in range(nodes)))
         self.safety: Final = SafetyChecker(first)
-        self.around: Final = self._surroundings(first, config, lease, plan, chronicle)
+        self.around: Final = self._surroundings(first, config, lease, plan, fault_log)
         self.machines: Final[list[Machine]] = []
         for _ in range(nodes):
             self._make_machine()
@@ -135,7 +134,7 @@ class CoreWorld:
             [FaultStep(number, step.at, step.kind) for number, step in self._steps.items()]
         )
         self._spans = {step: _span(number, step) for number, step in self._steps.items()}
-        chronicle.faults.extend(self._spans[self._steps[each.number]] for each in self.schedule)
+        fault_log.faults.extend(self._spans[self._steps[each.number]] for each in self.schedule)
         self._player = FaultPlayer(self, ALL_KINDS)
 
     def _surroundings(
@@ -144,7 +143,7 @@ class CoreWorld:
         config: RaftConfig,
         lease: float | None,
         plan: Plan,
-        chronicle: Chronicle,
+        fault_log: FaultLog,
     ) -> Surroundings:
         reads = ReadKind.FOLLOW if plan.may_follow else ReadKind.QUORUM
         return Surroundings(
@@ -154,7 +153,7 @@ class CoreWorld:
             config=replace(plan.applied_to(config), lease_clock_error=lease),
             watcher=self,
             marks=self.marks,
-            chronicle=chronicle,
+            fault_log=fault_log,
             pace=plan.pace,
             reads=reads if lease is None else ReadKind.LEASE,
         )

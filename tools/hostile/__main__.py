@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from liferaft.ops.hosting import new_event_loop
+from liferaft.ops.node import new_event_loop
 from tools.hostile.attacks import ATTACKS, Target
 from tools.hostile.measure import Outcome, attack, measure, serve, table
 

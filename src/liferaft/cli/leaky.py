@@ -7,11 +7,12 @@ from collections.abc import AsyncIterator
 
 from liferaft.api import aserve
 from liferaft.cli.exits import ExitStatus
-from liferaft.ops.frame_proxy import FrameProxy
-from liferaft.ops.proxy import ByteProxy, Conditions
-from liferaft.ops.proxy_control import (
+from liferaft.ops.proxy import (
     CONTROL_OBJECT,
+    ByteProxy,
     ByteProxyControl,
+    Conditions,
+    FrameProxy,
     FrameProxyControl,
     ProxyControl,
     check_bytes_only,

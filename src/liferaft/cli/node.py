@@ -24,7 +24,7 @@ from liferaft.cluster.config import CLUSTER_ID_DEFAULT, NodeConfig, checked, par
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import ConfigurationError
-from liferaft.ops.hosting import Hosting, host_node, new_event_loop
+from liferaft.ops.node import Hosting, host_node, new_event_loop
 from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.replicated.loader import load_objects
 from liferaft.storage.wal import SEGMENT_BYTES
@@ -129,7 +129,7 @@ def node(
         For tests: random seed of --loss, --delay-max and --duplicate.
     control
         For tests: address, such as unix:/tmp/n1.sock, at which other processes can change the
-        faults of this node's connections (liferaft.ops.control.LinkControl).
+        faults of this node's connections (liferaft.ops.network_control.ConnectionControl).
     tls_certificate
         File with the certificate of this node (PEM), which enables TLS. Changes are loaded.
     tls_key

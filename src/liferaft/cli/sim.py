@@ -16,13 +16,12 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from liferaft.sim import shrink as shrinking
 from liferaft.sim.options import Changes, SimulationOptions, checked
-from liferaft.sim.recording import Recording
-from liferaft.sim.result import SimulationFailed, SimulationResult
+from liferaft.sim.report.recording import Recording
+from liferaft.sim.report.timeline import RunSummary
+from liferaft.sim.run import CLUSTERS, SimulationFailed, SimulationResult, Simulator
 from liferaft.sim.seeds import Outcome, SeedFailure, Summary, run_seeds
-from liferaft.sim.simulator import CLUSTERS, Simulator
-from liferaft.sim.timeline import RunSummary
+from liferaft.sim.seeds import shrink as shrink_run
 
 _DEFAULTS: Final = SimulationOptions()
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
@@ -179,7 +178,7 @@ def _recorded(
     """Run the seed, and finish the recording also after a violation."""
     try:
         result = simulator.run(
-            seed, options, observers=recording.observers, chronicle=recording.chronicle
+            seed, options, observers=recording.observers, fault_log=recording.fault_log
         )
     except SimulationFailed as failure:
         recording.finish(RunSummary(seed, failure.command, failure.violation))
@@ -246,7 +245,7 @@ def _shrink(
 ) -> SimulationOptions:
     """Search for a shorter run with the same violation, print it, and return its options."""
     report.print(f"seed {seed}: searching for a shorter run with the same violation ...")
-    shorter, shortest = shrinking.shrink(seed, options, failure, simulator=simulator)
+    shorter, shortest = shrink_run(seed, options, failure, simulator=simulator)
     kept = "all" if shorter.keep is None else str(len(shorter.keep))
     report.print(f"remaining faults: {kept}")
     _print_violation(report, seed, shortest.violation, shortest.command)

@@ -21,7 +21,7 @@ from liferaft.demo.client import (
     decode_report,
 )
 from liferaft.ops.child import ChildProcess
-from liferaft.ops.verdict import Witness
+from liferaft.ops.verification import Witness
 from liferaft.transport.leaky import Leak
 
 FINISH_TIMEOUT: Final = CALL_TIMEOUT + 5.0

@@ -16,9 +16,8 @@ from liferaft.cluster.admin import NodeStatus
 from liferaft.demo.clients import Clients
 from liferaft.demo.display import Display, State
 from liferaft.errors import ConfigurationError
-from liferaft.ops.inspection import inspect
 from liferaft.ops.processes import LocalCluster
-from liferaft.ops.verdict import NodeView, find_problems, longest_gap
+from liferaft.ops.verification import NodeView, find_problems, inspect, longest_gap
 from liferaft.raft.types import NodeId
 from liferaft.transport.leaky import Leak
 

@@ -24,7 +24,7 @@ from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.ops.child import ChildProcess
-from liferaft.ops.control import CONTROL_OBJECT, ConnectionControl
+from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl
 from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.storage.wal import SEGMENT_BYTES

@@ -1,11 +1,13 @@
-"""A TCP proxy that simulates a bad network in front of any server.
+"""Proxies that simulate a bad network in front of a server: `liferaft leaky`.
 
-It forwards bytes, and can delay, throttle, hold back, reset and refuse connections. It cannot lose,
-duplicate or reorder data, because a TCP stream never has such errors. For that, use
-`liferaft.ops.frame_proxy` with liferaft's own protocol.
+`ByteProxy` works with any TCP protocol. It can delay, throttle, hold back, reset and refuse
+connections. It never loses, duplicates or reorders data, because a TCP stream has no such errors.
+It buffers a limited amount and then stops reading, which slows down fast senders as TCP does.
 
-The order of bytes is kept. The proxy buffers a limited amount and then stops reading, so that fast
-senders are slowed down as by TCP.
+`FrameProxy` works only with liferaft's protocol. It loses, delays, duplicates and reorders frames,
+using `liferaft.transport.leaky`.
+
+`ProxyControl` is the remote interface through which another process changes a running proxy.
 """
 
 import asyncio
@@ -15,13 +17,17 @@ import socket
 import struct
 from collections import deque
 from random import Random
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 import msgspec
 
-from liferaft.errors import AddressError, ConfigurationError
+from liferaft.errors import AddressError, ConfigurationError, LiferaftError
+from liferaft.rpc.schema.interface import raises
 from liferaft.transport.address import Address
+from liferaft.transport.base import Listener, Transport
+from liferaft.transport.leaky import Leak, LeakyNetwork, LeakyStatistics
 from liferaft.transport.stream import stop_accepting
+from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tcp import reason_of
 
 READ_BYTES: Final = 64 * 1024
@@ -357,3 +363,259 @@ def _reset(writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
             found.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_AT_CLOSE)
     writer.transport.abort()
+
+
+class FrameProxy:
+    """Forwards connections to another address. `network` determines the faults."""
+
+    def __init__(
+        self, listen: Address, target: Address, *, leak: Leak | None = None, seed: int = 0
+    ) -> None:
+        self._inner = SystemNetwork(is_insecure=True)
+        self.network = LeakyNetwork(self._inner, seed=seed, outgoing=leak, incoming=leak)
+        self.target = target
+        self._listen = listen
+        self._listener: Listener | None = None
+        self._tasks: dict[asyncio.Task[None], None] = {}
+
+    @property
+    def address(self) -> Address:
+        """The address on which it listens, with the actual port after `start`."""
+        return self._listen if self._listener is None else self._listener.address
+
+    async def start(self) -> Self:
+        """Start to listen; raise `AddressError` if the address cannot be used."""
+        self._listener = await self._inner.listen(self._listen, self._accepted)
+        return self
+
+    async def stop(self) -> None:
+        """Stop listening and close all connections. May be called again."""
+        listener, self._listener = self._listener, None
+        if listener is None:
+            return
+        await listener.close()
+        for task in list(self._tasks):
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(list(self._tasks))
+
+    async def __aenter__(self) -> Self:
+        return await self.start()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
+
+    def reset_all(self) -> int:
+        """Close all connections without notice, and return their number."""
+        transports = self.network.transports
+        for transport in transports:
+            transport.abort()
+        return len(transports)
+
+    def statistics(self) -> LeakyStatistics:
+        """Return the number of frames by what happened to them."""
+        return self.network.statistics()
+
+    def _accepted(self, transport: Transport) -> None:
+        task = asyncio.get_running_loop().create_task(self._pass_on(transport))
+        self._tasks[task] = None
+
+        def ended(_: asyncio.Task[None]) -> None:
+            del self._tasks[task]
+            transport.abort()  # the task may have been cancelled before it started
+
+        task.add_done_callback(ended)
+
+    async def _pass_on(self, client: Transport) -> None:
+        try:
+            target = await self.network.connect(self.target)
+        except LiferaftError:
+            client.abort()
+            return
+        ended = asyncio.Event()
+        client.start(_Side(target, ended))
+        target.start(_Side(client, ended))
+        try:
+            await ended.wait()
+        finally:
+            for transport in (client, target):
+                transport.close()
+            for transport in (client, target):
+                await transport.wait_closed()
+
+
+class _Side:
+    """The receiver of one connection, which forwards its frames to the other one."""
+
+    def __init__(self, other: Transport, ended: asyncio.Event) -> None:
+        self._other = other
+        self._ended = ended
+
+    def frames_received(self, frames: list[bytes]) -> None:
+        """See `Receiver`."""
+        for frame in frames:
+            self._other.send(frame)
+
+    def connection_closed(self, reason: LiferaftError | None) -> None:
+        """See `Receiver`."""
+        del reason
+        self._ended.set()
+
+    def bytes_received(self) -> None:
+        """See `Receiver`. Only whole frames are forwarded."""
+
+    def sending_paused(self) -> None:
+        """See `Receiver`. The accepted connection stops reading by itself."""
+
+    def sending_resumed(self) -> None:
+        """See `Receiver`."""
+
+
+CONTROL_OBJECT: Final = "leaky"
+
+
+@raises(ConfigurationError)
+class ProxyControl(Protocol):
+    """The conditions of a proxy, as a remote object. "Up" is the direction to the target."""
+
+    async def set(
+        self,
+        *,
+        delay: float | None = None,
+        jitter: float | None = None,
+        bytes_per_second: float | None = None,
+        loss: float | None = None,
+        duplicate: float | None = None,
+        reorder: float | None = None,
+    ) -> None:
+        """Change the given values, and keep the others.
+
+        Times are in seconds, rates in bytes. `loss`, `duplicate` and `reorder` are probabilities,
+        and available for frames only.
+        """
+
+    async def cut(self, *, up: bool = True, down: bool = True) -> None:
+        """Forward nothing in these directions, while connections seem open."""
+
+    async def heal(self) -> None:
+        """Undo every `cut`."""
+
+    async def reset(self) -> int:
+        """Close all connections, and return their number."""
+
+    async def refuse(self, *, is_refusing: bool = True) -> None:
+        """Reset new connections from now on, or accept them again."""
+
+    async def status(self) -> str:
+        """Return the status as JSON."""
+
+
+class ByteProxyControl:
+    """Implements `ProxyControl` for a `ByteProxy`."""
+
+    def __init__(self, proxy: ByteProxy) -> None:
+        self._proxy = proxy
+
+    async def set(
+        self,
+        *,
+        delay: float | None = None,
+        jitter: float | None = None,
+        bytes_per_second: float | None = None,
+        loss: float | None = None,
+        duplicate: float | None = None,
+        reorder: float | None = None,
+    ) -> None:
+        """See `ProxyControl`."""
+        check_bytes_only(loss=loss, duplicate=duplicate, reorder=reorder)
+        given = {"delay": delay, "jitter": jitter, "bytes_per_second": bytes_per_second}
+        self._change(**{name: value for name, value in given.items() if value is not None})
+
+    async def cut(self, *, up: bool = True, down: bool = True) -> None:
+        """See `ProxyControl`."""
+        self._change(is_cut_up=up, is_cut_down=down)
+
+    async def heal(self) -> None:
+        """See `ProxyControl`."""
+        self._change(is_cut_up=False, is_cut_down=False, is_refusing=False)
+
+    async def reset(self) -> int:
+        """See `ProxyControl`."""
+        return self._proxy.reset_all()
+
+    async def refuse(self, *, is_refusing: bool = True) -> None:
+        """See `ProxyControl`."""
+        self._change(is_refusing=is_refusing)
+
+    async def status(self) -> str:
+        """See `ProxyControl`."""
+        status: ProxyStatus = self._proxy.status()
+        return msgspec.json.encode(status).decode()
+
+    def _change(self, **changes: float | bool) -> None:
+        before = msgspec.structs.asdict(self._proxy.conditions)
+        self._proxy.change(Conditions(**(before | changes)))
+
+
+class FrameProxyControl:
+    """Implements `ProxyControl` for a `FrameProxy`."""
+
+    def __init__(self, proxy: FrameProxy, leak: Leak) -> None:
+        self._proxy = proxy
+        self._leak = leak
+
+    async def set(
+        self,
+        *,
+        delay: float | None = None,
+        jitter: float | None = None,
+        bytes_per_second: float | None = None,
+        loss: float | None = None,
+        duplicate: float | None = None,
+        reorder: float | None = None,
+    ) -> None:
+        """See `ProxyControl`."""
+        given = {
+            "bytes_per_second": bytes_per_second,
+            "loss": loss,
+            "duplicate": duplicate,
+            "reorder": reorder,
+        }
+        changes = {name: value for name, value in given.items() if value is not None}
+        if delay is not None or jitter is not None:
+            least = self._leak.delay_min if delay is None else delay
+            spread = self._leak.delay_max - self._leak.delay_min if jitter is None else jitter
+            changes |= {"delay_min": least, "delay_max": least + spread}
+        self._leak = Leak(**(msgspec.structs.asdict(self._leak) | changes))
+        self._proxy.network.set(outgoing=self._leak, incoming=self._leak)
+
+    async def cut(self, *, up: bool = True, down: bool = True) -> None:
+        """See `ProxyControl`."""
+        self._proxy.network.cut_all(outgoing=up, incoming=down)
+
+    async def heal(self) -> None:
+        """See `ProxyControl`."""
+        self._proxy.network.heal_all()
+
+    async def reset(self) -> int:
+        """See `ProxyControl`."""
+        return self._proxy.reset_all()
+
+    async def refuse(self, *, is_refusing: bool = True) -> None:
+        """See `ProxyControl`."""
+        raise ConfigurationError(f"refuse({is_refusing}) is for proxies of bytes: cut instead")
+
+    async def status(self) -> str:
+        """See `ProxyControl`."""
+        return msgspec.json.encode(self._proxy.statistics()).decode()
+
+
+def check_bytes_only(*, loss: float | None, duplicate: float | None, reorder: float | None) -> None:
+    """Raise `ConfigurationError` for faults that a byte stream cannot have."""
+    for name, value in (("loss", loss), ("duplicate", duplicate), ("reorder", reorder)):
+        if value:
+            raise ConfigurationError(
+                f"{name} is for frames of liferaft's own protocol only (--frames): in a stream of"
+                " bytes TCP repairs what is lost, and a hole would be a broken stream; use a delay,"
+                " a rate, a cut or a reset"
+            )

@@ -12,7 +12,7 @@ import logging
 import random as random_module
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -21,18 +21,68 @@ from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import NodeId
-from liferaft.sim.builtin_workload import BuiltinWorkload
-from liferaft.sim.chronicle import Chronicle
+from liferaft.sim.checks.coverage import MARKS, Coverage
+from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
+from liferaft.sim.environment.fault_log import FaultLog
+from liferaft.sim.environment.loop import run_simulated, running_loop
 from liferaft.sim.faults.membership import draw_changes
 from liferaft.sim.faults.schedule import FaultInjector, draw_schedule
 from liferaft.sim.faults.upgrades import draw_upgrades
-from liferaft.sim.loop import run_simulated, running_loop
-from liferaft.sim.marks import Marks
-from liferaft.sim.observer import TurnObserver
-from liferaft.sim.options import SimulationOptions
-from liferaft.sim.result import SimulationFailed, SimulationResult
-from liferaft.sim.workload import Client, Workload
+from liferaft.sim.options import FaultStep, SimulationOptions, checked
+from liferaft.sim.report.events import TurnObserver
+from liferaft.sim.workloads import BuiltinWorkload, Client, Workload, user_workload
 from liferaft.sim.world import World
+
+
+class SimulationResult(msgspec.Struct, frozen=True):
+    """Statistics of one successful run.
+
+    `faults`, `marks` and `outcomes` are counts by name: of faults, of coverage marks (see
+    `sim.checks.coverage`), and of the clients' operations by their result.
+    """
+
+    seed: int
+    digest: str
+    virtual_seconds: float
+    events: int
+    elections: int
+    applied: int
+    outcomes: dict[str, int]
+    faults: dict[str, int]
+    marks: dict[str, int]
+    schedule: tuple[FaultStep, ...]
+
+    @property
+    def acknowledged(self) -> int:
+        """The number of acknowledged writes that the workload checks individually."""
+        return self.outcomes.get("acknowledged", 0)
+
+
+class SimulationFailed(LiferaftError):
+    """A property was violated.
+
+    `seed`, `violation` and `command` say where, what, and how to repeat the run. `steps` has the
+    number and the time of each fault of the schedule.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        violation: str,
+        command: str,
+        steps: tuple[tuple[int, float], ...] = (),
+    ) -> None:
+        super().__init__(f"seed {seed}: {violation}\nrepeat it: {command}")
+        self.seed = seed
+        self.violation = violation
+        self.command = command
+        self.steps = steps
+
+    @property
+    def violated_property(self) -> str:
+        """The name of the violated property: the text before the first colon of `violation`."""
+        return self.violation.partition(":")[0]
+
 
 _BUFFER_BYTES: Final = 64 * 1024
 """Events are hashed in batches, because a call of the hash function costs more than hashing."""
@@ -117,15 +167,15 @@ def simulate(
     *,
     workload: Callable[[], Workload] = BuiltinWorkload,
     observers: Sequence[TurnObserver] = (),
-    chronicle: Chronicle | None = None,
+    fault_log: FaultLog | None = None,
 ) -> SimulationResult:
-    """Run one cluster under faults and check all properties; `chronicle` records the faults.
+    """Run one cluster under faults and check all properties; `fault_log` records the faults.
 
     Raises `SimulationFailed` if a property is violated, and `ConfigurationError` for invalid
     options.
     """
     options = options or SimulationOptions()
-    simulation = Simulation(seed, options, workload, observers, chronicle)
+    simulation = Simulation(seed, options, workload, observers, fault_log)
     try:
         with undisturbed():
             return run_simulated(simulation.run)
@@ -145,15 +195,15 @@ class Simulation:
         options: SimulationOptions,
         workload: Callable[[], Workload],
         observers: Sequence[TurnObserver] = (),
-        chronicle: Chronicle | None = None,
+        fault_log: FaultLog | None = None,
     ) -> None:
         self._seed = seed
         self._options = options
         self._workload = workload()
         self._digest = TraceDigest()
-        self._marks = Marks()
+        self._marks = Coverage()
         self._observers: tuple[TurnObserver, ...] = (self._digest, self._marks, *observers)
-        self._chronicle = chronicle or Chronicle()
+        self._fault_log = fault_log or FaultLog()
         self._is_over = False
         self._world: World | None = None
         self._burst = options.burst or _drawn_burst(seed, options)
@@ -173,10 +223,10 @@ class Simulation:
         try:
             return await self._run()
         except LiferaftError:
-            self._chronicle.violated()
+            self._fault_log.violated()
             raise
         finally:
-            self._chronicle.finish()
+            self._fault_log.finish()
 
     async def _run(self) -> SimulationResult:
         options = self._options
@@ -185,9 +235,10 @@ class Simulation:
             options.nodes,
             self._workload.objects,
             self._observers,
-            self._chronicle,
+            self._fault_log,
         )
-        self._marks.watch(world)
+        self._marks.watch(world.cores)
+        world.marks = self._marks
         for node_id in world.node_ids:
             await world.start(node_id)
         clients = [Client(world, f"client-{number + 1}") for number in range(options.clients)]
@@ -201,7 +252,7 @@ class Simulation:
         await self._check_end(world, judge)
         for client in (*clients, judge):
             await client.leave()
-        self._chronicle.finish()
+        self._fault_log.finish()
         await world.stop()
         _raise_first(world)
         return self._result(world)
@@ -363,3 +414,55 @@ def _drawn_burst(seed: int, options: SimulationOptions) -> int:
     if options.target or options.profile == "calm":
         return 1
     return random_module.Random(f"{seed} burst").choice((1, 1, 1, 3, 10, 20))
+
+
+class SeedRunner(Protocol):
+    """The signature of `run_seed`."""
+
+    def __call__(
+        self,
+        seed: int,
+        options: SimulationOptions,
+        *,
+        observers: Sequence[TurnObserver] = (),
+        fault_log: FaultLog | None = None,
+    ) -> SimulationResult:
+        """Run one seed."""
+
+
+class Simulator(NamedTuple):
+    """A kind of simulation, given by functions that another process can import by their name.
+
+    `run` runs one seed; `marks` returns the names of all marks that runs with the options can hit.
+    """
+
+    run: SeedRunner
+    marks: Callable[[SimulationOptions], tuple[str, ...]]
+
+
+def run_seed(
+    seed: int,
+    options: SimulationOptions,
+    *,
+    observers: Sequence[TurnObserver] = (),
+    fault_log: FaultLog | None = None,
+) -> SimulationResult:
+    """Simulate a whole cluster; `fault_log` records the faults.
+
+    Raises `SimulationFailed` when a property is violated, and `ConfigurationError` for options that
+    conflict or name something that does not exist.
+    """
+    options = checked(options)
+    if options.target:
+        make = user_workload(options.target, options.workload, options.invariants)
+        return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
+    return simulate(seed, options, observers=observers, fault_log=fault_log)
+
+
+def known_marks(options: SimulationOptions) -> tuple[str, ...]:
+    """Return the names of all marks that a simulation of whole clusters can hit."""
+    return MARKS if options.changes == "no" else (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
+
+
+CLUSTERS: Final = Simulator(run_seed, known_marks)
+"""The simulation of whole clusters."""

@@ -13,11 +13,17 @@ import random as random_module
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from random import Random
 from typing import Final
 
+import msgspec
+from msgspec.structs import replace
+
 from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.node import Node
+from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import (
     DataDirectoryError,
     DiskFailed,
@@ -28,6 +34,7 @@ from liferaft.errors import (
     ReplicaDiverged,
     StorageError,
 )
+from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Effect
 from liferaft.raft.events import Event
@@ -35,21 +42,76 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.node import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
-from liferaft.sim.chronicle import Chronicle, note
-from liferaft.sim.clock import Clock
-from liferaft.sim.damage import DiskDamage
-from liferaft.sim.disk import Mount
-from liferaft.sim.loop import SimulatedHost, running_loop
-from liferaft.sim.marks import Marks
-from liferaft.sim.membership import MembershipTracker
-from liferaft.sim.network import SimulatedNetwork
-from liferaft.sim.observer import TurnObserver
-from liferaft.sim.programs import Programs
-from liferaft.sim.safety import SafetyChecker
-from liferaft.sim.settings import Settings, draw_settings
+from liferaft.sim.checks.coverage import Coverage
+from liferaft.sim.checks.membership import MembershipTracker, Programs
+from liferaft.sim.checks.safety import SafetyChecker
+from liferaft.sim.environment.disk import Mount
+from liferaft.sim.environment.fault_log import FaultLog, note
+from liferaft.sim.environment.loop import Clock, SimulatedHost, running_loop
+from liferaft.sim.environment.network import SimulatedNetwork
+from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.triggers import Trigger, Triggers
 from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.transport.address import Address
+
+SEGMENT_BYTES: Final = 32 * 1024
+"""Small, so that a run uses many segments and needs little memory."""
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """The configuration that all nodes of a world share; see `NodeConfig`."""
+
+    raft: RaftConfig = msgspec.field(default_factory=RaftConfig)
+    snapshots: SnapshotPolicy = msgspec.field(default_factory=SnapshotPolicy)
+    segment_bytes: int = SEGMENT_BYTES
+    compare_interval: float = COMPARE_INTERVAL
+
+    def with_leases(self, clock_error: float | None) -> "Settings":
+        """Return a copy with this `RaftConfig.lease_clock_error`; None does not change it."""
+        if clock_error is None:
+            return self
+        return replace(self, raft=replace(self.raft, lease_clock_error=clock_error))
+
+
+def draw_settings(source: Callable[[str], Random]) -> Settings:
+    """Draw the settings of a run; `source` returns the random source for a part of them."""
+    draw = source("snapshots")
+    keep_entries = draw.choice((1, 20, RaftConfig().keep_entries))
+    raft = replace(_draw_raft_config(source("limits")), keep_entries=keep_entries)
+    return Settings(
+        raft=raft,
+        snapshots=_draw_snapshot_policy(draw),
+        compare_interval=source("comparisons").choice((*(COMPARE_INTERVAL,) * 3, 1.0)),
+    )
+
+
+def _draw_raft_config(draw: Random) -> RaftConfig:
+    """Return the default configuration, or one with small limits."""
+    if draw.random() < 0.4:
+        return RaftConfig()
+    append_bytes_max = draw.choice((512, 4096, 65536))
+    return RaftConfig(
+        append_bytes_max=append_bytes_max,
+        inflight_messages_max=draw.choice((1, 2, 8)),
+        inflight_bytes_max=draw.choice((1, 4)) * append_bytes_max,
+        tail_bytes_max=draw.choice((1, 2048, 16384)),
+        uncommitted_bytes_max=draw.choice((1, 8)) * append_bytes_max,
+        apply_bytes_max=draw.choice((1, 1024, 65536)),
+        read_bytes_max=draw.choice((1, 1024, 65536)),
+    )
+
+
+def _draw_snapshot_policy(draw: Random) -> SnapshotPolicy:
+    """Return the default policy, with which short runs have no snapshots, or one with many."""
+    if draw.random() < 0.2:
+        return SnapshotPolicy()
+    return SnapshotPolicy(
+        entries=draw.choice((5, 30, 150)),
+        log_bytes=draw.choice((2_000, 100_000)),
+        ratio=draw.choice((0.0, 1.0)),
+        fetch_bytes_per_second=draw.choice((2_000, 100_000, 64_000_000)),
+    )
+
 
 DISK_LATENCY_MIN: Final = 0.0005
 DISK_LATENCY_MAX: Final = 0.002
@@ -74,7 +136,7 @@ class World:
         node_count: int,
         objects: Callable[[], Mapping[str, object]],
         observers: Sequence[TurnObserver] = (),
-        chronicle: Chronicle | None = None,
+        fault_log: FaultLog | None = None,
         *,
         settings: Settings | None = None,
         lease_clock_error: float | None = None,
@@ -85,7 +147,7 @@ class World:
         self.nodes: Final[dict[NodeId, Node]] = {}
         self.counts: Final[Counter[str]] = Counter()
         self.violations: Final[list[Exception]] = []
-        self.chronicle: Final = chronicle or Chronicle()
+        self.fault_log: Final = fault_log or FaultLog()
         self.machines: Final[dict[NodeId, SimulatedHost]] = {}
         self.disk_latency_max: Final[dict[NodeId, float]] = {}
         self.disks: Final[dict[NodeId, FaultyDisk]] = {}
@@ -93,7 +155,7 @@ class World:
         self.settings: Final = settings.with_leases(lease_clock_error)
         self._objects = objects
         self.instances: Final[dict[NodeId, Mapping[str, object]]] = {}
-        self.marks = Marks()
+        self.marks = Coverage()
         self._observers = observers
         self.programs: Final = Programs(self._hit)
         self._lives: Counter[NodeId] = Counter()
@@ -189,12 +251,12 @@ class World:
             del self.nodes[node_id]
             if not isinstance(error, StorageError):
                 raise error
-            self.chronicle.begin(node_id, "down", f"it did not start: {error}")
+            self.fault_log.begin(node_id, "down", f"it did not start: {error}")
             self._explain(node_id, error)
             return False
         if self.damage.is_damaged(node_id):
             self.marks.hit("a node starts correctly on a damaged disk")
-        self.chronicle.end(node_id, "down")
+        self.fault_log.end(node_id, "down")
         self._supervisors[node_id] = asyncio.create_task(self._supervise(node_id, node))
         if node.is_running:
             for observer in self._observers:
@@ -239,7 +301,7 @@ class World:
         node = self.nodes.pop(node_id)
         if node.is_running:
             self.members.note_crash(node.driver.core)
-        self.chronicle.begin(node_id, "down", "power cut" if is_power_cut else "killed")
+        self.fault_log.begin(node_id, "down", "power cut" if is_power_cut else "killed")
         note(node_id)
         self._forget_life(node_id)
         self.resume(node_id)
@@ -279,7 +341,7 @@ class World:
         """Stop a node, in any state. It cannot be started until it has stopped completely."""
         node = self.nodes.pop(node_id)
         why = "stopped" if node.failure is None else f"it ended: {node.failure}"
-        self.chronicle.begin(node_id, "down", why)
+        self.fault_log.begin(node_id, "down", why)
         note(node_id)
         self._stopping.append(node_id)
         self._forget_life(node_id)
@@ -291,13 +353,13 @@ class World:
 
     def pause(self, node_id: NodeId) -> None:
         """Stop a node's machine until `resume`. Its clock continues."""
-        self.chronicle.begin(node_id, "paused", "paused")
+        self.fault_log.begin(node_id, "paused", "paused")
         note(node_id)
         running_loop().pause(self.machines[node_id])
 
     def resume(self, node_id: NodeId) -> None:
         """Let a node's machine continue, if it is paused."""
-        self.chronicle.end(node_id, "paused")
+        self.fault_log.end(node_id, "paused")
         running_loop().resume(self.machines[node_id])
 
     async def stop(self) -> None:
@@ -387,7 +449,7 @@ class World:
 
     def violate(self, violation: Exception) -> None:
         """Record a violation. The run ends and reports the first one."""
-        self.chronicle.violated()
+        self.fault_log.violated()
         self.violations.append(violation)
 
     # Faults at moments that are not known in advance.
@@ -485,3 +547,89 @@ class World:
             self.violate(violation)
             raise
         self.triggers.turn(node_id, events, effects)
+
+
+class DiskDamage:
+    """Records which disks are damaged, and limits the damage so that the cluster can survive it.
+
+    The faults in `sim.faults.disk` ask before they damage a disk, and register how to repair it.
+    """
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._damage: dict[NodeId, list[Callable[[], None]]] = {}
+        # The last node that lost its data. No other node may lose its data before it has caught up.
+        self._forgetful: NodeId | None = None
+        self._rolled_back: dict[NodeId, None] = {}
+
+    @property
+    def damaged(self) -> list[NodeId]:
+        """The nodes with damaged disks."""
+        return list(self._damage)
+
+    def is_damaged(self, node_id: NodeId) -> bool:
+        """Return whether a node's disk is damaged and not yet repaired."""
+        return bool(self._damage.get(node_id))
+
+    def add(self, node_id: NodeId, *undo: Callable[[], None]) -> None:
+        """Record that a node's disk is damaged, and how to repair it."""
+        note(node_id)
+        self._damage.setdefault(node_id, []).extend(undo)
+
+    def mend(self, node_id: NodeId) -> None:
+        """Repair all damage to a node's disk."""
+        for undo in reversed(self._damage.pop(node_id, [])):
+            undo()
+
+    def mark_rolled_back(self, node_id: NodeId) -> None:
+        """Record that a node's disk was lost or replaced by an older copy."""
+        self._rolled_back[node_id] = None
+
+    def is_rolled_back(self, node_id: NodeId) -> bool:
+        """Return whether a node's disk was ever lost or replaced by an older copy."""
+        return node_id in self._rolled_back
+
+    def can_damage(self, node_id: NodeId) -> bool:
+        """Return whether a majority of the disks stays undamaged if this one is damaged too."""
+        is_minority = len(self._damage) < self._world.members.failures_max
+        return node_id not in self._damage and is_minority
+
+    def can_forget(self, node_id: NodeId) -> bool:
+        """Return whether a node may lose all its data without harm to the cluster.
+
+        This is the case when all other nodes follow one leader in one term, and have stored all
+        entries of that leader, and these are committed. Then no acknowledged entry needs this
+        node's copy, and no candidate needs its vote in an old term. No removed node may still run
+        without knowing of its removal, because it could win an election with a forgotten vote.
+        """
+        world = self._world
+        if node_id not in world.node_ids or (
+            set(world.members.committed.retired) & set(world.node_ids)
+        ):
+            return False
+        if world.members.first.voters == (node_id,):
+            return False  # it would start as a cluster of one node
+        is_safe = not self._damage and self._has_all_elsewhere(node_id)
+        if is_safe:
+            self._forgetful = node_id
+        return is_safe
+
+    def _has_all_elsewhere(self, node_id: NodeId) -> bool:
+        world = self._world
+        cores = world.cores()
+        leader_id = world.leader()
+        if leader_id in (None, node_id) or set(cores) != set(world.node_ids):
+            return False
+        assert leader_id is not None
+        leader = cores[leader_id]
+        if self._forgetful in cores and self._forgetful != node_id:
+            forgetful = cores[self._forgetful].statistics()
+            if forgetful.stable_index < leader.commit_index:
+                return False  # the last node that lost its data has not caught up
+        is_safe = leader.commit_index == leader.last_index and all(
+            (core.leader, core.current_term) == (leader_id, leader.current_term)
+            and core.statistics().stable_index == core.last_index == leader.last_index
+            for other, core in cores.items()
+            if other != node_id
+        )
+        return is_safe and cores[node_id].current_term <= leader.current_term

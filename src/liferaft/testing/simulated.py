@@ -19,10 +19,9 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.reads import Reads, view_metadata, view_suffix
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.loop import VirtualLoop
+from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.sim.run import behind
-from liferaft.sim.settings import Settings
-from liferaft.sim.world import World
+from liferaft.sim.world import Settings, World
 
 ResultT = TypeVar("ResultT")
 

@@ -20,8 +20,8 @@ from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.frames import Cancel, Chunk
 from liferaft.transport.base import Network
 from liferaft.transport.memory import MemoryNetwork
-from tests.rpc.foul_weather import QUIET, TOLD, foul_weather, leaky
 from tests.rpc.objects import connection_of
+from tests.rpc.random_faults import QUIET, TOLD, foul_weather, leaky
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 

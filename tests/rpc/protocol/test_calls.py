@@ -9,7 +9,7 @@ from liferaft.rpc.protocol.retransmission import travel_time
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
-from tests.rpc.hand import INCREMENT, VALUE, Hand
+from tests.rpc.manual_client import INCREMENT, VALUE, Hand
 
 
 def test_what_goes_with_every_call_goes_beside_what_one_call_has() -> None:

@@ -16,7 +16,7 @@ from liferaft.errors import (
 from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, State
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode_expired, encode_raised
-from tests.rpc.hand import INCREMENT, INTERFACE, ONE, OTHER, VALUE, Hand
+from tests.rpc.manual_client import INCREMENT, INTERFACE, ONE, OTHER, VALUE, Hand
 
 
 def test_the_handshake_greets_binds_and_then_sends_what_waited() -> None:

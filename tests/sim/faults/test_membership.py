@@ -9,14 +9,12 @@ import pytest
 from liferaft.cluster.admin import NodeAdmin
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.builtin_workload import AsyncTodo
+from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.faults.membership import DEEDS, KINDS, Operator, draw_changes
-from liferaft.sim.loop import run_simulated
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import behind, simulate
-from liferaft.sim.settings import Settings
-from liferaft.sim.workload import Client
-from liferaft.sim.world import World
+from liferaft.sim.workloads import AsyncTodo, Client
+from liferaft.sim.world import Settings, World
 
 
 def test_a_seed_s_other_faults_are_what_they_are_without_changes() -> None:

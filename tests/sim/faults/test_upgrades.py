@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from liferaft.cluster.envelope import LEVEL
 from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Configuration
+from liferaft.sim.checks.coverage import MARKS
+from liferaft.sim.checks.membership import UPGRADE_MARKS, Programs
 from liferaft.sim.faults.upgrades import KINDS, draw_upgrades
-from liferaft.sim.marks import MARKS
 from liferaft.sim.options import PROFILES, SimulationOptions
-from liferaft.sim.programs import UPGRADE_MARKS, Programs
 from liferaft.sim.run import simulate
 
 THREE = Configuration(("n1", "n2", "n3"), learners=("n4",))

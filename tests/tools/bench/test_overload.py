@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from liferaft.errors import DeadlineExceeded, Overloaded, Unreachable
-from tools.bench.open_load import Offered, offer
+from tools.bench.load import Offered, offer
 from tools.bench.overload import Overload, Round, bench_overload
 
 

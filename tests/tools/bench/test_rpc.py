@@ -5,9 +5,8 @@ from pathlib import Path
 import pytest
 
 from tools.bench import rpc
-from tools.bench.measure import Measurement
-from tools.bench.report import write_report
-from tools.bench.rpc import CONTENDERS, Idle, bench_idle, bench_rpc, missing_packages
+from tools.bench.load import Measurement
+from tools.bench.rpc import CONTENDERS, Idle, bench_idle, bench_rpc, missing_packages, write_report
 
 pytestmark = pytest.mark.processes
 

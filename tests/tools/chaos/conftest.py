@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tools.chaos.loop_disk import enter_private_mounts
-from tools.chaos.needs import Need, lacking
+from tools.chaos.requirements import Need, lacking
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

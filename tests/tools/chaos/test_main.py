@@ -13,8 +13,8 @@ from rich.console import Console
 
 from liferaft.cluster.admin import NodeStatus
 from tests.running import children_of, output_of, running
-from tools.chaos.faults import FAULTS, chosen, skipped
-from tools.chaos.narrator import LiveNarrator, Scene
+from tools.chaos.faults.schedule import FAULTS, chosen, skipped
+from tools.chaos.progress import LiveNarrator, Scene
 
 CHAOS = (sys.executable, "-m", "tools.chaos")
 TIMEOUT = 280.0

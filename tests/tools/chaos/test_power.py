@@ -12,7 +12,7 @@ from liferaft.recipes.todo import Item
 from tools.chaos.loop_disk import LoopDisk
 from tools.chaos.power import PowerCuts, PowerOptions, PowerReport, Writers, cut_power
 
-LYING = "Todo=tests.tools.chaos.liar:TodoList"
+LYING = "Todo=tests.tools.chaos.no_sync:TodoList"
 
 
 def ignore(_elapsed: float, _sentence: str) -> None:

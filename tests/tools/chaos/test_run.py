@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tools.chaos.narrator import SilentNarrator
 from tools.chaos.options import ChaosOptions
+from tools.chaos.progress import SilentNarrator
 from tools.chaos.run import ChaosRound, chaos_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -30,7 +30,10 @@ async def test_a_node_that_ends_for_no_reason_is_a_violation(tmp_path: Path) -> 
 @pytest.mark.usefixtures("strace", "loop_devices")
 async def test_nodes_that_answer_before_their_disks_have_it_are_found_out(tmp_path: Path) -> None:
     options = ChaosOptions(seconds=0.0, faults=("power-late",))
-    objects = ["Todo=tests.tools.chaos.early:TodoList", "KeyValue=liferaft.recipes.kv:KeyValue"]
+    objects = [
+        "Todo=tests.tools.chaos.early_reply:TodoList",
+        "KeyValue=liferaft.recipes.kv:KeyValue",
+    ]
     async with chaos_cluster(options, tmp_path, objects=objects) as (cluster, disks):
         report = await ChaosRound(options, cluster, disks, SilentNarrator()).run()
 

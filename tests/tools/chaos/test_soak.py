@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from tools.chaos import soak as soak_module
-from tools.chaos.narrator import SilentNarrator
-from tools.chaos.needs import Need
 from tools.chaos.options import ChaosOptions
+from tools.chaos.progress import SilentNarrator
+from tools.chaos.requirements import Need
 from tools.chaos.soak import Soak
 
 

@@ -1,49 +1,49 @@
-"""The chronicle of a simulation of the cores names the faults and the nodes that they hit."""
+"""The fault_log of a simulation of the cores names the faults and the nodes that they hit."""
 
 import re
 
 import msgspec
 import pytest
 
-from liferaft.sim.chronicle import Chronicle
+from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.options import Changes
-from liferaft.sim.result import SimulationFailed
+from liferaft.sim.run import SimulationFailed
 from tests.sim import breakers
 from tools.core_sim.options import CoreOptions
 from tools.core_sim.world import CoreWorld, simulate_core
 
 
-def core_chronicle(kind: str, *, changes: Changes = "no") -> Chronicle:
-    """Return the chronicle of a core simulation whose only fault is of the given kind."""
+def core_chronicle(kind: str, *, changes: Changes = "no") -> FaultLog:
+    """Return the fault_log of a core simulation whose only fault is of the given kind."""
     options = CoreOptions(changes=changes, seconds=4.0)
     for seed in range(100):
         schedule = CoreWorld(seed, options).schedule
         number = next((step.number for step in schedule if step.kind == kind), None)
         if number is not None:
-            chronicle = Chronicle()
+            fault_log = FaultLog()
             alone = msgspec.structs.replace(options, keep=(number,))
-            simulate_core(seed, alone, chronicle=chronicle)
-            if chronicle.faults[0].notes:
-                return chronicle
+            simulate_core(seed, alone, fault_log=fault_log)
+            if fault_log.faults[0].notes:
+                return fault_log
     raise AssertionError(f"no {kind} in so many runs")
 
 
 def test_a_crash_is_told_with_whom_it_struck_and_for_how_long() -> None:
-    chronicle = core_chronicle("crash")
-    (fault,) = chronicle.faults
-    (down,) = chronicle.nodes
+    fault_log = core_chronicle("crash")
+    (fault,) = fault_log.faults
+    (down,) = fault_log.nodes
 
     assert ("crash", "process", [down.node_id]) == (fault.kind, fault.family, fault.notes)
     assert ("down", "crashed") == (down.condition, down.why)
     assert down.end is not None
-    assert chronicle.ended_at is not None
-    assert fault.begin <= down.begin < down.end <= chronicle.ended_at
+    assert fault_log.ended_at is not None
+    assert fault.begin <= down.begin < down.end <= fault_log.ended_at
 
 
 def test_a_pause_is_told_until_its_end() -> None:
-    chronicle = core_chronicle("pause")
-    (fault,) = chronicle.faults
-    (paused,) = chronicle.nodes
+    fault_log = core_chronicle("pause")
+    (fault,) = fault_log.faults
+    (paused,) = fault_log.nodes
 
     assert ("paused", [paused.node_id]) == (paused.condition, fault.notes)
     assert (fault.begin, fault.end) == pytest.approx((paused.begin, paused.end))
@@ -65,30 +65,30 @@ def test_a_node_whose_disk_failed_is_told() -> None:
 
 
 def test_a_node_that_crashes_while_it_is_paused_is_down_alone() -> None:
-    chronicle = Chronicle()
-    world = CoreWorld(1, CoreOptions(), chronicle=chronicle)
+    fault_log = FaultLog()
+    world = CoreWorld(1, CoreOptions(), fault_log=fault_log)
     machine = world.machines[0]
     machine.start()
     machine.pause()
     world.crash(machine, down=1.0)
-    conditions = [(span.condition, span.end is None) for span in chronicle.nodes]
+    conditions = [(span.condition, span.end is None) for span in fault_log.nodes]
 
     assert [("paused", False), ("down", True)] == conditions
 
 
 def test_a_node_that_is_removed_is_told() -> None:
-    chronicle = core_chronicle("remove a node", changes="all")
+    fault_log = core_chronicle("remove a node", changes="all")
 
-    assert ["it was removed"] == [span.why for span in chronicle.nodes]
+    assert ["it was removed"] == [span.why for span in fault_log.nodes]
 
 
 def test_a_broken_promise_is_told_with_its_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     breakers.win_with_a_minority(monkeypatch)
-    chronicle = Chronicle()
+    fault_log = FaultLog()
     with pytest.raises(SimulationFailed, match="won votes"):
-        simulate_core(0, CoreOptions(), chronicle=chronicle)
+        simulate_core(0, CoreOptions(), fault_log=fault_log)
 
-    assert chronicle.violated_at is not None
-    assert chronicle.violated_at == chronicle.ended_at
+    assert fault_log.violated_at is not None
+    assert fault_log.violated_at == fault_log.ended_at

@@ -6,7 +6,7 @@ Otherwise thousands of seeds without a violation would prove nothing.
 import pytest
 
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.result import SimulationFailed
+from liferaft.sim.run import SimulationFailed
 from tests.sim.breakers import Breaker
 from tests.tools.core_sim import change_breakers
 from tests.tools.core_sim.breakers import BREAKERS, DEFAULT, SEARCH

@@ -5,8 +5,8 @@ import random as random_module
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from liferaft.sim.chronicle import note
-from liferaft.sim.loop import running_loop
+from liferaft.sim.environment.fault_log import note
+from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
 
 

@@ -21,7 +21,7 @@ from typing import Final
 from liferaft.raft.effects import Effect, Persist
 from liferaft.raft.events import Event
 from liferaft.raft.types import NodeId
-from liferaft.sim.chronicle import note
+from liferaft.sim.environment.fault_log import note
 from liferaft.sim.faults.process import await_power_cut, restart
 from liferaft.sim.triggers import Trigger
 from liferaft.sim.world import DATA, World

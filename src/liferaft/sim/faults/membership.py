@@ -22,8 +22,8 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
-from liferaft.sim.chronicle import note
-from liferaft.sim.network import Undo
+from liferaft.sim.environment.fault_log import note
+from liferaft.sim.environment.network import Undo
 from liferaft.sim.options import FaultStep, SimulationOptions
 from liferaft.sim.triggers import CHANGE_MOMENTS, Trigger, turns_after
 from liferaft.sim.world import World

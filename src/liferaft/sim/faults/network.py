@@ -9,7 +9,7 @@ from typing import Final
 from liferaft.raft.effects import Apply, Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import NodeId
-from liferaft.sim.network import Conditions, Undo
+from liferaft.sim.environment.network import Conditions, Undo
 from liferaft.sim.world import World
 
 Direction = tuple[str, str]

@@ -9,7 +9,7 @@ from liferaft.raft.effects import Effect, Persist, ReadReady
 from liferaft.raft.events import Event, Received
 from liferaft.raft.messages import RequestVoteReply
 from liferaft.raft.types import NodeId
-from liferaft.sim.chronicle import note
+from liferaft.sim.environment.fault_log import note
 from liferaft.sim.triggers import Trigger
 from liferaft.sim.world import DISK_LATENCY_MIN, World
 

@@ -2,7 +2,7 @@
 
 The schedule is drawn before the run. Each step has its own random source, derived from the seed and
 the number of the step, starts at its own time and undoes itself. So a run can be repeated with only
-some of its steps, and these behave as before. `sim.shrink` uses this to find a short run with the
+some of its steps, and these behave as before. `sim.seeds` uses this to find a short run with the
 same failure.
 
 `KINDS` has all faults. The profile of a run selects families of them.
@@ -97,7 +97,7 @@ class FaultInjector:
         if len(self._world.node_ids) < 2 and step.kind in network.KINDS:
             return  # a single node has no connections to other nodes
         draw = random_module.Random(f"{self._world.seed} fault {step.number}")
-        with self._world.chronicle.fault(step.number, step.kind, _family_of(step.kind)):
+        with self._world.fault_log.fault(step.number, step.kind, _family_of(step.kind)):
             await _ALL_KINDS[step.kind](self._world, draw)
 
     def _ended(self, task: asyncio.Task[None]) -> None:

@@ -1,0 +1,98 @@
+"""Runs one node in this process until it is stopped or fails."""
+
+import asyncio
+import random as random_module
+import zlib
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+
+import msgspec
+
+from liferaft.api import aserve
+from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.node import Node
+from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
+from liferaft.replicated.node import replicated_node
+from liferaft.storage.disk import SystemDisk
+from liferaft.transport.base import Network
+from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.transport.system import SystemNetwork
+
+
+class Hosting(msgspec.Struct, frozen=True):
+    """A node and the objects that it serves, by name, in their initial state.
+
+    `leak` has the faults for the node's outgoing frames, drawn from `seed`. `control` is the
+    address of its `ConnectionControl`, or empty for none.
+    """
+
+    config: NodeConfig
+    objects: dict[str, object]
+    leak: Leak = Leak()
+    seed: int = 0
+    control: str = ""
+
+
+async def host_node(
+    hosting: Hosting, *, stop: asyncio.Event, on_listening: Callable[[str], None]
+) -> None:
+    """Run the node until `stop` is set, then stop it cleanly.
+
+    `on_listening` is called with a sentence for the log when the node accepts connections. Raises
+    the exceptions of `Node.start`, and the error with which the node failed.
+    """
+    config = hosting.config
+    async with _network(hosting) as network, AsyncExitStack() as stack:
+        disk = SystemDisk()
+        stack.push_async_callback(disk.close)
+        # Not from the seed: a restarted node must not use the same session ids again.
+        random = random_module.Random()
+        node = replicated_node(config, hosting.objects, network=network, disk=disk, random=random)
+        await node.start()
+        stack.push_async_callback(node.stop)
+        on_listening(
+            f"node {config.node_id} of cluster {config.cluster_id} "
+            f"listens on {config.address}, data in {config.data}"
+        )
+        await _wait_stopped_or_failed(node, stop)
+        await node.prepare_stop()
+
+
+async def _wait_stopped_or_failed(node: Node, stop: asyncio.Event) -> None:
+    stopped = asyncio.create_task(stop.wait())
+    failed = asyncio.create_task(node.wait_failed())
+    try:
+        await asyncio.wait((stopped, failed), return_when=asyncio.FIRST_COMPLETED)
+        if failed.done():
+            raise failed.result()
+    finally:
+        stopped.cancel()
+        failed.cancel()
+
+
+@asynccontextmanager
+async def _network(hosting: Hosting) -> AsyncIterator[Network]:
+    """Provide the network of the node, with faults only if they were requested."""
+    config = hosting.config
+    network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    if not hosting.control and hosting.leak == Leak():
+        yield network
+        return
+    # Nodes of one cluster share the seed, but each needs different random values.
+    seed = zlib.crc32(f"{hosting.seed} {config.node_id}".encode())
+    leaky = LeakyNetwork(network, seed=seed, outgoing=hosting.leak)
+    if not hosting.control:
+        yield leaky
+        return
+    controller = ConnectionController(leaky)
+    async with await aserve(controller, ConnectionControl, hosting.control, name=CONTROL_OBJECT):
+        yield leaky
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return a loop of uvloop, which is about three times as fast, or of asyncio without uvloop."""
+    try:
+        import uvloop  # noqa: PLC0415 - not available on Windows
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()

@@ -1,0 +1,98 @@
+"""A record of the faults in a run, the nodes that were down or paused, and the first violation.
+
+`sim.report.timeline` shows it on the page of a run. Nothing reads it during the run, so it does not
+influence the run. All times are true virtual time, in seconds.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final, Literal
+
+import msgspec
+
+from liferaft.raft.types import NodeId
+from liferaft.sim.environment.loop import running_loop
+
+Condition = Literal["down", "paused"]
+
+
+class FaultSpan(msgspec.Struct):
+    """One step of the schedule. `end` is None while it lasts; `notes` name the affected nodes.
+
+    `family` is network, process, disk, clock, or empty.
+    """
+
+    number: int
+    kind: str
+    family: str
+    begin: float
+    end: float | None = None
+    notes: list[str] = msgspec.field(default_factory=list)
+
+
+class NodeSpan(msgspec.Struct):
+    """A time in which a node was down or paused. `end` is None while it lasts."""
+
+    node_id: NodeId
+    condition: Condition
+    why: str
+    begin: float
+    end: float | None = None
+
+
+_fault: ContextVar[FaultSpan | None] = ContextVar("liferaft_simulated_fault", default=None)
+
+
+def note(text: str) -> None:
+    """Add a note to the fault that is being executed, once; without a fault, do nothing."""
+    fault = _fault.get()
+    if fault is not None and fault.end is None and text not in fault.notes:
+        fault.notes.append(text)
+
+
+class FaultLog:
+    """The record of one run."""
+
+    def __init__(self) -> None:
+        self.now: Callable[[], float] = lambda: running_loop().true_time
+        self.faults: Final[list[FaultSpan]] = []
+        self.nodes: Final[list[NodeSpan]] = []
+        self.violated_at: float | None = None
+        self.ended_at: float | None = None
+        self._open: dict[tuple[NodeId, Condition], NodeSpan] = {}
+
+    @contextmanager
+    def fault(self, number: int, kind: str, family: str) -> Iterator[None]:
+        """Record a fault that lasts as long as the block."""
+        span = FaultSpan(number, kind, family, self.now())
+        self.faults.append(span)
+        token = _fault.set(span)
+        try:
+            yield
+        finally:
+            _fault.reset(token)
+            span.end = self.now()
+
+    def begin(self, node_id: NodeId, condition: Condition, why: str) -> None:
+        """Record that a node is down or paused from now on, if it is not yet."""
+        if self.ended_at is None and (node_id, condition) not in self._open:
+            span = NodeSpan(node_id, condition, why, self.now())
+            self._open[node_id, condition] = span
+            self.nodes.append(span)
+
+    def end(self, node_id: NodeId, condition: Condition) -> None:
+        """Record that a node is no longer down or paused, if it was."""
+        span = self._open.pop((node_id, condition), None)
+        if span is not None:
+            span.end = self.now()
+
+    def violated(self) -> None:
+        """Record the time of the first violation."""
+        if self.violated_at is None:
+            self.violated_at = self.now()
+
+    def finish(self) -> None:
+        """Record the end of the run. Nodes that stop later are not recorded."""
+        if self.ended_at is None:
+            self.ended_at = self.now()

@@ -1,0 +1,334 @@
+"""An asyncio event loop on a virtual clock, which makes runs fast and reproducible.
+
+When no callback is ready, the clock jumps to the next timer. Sockets, threads and real time are not
+available; an attempt to use them raises an error, because they would make runs differ. An exception
+that no task handles ends the run.
+
+The loop runs the code of several machines. Code in the context of a machine
+(`SimulatedHost.context`) sees the clock of that machine, and stops while the machine is paused.
+Other code sees true time.
+
+The monotonic clock starts at any value and runs at its own rate, but never goes back. The wall
+clock may jump in both directions. "True" time is that of the event loop; no node can read it.
+"""
+
+import asyncio
+import contextvars
+import heapq
+import math
+from collections import deque
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Executor
+from contextvars import Context, ContextVar
+from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, Unpack
+
+from typing_extensions import override
+
+from liferaft.errors import LiferaftError
+
+WALL_START = 1_700_000_000.0
+"""The correct wall-clock time at true time 0, in seconds since 1970."""
+
+
+class Clock:
+    """The two clocks of a machine. All times are in seconds; `true` is a time of the event loop."""
+
+    def __init__(self, *, started_at: float = 0.0) -> None:
+        self.wall_error = 0.0
+        self._rate = 1.0
+        self._true = 0.0
+        self._local = started_at
+
+    @property
+    def rate(self) -> float:
+        """Seconds by which the monotonic clock advances in one true second."""
+        return self._rate
+
+    def read(self, true: float) -> float:
+        """Return the time of the monotonic clock."""
+        return self._local + (true - self._true) * self._rate
+
+    def due(self, local: float) -> float:
+        """Return the first true time at which the monotonic clock shows `local` or more.
+
+        Rounding must not make the result too early. A timer that fires too early would be set again
+        for the same time, without end.
+        """
+        true = self._true + (local - self._local) / self._rate
+        while self.read(true) < local:
+            true = math.nextafter(true, math.inf)
+        return true
+
+    def run_at(self, rate: float, *, true: float) -> None:
+        """Change the rate of the monotonic clock from now on."""
+        self._local, self._true, self._rate = self.read(true), true, rate
+
+    def wall(self, true: float) -> float:
+        """Return the time of the wall clock, in seconds since 1970."""
+        return WALL_START + true + self.wall_error
+
+
+ResultT = TypeVar("ResultT")
+ArgumentsT = TypeVarTuple("ArgumentsT")
+
+
+class SimulationStuck(LiferaftError):
+    """A deadlock in the simulated code: all tasks wait, and no timer is set."""
+
+
+class SimulatedHost:
+    """A simulated machine: its clock, and the context in which its code runs."""
+
+    def __init__(self, name: str, clock: Clock) -> None:
+        self.name: Final = name
+        self.clock: Final = clock
+        self._context: Final = contextvars.copy_context()
+        self._context.run(_here.set, self)
+        self.held: deque[_Handle] = deque()
+
+    @property
+    def context(self) -> Context:
+        """A new copy of the context, so that tasks do not share context variables."""
+        return self._context.copy()
+
+
+_here: ContextVar[SimulatedHost | None] = ContextVar("liferaft_simulated_host", default=None)
+
+
+class _Handle(asyncio.TimerHandle):
+    """A callback in the queue of the loop; `when` is only set for timers."""
+
+    __slots__ = ()
+    _when: float
+
+    def __init__(
+        self,
+        callback: Callable[..., object],
+        args: tuple[object, ...],
+        loop: "VirtualLoop",
+        context: Context,
+    ) -> None:
+        # Only the attributes that the loop uses, because a run makes millions of handles.
+        self._context = context
+        self._loop = loop
+        self._callback = callback
+        self._args = args
+        self._cancelled = False
+
+    @override
+    def __repr__(self) -> str:
+        return f"<callback {self._callback!r}{self._args!r}>"
+
+    @override
+    def cancel(self) -> None:
+        self._cancelled = True
+        self._callback = _nothing
+        self._args = ()
+
+
+class VirtualLoop(asyncio.BaseEventLoop):
+    """The event loop. True time starts at 0, and advances only when no callback is ready."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.true_time = 0.0
+        self.unhandled: Final[list[dict[str, Any]]] = []
+        self._timers: list[tuple[float, int, _Handle]] = []
+        self._timer_count = 0
+        self._now_ready: deque[_Handle] = deque()
+        self._paused: list[SimulatedHost] = []
+
+    # The interface of asyncio.
+
+    @override
+    def time(self) -> float:
+        """Return the time on the clock of the calling machine, or true time for other code."""
+        host = _here.get()
+        return self.true_time if host is None else host.clock.read(self.true_time)
+
+    @override
+    def call_soon(
+        self,
+        callback: Callable[[Unpack[ArgumentsT]], object],
+        *args: *ArgumentsT,
+        context: Context | None = None,
+    ) -> asyncio.Handle:
+        """Run the callback after all callbacks that are already ready."""
+        # An empty Context is falsy, so compare with None.
+        context = contextvars.copy_context() if context is None else context
+        handle = _Handle(callback, args, self, context)
+        self._now_ready.append(handle)
+        return handle
+
+    @override
+    def call_soon_threadsafe(
+        self,
+        callback: Callable[[Unpack[ArgumentsT]], object],
+        *args: *ArgumentsT,
+        context: Context | None = None,
+    ) -> asyncio.Handle:
+        """Do the same as `call_soon`; there is only one thread."""
+        return self.call_soon(callback, *args, context=context)
+
+    @override
+    def call_at(
+        self,
+        when: float,
+        callback: Callable[[Unpack[ArgumentsT]], object],
+        *args: *ArgumentsT,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
+        """Run the callback when the clock of the calling machine shows `when`."""
+        host = _here.get()
+        due = when if host is None else host.clock.due(when)
+        handle = self.call_at_true(due, callback, *args, context=context)
+        handle._when = when  # noqa: SLF001 - a class of this module
+        return handle
+
+    @override
+    def call_later(
+        self,
+        delay: float,
+        callback: Callable[[Unpack[ArgumentsT]], object],
+        *args: *ArgumentsT,
+        context: Context | None = None,
+    ) -> asyncio.TimerHandle:
+        """Run the callback after `delay` seconds on the clock of the calling machine."""
+        return self.call_at(self.time() + delay, callback, *args, context=context)
+
+    @override
+    def run_in_executor(
+        self,
+        executor: Executor | None,
+        func: Callable[[Unpack[ArgumentsT]], ResultT],
+        *args: *ArgumentsT,
+    ) -> NoReturn:
+        """Raise an error, because the result would depend on the scheduling of threads."""
+        raise LiferaftError(
+            f"{func!r} with {args!r} needs a thread of {executor or 'the default executor'}, but "
+            "threads are not available in a simulation"
+        )
+
+    @override
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """Keep an exception that no task handles, so that `run_simulated` raises it."""
+        self.unhandled.append(context)
+
+    # The interface of the simulation.
+
+    def call_at_true(
+        self,
+        when: float,
+        callback: Callable[[Unpack[ArgumentsT]], object],
+        *args: *ArgumentsT,
+        context: Context | None = None,
+    ) -> "_Handle":
+        """Run the callback at a true time."""
+        context = contextvars.copy_context() if context is None else context
+        handle = _Handle(callback, args, self, context)
+        handle._when = when  # noqa: SLF001 - a class of this module
+        self._timer_count += 1
+        heapq.heappush(self._timers, (when, self._timer_count, handle))
+        return handle
+
+    def pause(self, host: SimulatedHost) -> None:
+        """Stop running code of this machine until `resume`. Its clock continues."""
+        if host not in self._paused:
+            self._paused.append(host)
+
+    def resume(self, host: SimulatedHost) -> None:
+        """Run code of this machine again, beginning with the callbacks that were held back."""
+        if host in self._paused:
+            self._paused.remove(host)
+            self._now_ready.extend(host.held)
+            host.held.clear()
+
+    def is_paused(self, host: SimulatedHost) -> bool:
+        """Return whether the machine is paused."""
+        return host in self._paused
+
+    # Called by BaseEventLoop.run_forever.
+
+    def _run_once(self) -> None:
+        """Run callbacks until the loop is stopped.
+
+        asyncio expects one iteration per call; running all of them in one call is faster.
+        """
+        timers, ready = self._timers, self._now_ready
+        while True:
+            if not ready:
+                self._move_on()
+            now = self.true_time
+            while timers and timers[0][0] <= now:
+                ready.append(heapq.heappop(timers)[2])
+            for _ in range(len(ready)):
+                handle = ready.popleft()
+                if handle._cancelled or (self._paused and self._is_held(handle)):  # noqa: SLF001
+                    continue
+                try:
+                    handle._context.run(handle._callback, *handle._args)  # noqa: SLF001
+                except (SystemExit, KeyboardInterrupt):
+                    raise
+                except BaseException as error:  # noqa: BLE001 - any exception must end the run
+                    message = f"{handle!r} raised {error!r}"
+                    self.call_exception_handler({"message": message, "exception": error})
+            if self._stopping:  # type: ignore[attr-defined] # set by BaseEventLoop.stop
+                return
+
+    def _move_on(self) -> None:
+        """Advance the clock to the next timer."""
+        timers = self._timers
+        while timers and timers[0][2]._cancelled:  # noqa: SLF001 - a class of this module
+            heapq.heappop(timers)
+        if timers:
+            self.true_time = max(self.true_time, timers[0][0])
+        elif not self._stopping:  # type: ignore[attr-defined] # set by BaseEventLoop.stop
+            raise SimulationStuck("deadlock: all tasks wait, and no timer is set")
+
+    def _is_held(self, handle: _Handle) -> bool:
+        """Return whether the callback's machine is paused; if so, keep it for `resume`."""
+        host = handle._context.get(_here)  # noqa: SLF001
+        if host is None or host not in self._paused:
+            return False
+        host.held.append(handle)
+        return True
+
+    def _process_events(self, event_list: list[Any]) -> None:
+        """Do nothing, because there are no sockets."""
+
+    def _write_to_self(self) -> None:
+        """Do nothing, because the loop never sleeps."""
+
+    @override
+    def close(self) -> None:
+        """Close the loop and drop the remaining callbacks."""
+        self._timers.clear()
+        self._now_ready.clear()
+        super().close()
+
+
+def running_loop() -> VirtualLoop:
+    """Return the loop of the current simulation."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, VirtualLoop)
+    return loop
+
+
+def run_simulated(main: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
+    """Run the coroutine function `main` on a new virtual loop and return its result.
+
+    Raises the exception of `main`, or `LiferaftError` if a callback or an abandoned task raised
+    one.
+    """
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        result = runner.run(main())
+        loop = runner.get_loop()
+        assert isinstance(loop, VirtualLoop)
+        for context in loop.unhandled:
+            error = context.get("exception")
+            raise LiferaftError(f"unhandled: {context['message']}: {error!r}") from error
+    return result
+
+
+def _nothing() -> None:
+    """Replace a cancelled callback, so that its arguments can be freed."""

@@ -1,0 +1,492 @@
+"""A simulated network: connections in memory, with delays, losses and partitions from the seed.
+
+`SimulatedNetwork.host(name)` returns the network of one host, which implements `transport.Network`.
+The address of a host is `memory:name`.
+
+By default, connections behave like TCP: they lose nothing and keep the order. With other
+`Conditions`, frames are lost, duplicated, delayed and reordered, as by `LeakySocket`. `cut` drops
+all frames in one direction while connections seem open, and new connections hang. When a host
+crashes, its peers notice this immediately (a reset) or not at all (half-open connections).
+
+Frames leave at the end of the sender's turn and arrive in turns of the receiver, so a paused host
+neither sends nor receives. The network does not interpret frames.
+"""
+
+import asyncio
+import random as random_module
+from collections import Counter
+from collections.abc import Callable, Iterable
+from contextvars import Context
+from functools import partial
+from math import inf
+from typing import Final
+
+import msgspec
+
+from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreachable
+from liferaft.sim.environment.fault_log import note
+from liferaft.sim.environment.loop import SimulatedHost, running_loop
+from liferaft.transport.address import Address
+from liferaft.transport.base import (
+    FRAME_BYTES_MAX,
+    HIGH_WATER_BYTES,
+    Listener,
+    Network,
+    Receiver,
+    Transport,
+)
+from liferaft.transport.frames import Sendable, joined
+
+
+class Conditions(msgspec.Struct, frozen=True):
+    """How the network treats frames: probabilities from 0 to 1, delays in seconds."""
+
+    loss: float = 0.0
+    duplicate: float = 0.0
+    reorder: float = 0.0
+    """The probability that later frames may overtake a frame."""
+    delay_min: float = 0.0005
+    delay_max: float = 0.002
+    long_delay: float = 0.0
+    """The probability of a delay that is ten times as long."""
+    bytes_per_second: float = inf
+    """The bandwidth of each connection in each direction. It applies only if nothing is lost or
+    reordered.
+    """
+
+    @property
+    def is_fair(self) -> bool:
+        """Whether frames that are sent together arrive together."""
+        return not (self.loss or self.duplicate or self.reorder or self.long_delay)
+
+
+FAIR: Final = Conditions()
+
+PROGRESS_INTERVAL: Final = 0.1
+"""Seconds between progress reports for a frame that arrives slowly."""
+
+
+def _described(conditions: Conditions) -> str:
+    """Return the values that differ from `FAIR`, for the record of the fault."""
+    values = msgspec.structs.asdict(conditions)
+    fair = msgspec.structs.asdict(FAIR)
+    changed = {name: value for name, value in values.items() if value != fair[name]}
+    return ", ".join(f"{name} {value:.2g}" for name, value in changed.items())
+
+
+Undo = Callable[[], None]
+"""Undoes a fault. Calling it again has no effect."""
+
+
+class NetworkStatistics(msgspec.Struct):
+    """The number of frames and connections that were affected by faults."""
+
+    sent: int = 0
+    lost: int = 0
+    duplicated: int = 0
+    reordered: int = 0
+    held_up: int = 0
+    cut_off: int = 0
+    resets: int = 0
+    silences: int = 0
+
+
+class SimulatedNetwork:
+    """The hosts, and the conditions and faults between them."""
+
+    def __init__(self, random: random_module.Random, conditions: Conditions | None = None) -> None:
+        self.statistics: Final = NetworkStatistics()
+        self._random = random
+        self._conditions: list[Conditions] = [conditions or FAIR]
+        self._listeners: dict[str, _SimulatedListener] = {}
+        self._transports: dict[str, list[_SimulatedTransport]] = {}
+        self._cuts: Counter[tuple[str, str]] = Counter()
+        self._slow: dict[tuple[str, str], float] = {}
+        self._healed = asyncio.Event()
+
+    @property
+    def conditions(self) -> Conditions:
+        """The conditions that were set last and not undone."""
+        return self._conditions[-1]
+
+    def host(self, name: str, machine: SimulatedHost | None = None) -> Network:
+        """Return the network as seen by the host with this name, whose code runs on `machine`."""
+        return _Host(self, name, machine)
+
+    # Faults.
+
+    def set_conditions(self, conditions: Conditions) -> Undo:
+        """Apply these conditions until they are undone. The latest ones have priority."""
+        # A copy, so that undo removes the right one of two equal conditions.
+        mine = msgspec.structs.replace(conditions)
+        self._conditions.append(mine)
+        note(_described(mine))
+
+        def undo() -> None:
+            self._conditions[:] = [each for each in self._conditions if each is not mine]
+
+        return undo
+
+    def cut(self, *directions: tuple[str, str]) -> Undo:
+        """Drop every frame from source to target, for each pair (source, target).
+
+        A direction that several callers have cut is open again when all of them have undone it.
+        """
+        self._cuts.update(directions)
+        for source, target in directions:
+            note(f"{source} → {target}")
+        pending = [directions]
+
+        def undo() -> None:
+            if pending:
+                self._cuts.subtract(pending.pop())
+                self._notify_healed()
+
+        return undo
+
+    def slow_down(self, source: str, target: str, seconds: float) -> Undo:
+        """Add a delay to every frame in this direction."""
+        self._slow[source, target] = seconds
+        note(f"{source} → {target}, {seconds:.2f} s")
+
+        def undo() -> None:
+            self._slow.pop((source, target), None)
+
+        return undo
+
+    def reset_connections(self, name: str) -> None:
+        """Close every connection of a host; both ends notice it immediately."""
+        note(name)
+        for transport in self._open_transports(name):
+            self.statistics.resets += 1
+            transport.lose()
+            transport.other.lose()
+
+    def silence_connections(self, name: str) -> None:
+        """Close every connection of a host on its own side only; its peers do not notice it."""
+        note(name)
+        for transport in self._open_transports(name):
+            self.statistics.silences += 1
+            transport.lose()
+
+    def heal(self) -> None:
+        """Undo all faults."""
+        self._cuts.clear()
+        self._slow.clear()
+        del self._conditions[1:]
+        self._notify_healed()
+
+    def crash(self, name: str) -> None:
+        """Close everything of a host. Each peer notices it after a moment, or not at all."""
+        self._listeners.pop(name, None)
+        for transport in self._transports.pop(name, []):
+            transport.vanish(is_notified=self._random.random() < 0.5)
+
+    # Used by hosts and connections.
+
+    async def wait_healed(self) -> None:
+        """Wait until a cut ends. Until then, new connections hang."""
+        await self._healed.wait()
+
+    def is_cut(self, source: str, target: str) -> bool:
+        """Return whether frames in this direction are dropped."""
+        return bool(self._cuts) and self._cuts[source, target] > 0
+
+    def listener(self, name: str) -> "_SimulatedListener | None":
+        """Return the listener of a host, or None."""
+        return self._listeners.get(name)
+
+    def listen(self, name: str, listener: "_SimulatedListener") -> None:
+        """Accept connections to this host with `listener`."""
+        if name in self._listeners:
+            raise AddressError(f"memory:{name} is in use by another listener")
+        self._listeners[name] = listener
+
+    def unlisten(self, name: str, listener: "_SimulatedListener") -> None:
+        """Accept no more connections with this listener."""
+        if self._listeners.get(name) is listener:
+            del self._listeners[name]
+
+    def keep(self, transport: "_SimulatedTransport") -> None:
+        """Keep a connection in the list of its host, and remove closed ones."""
+        transports = self._transports.setdefault(transport.local, [])
+        transports[:] = [each for each in transports if not each.is_closed]
+        transports.append(transport)
+
+    def delay(self, source: str, target: str) -> float:
+        """Draw the delay of a frame, in seconds."""
+        conditions, draw = self.conditions, self._random
+        # Written out instead of uniform(), because it runs for every frame.
+        span = conditions.delay_max - conditions.delay_min
+        delay = conditions.delay_min + span * draw.random()
+        if conditions.long_delay and draw.random() < conditions.long_delay:
+            self.statistics.held_up += 1
+            delay *= 10
+        return delay + self._slow.get((source, target), 0.0) if self._slow else delay
+
+    def delays_of_frame(self, source: str, target: str) -> tuple[float, ...]:
+        """Draw the delay of each copy of a frame: none if it is lost, two if it is duplicated."""
+        conditions, draw = self.conditions, self._random
+        if draw.random() < conditions.loss:
+            self.statistics.lost += 1
+            return ()
+        if draw.random() < conditions.duplicate:
+            self.statistics.duplicated += 1
+            return (self.delay(source, target), self.delay(source, target))
+        return (self.delay(source, target),)
+
+    def may_be_overtaken(self) -> bool:
+        """Draw whether later frames may overtake this one."""
+        is_free = self._random.random() < self.conditions.reorder
+        self.statistics.reordered += is_free
+        return is_free
+
+    def _open_transports(self, name: str) -> list["_SimulatedTransport"]:
+        return [
+            transport for transport in self._transports.get(name, []) if not transport.is_closed
+        ]
+
+    def _notify_healed(self) -> None:
+        self._healed.set()
+        self._healed = asyncio.Event()
+
+
+class _Host:
+    """The network of one host."""
+
+    def __init__(self, network: SimulatedNetwork, name: str, machine: SimulatedHost | None) -> None:
+        self._network = network
+        self._name = name
+        self._machine = machine
+        self.frame_bytes_max = FRAME_BYTES_MAX
+
+    async def connect(self, address: Address) -> Transport:
+        network, target = self._network, address.host
+        await asyncio.sleep(2 * network.delay(self._name, target))
+        while network.is_cut(self._name, target) or network.is_cut(target, self._name):
+            await network.wait_healed()
+        listener = network.listener(target)
+        if listener is None:
+            raise Unreachable(f"no server listens at {address}")
+        near = _SimulatedTransport(network, self._name, target, self._machine)
+        far = _SimulatedTransport(network, target, self._name, listener.machine)
+        near.other, far.other = far, near
+        network.keep(near)
+        network.keep(far)
+        listener.accept(far)
+        return near
+
+    async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
+        listener = _SimulatedListener(self._network, address, accept, self._machine)
+        self._network.listen(address.host, listener)
+        return listener
+
+
+class _SimulatedListener:
+    def __init__(
+        self,
+        network: SimulatedNetwork,
+        address: Address,
+        accept: Callable[[Transport], None],
+        machine: SimulatedHost | None,
+    ) -> None:
+        self._network = network
+        self._address = address
+        self._accept = accept
+        self.machine: Final = machine
+
+    @property
+    def address(self) -> Address:
+        return self._address
+
+    def accept(self, transport: "_SimulatedTransport") -> None:
+        """Pass the connection to the server, in a turn of the server's own machine."""
+        running_loop().call_soon(self._take, transport, context=transport.context)
+
+    async def close(self) -> None:
+        self._network.unlisten(self._address.host, self)
+
+    def _take(self, transport: "_SimulatedTransport") -> None:
+        if self._network.listener(self._address.host) is self:
+            self._accept(transport)
+        else:
+            transport.close()
+
+
+class _SimulatedTransport:
+    """One end of a connection."""
+
+    other: "_SimulatedTransport"
+
+    def __init__(
+        self, network: SimulatedNetwork, local: str, peer: str, machine: SimulatedHost | None
+    ) -> None:
+        self.local: Final = local
+        self.context: Final = Context() if machine is None else machine.context
+        self._network = network
+        self._peer = peer
+        self._loop = running_loop()
+        self._receiver: Receiver | None = None
+        self._outbox: list[bytes] = []
+        self._inbox: list[bytes] = []
+        self._is_closed = False
+        self._is_read_due = False
+        self._last_arrival = 0.0
+        self._closed = self._loop.create_future()
+
+    @property
+    def peer(self) -> str:
+        return f"memory:{self._peer}"
+
+    @property
+    def is_closed(self) -> bool:
+        return self._is_closed
+
+    def start(self, receiver: Receiver) -> None:
+        self._receiver = receiver
+        self._schedule_read()
+
+    def send(self, frame: Sendable) -> None:
+        if self._is_closed:
+            return
+        self._outbox.append(joined(frame))
+        if len(self._outbox) == 1:
+            self._loop.call_soon(self._write, context=self.context)
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._write()
+            if not self._network.is_cut(self.local, self._peer):
+                due = self._loop.true_time + self._network.delay(self.local, self._peer)
+                # As with TCP, the end of the connection arrives after all frames.
+                due = max(due, self._last_arrival)
+                other = self.other
+                self._loop.call_at_true(due, other.handle_peer_close, context=other.context)
+            self._end(None)
+
+    def abort(self) -> None:
+        self.close()
+
+    async def wait_closed(self) -> None:
+        await asyncio.shield(self._closed)
+
+    def handle_peer_close(self) -> None:
+        """Handle that the other end was closed, after all frames that arrived before are read."""
+        if self._is_read_due:
+            self._loop.call_soon(self.lose, context=self.context)
+        else:
+            self.lose()
+
+    def lose(self) -> None:
+        """Handle that the other end is gone."""
+        self._end(ConnectionLost(f"{self.peer} closed the connection"))
+
+    def vanish(self, *, is_notified: bool) -> None:
+        """Close the connection of a crashed process, without calling its receiver."""
+        if self._is_closed:
+            return
+        statistics = self._network.statistics
+        if is_notified and not self._network.is_cut(self.local, self._peer):
+            statistics.resets += 1
+            self._arrive_after(self._network.delay(self.local, self._peer), self.other.lose)
+        else:
+            statistics.silences += 1
+        self._is_closed = True
+        self._outbox.clear()
+        self._closed.set_result(None)
+
+    # Transmission.
+
+    def _write(self) -> None:
+        """Send all frames of this turn."""
+        frames, self._outbox = self._outbox, []
+        if self._is_closed or not frames:
+            return
+        network = self._network
+        network.statistics.sent += len(frames)
+        if network.is_cut(self.local, self._peer):
+            network.statistics.cut_off += len(frames)
+        elif network.conditions.bytes_per_second < inf and network.conditions.is_fair:
+            self._write_slowly(frames, network.conditions.bytes_per_second)
+        elif network.conditions.is_fair:
+            self._arrive_in_order(network.delay(self.local, self._peer), frames)
+        else:
+            for frame in frames:
+                self._write_unreliably(frame)
+
+    def _write_slowly(self, frames: Iterable[bytes], bytes_per_second: float) -> None:
+        """Send frames one after the other, each with a delay that corresponds to its length."""
+        for frame in frames:
+            delay = self._network.delay(self.local, self._peer)
+            begin = max(self._last_arrival, self._loop.true_time + delay)
+            end = self._last_arrival = begin + len(frame) / bytes_per_second
+            if len(frame) > HIGH_WATER_BYTES:
+                self._notify_clogged(is_clogged=True)
+                self._loop.call_at_true(
+                    end, partial(self._notify_clogged, is_clogged=False), context=self.context
+                )
+            for step in range(int((end - begin) / PROGRESS_INTERVAL)):
+                self._loop.call_at_true(
+                    begin + step * PROGRESS_INTERVAL,
+                    self.other.report_progress,
+                    context=self.other.context,
+                )
+            self._loop.call_at_true(end, self.other.arrive, (frame,), context=self.other.context)
+
+    def _notify_clogged(self, *, is_clogged: bool) -> None:
+        if not self._is_closed and self._receiver is not None:
+            if is_clogged:
+                self._receiver.sending_paused()
+            else:
+                self._receiver.sending_resumed()
+
+    def report_progress(self) -> None:
+        """Report that a part of a frame has arrived."""
+        is_cut = self._network.is_cut(self._peer, self.local)
+        if not self._is_closed and self._receiver is not None and not is_cut:
+            self._receiver.bytes_received()
+
+    def _write_unreliably(self, frame: bytes) -> None:
+        network = self._network
+        for delay in network.delays_of_frame(self.local, self._peer):
+            if network.may_be_overtaken():
+                self._arrive_after(delay, self.other.arrive, (frame,))
+            else:
+                self._arrive_in_order(delay, (frame,))
+
+    def _arrive_in_order(self, delay: float, frames: Iterable[bytes]) -> None:
+        due = self._last_arrival = max(self._last_arrival, self._loop.true_time + delay)
+        self._loop.call_at_true(due, self.other.arrive, frames, context=self.other.context)
+
+    def _arrive_after(self, delay: float, callback: Callable[..., None], *args: object) -> None:
+        due = self._loop.true_time + delay
+        self._loop.call_at_true(due, callback, *args, context=self.other.context)
+
+    def arrive(self, frames: Iterable[bytes]) -> None:
+        """Receive frames, unless the direction was cut while they were under way."""
+        if self._is_closed or self._network.is_cut(self._peer, self.local):
+            return
+        self._inbox += frames
+        if not self._is_read_due:
+            self._read()
+
+    def _schedule_read(self) -> None:
+        if self._inbox and self._receiver is not None and not self._is_read_due:
+            self._is_read_due = True
+            self._loop.call_soon(self._read, context=self.context)
+
+    def _read(self) -> None:
+        self._is_read_due = False
+        if not self._is_closed and self._receiver is not None and self._inbox:
+            frames, self._inbox = self._inbox, []
+            self._receiver.frames_received(frames)
+
+    def _end(self, reason: LiferaftError | None) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._closed.set_result(None)
+            self._loop.call_soon(self._notify_closed, reason, context=self.context)
+
+    def _notify_closed(self, reason: LiferaftError | None) -> None:
+        if self._receiver is not None:
+            self._receiver.connection_closed(reason)

@@ -1,0 +1,505 @@
+"""Workloads: the calls that clients make in a run, and the checks of their results.
+
+A `Workload` names the objects that the nodes serve, executes the steps of clients, and checks the
+results. The clients use stubs, deadlines and exceptions like any other client.
+
+`BuiltinWorkload`, the default, calls a to-do list and a key-value store.
+The to-do list checks exactly-once execution: every item has a unique text. The key-value store
+checks linearizability: it has few keys and unique values, and the checker gets the history of all
+calls. Some commands raise declared exceptions, and some are larger than a segment of the log.
+
+`UserWorkload` simulates a user's own class, with the user's workload and invariants:
+
+    class Bank: ...                                      # the plain class to replicate
+
+    async def workload(bank: Any, random: Random) -> None:
+        await bank.transfer("a", "b", random.randint(1, 9))   # one step of one client
+
+    def no_money_lost(bank: Bank) -> None:               # gets the object of a replica
+        assert sum(bank.balances.values()) == 300
+
+The workload is called with a stub whose methods are awaited. It may raise a `LiferaftError` (for
+example after a timeout) or an exception of the class; both are normal outcomes. An invariant fails
+if it raises an exception or returns False. It is checked on every replica, during the run and at
+the end.
+"""
+
+import asyncio
+import inspect
+import random as random_module
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final, Protocol
+
+from liferaft.check.history import Operation
+from liferaft.check.linearizability import Outcome, check
+from liferaft.check.models import KeyValue as KeyValueModel
+from liferaft.errors import (
+    ConfigurationError,
+    ConnectionLost,
+    DeadlineExceeded,
+    InvariantViolated,
+    LiferaftError,
+    OutcomeUnknown,
+    Refused,
+    RemoteError,
+    SessionExpired,
+)
+from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.todo import Item, NoSuchItem, TodoList
+from liferaft.replicated.loader import find_named, load_objects
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.schema.interface import Interface, raises
+from liferaft.sim.environment.loop import running_loop
+from liferaft.sim.world import World
+
+CALL_TIMEOUT: Final = 3.0
+"""Default deadline of a call, in seconds. After it, the outcome of a command is unknown."""
+
+
+class Client:
+    """A simulated client: its name, random source and connections."""
+
+    def __init__(self, world: World, name: str, *, timeout: float = CALL_TIMEOUT) -> None:
+        self.name: Final = name
+        self.timeout: Final = timeout
+        self.random: Final[random_module.Random] = world.random(f"{self.name} workload")
+        self.connections: Final[dict[str, ClientConnection]] = {}
+        self._world = world
+        self._stubs: dict[str, Any] = {}
+        self._renewals = 0
+
+    @property
+    def now(self) -> float:
+        """The true time in seconds, which is the same for all clients."""
+        return running_loop().true_time
+
+    def stub(self, object_name: str, interface: type) -> Any:
+        """Return this client's stub of an object; its methods are awaited.
+
+        This also holds if `interface` has blocking methods, because a simulation has no threads.
+        """
+        if object_name not in self._stubs:
+            creator = CallerStubCreator(Interface.of(interface))
+            self._renewals += 1
+            connection = self._world.connection(
+                f"{self.name} to {object_name} {self._renewals}",
+                creator,
+                object_name=object_name,
+                timeout=self.timeout,
+            )
+            connection.open()
+            self.connections[object_name] = connection
+            self._stubs[object_name] = creator.create(connection)
+        return self._stubs[object_name]
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether one of the connections knows only nodes that are no longer members."""
+        members = self._world.members.names
+        return any(
+            all(address.host not in members for address in connection.addresses)
+            for connection in self.connections.values()
+        )
+
+    def failed(self, error: LiferaftError) -> None:
+        """Count the coverage mark for a failed call."""
+        for kind, mark in _MARKS:
+            if isinstance(error, kind):
+                self._world.marks.hit(mark)
+                return
+
+    async def leave(self) -> None:
+        """Close all connections. The next stub opens a new session."""
+        connections = list(self.connections.values())
+        self.connections.clear()
+        self._stubs.clear()
+        for connection in connections:
+            await connection.aclose()
+
+
+_MARKS: Final[tuple[tuple[type[LiferaftError], str], ...]] = (
+    (SessionExpired, "a session expires"),
+    (OutcomeUnknown, "a call's outcome is unknown"),
+    (DeadlineExceeded, "a call times out"),
+    (ConnectionLost, "no server is reached in time"),
+    (Refused, "a call is refused"),
+)
+"""The first matching row counts."""
+
+
+class Workload(Protocol):
+    """The use of a cluster in a run."""
+
+    def objects(self) -> Mapping[str, object]:
+        """Return the objects that a node serves, in their initial state."""
+
+    async def step(self, client: Client) -> None:
+        """Execute one step of a client, and record its outcome.
+
+        Raises `InvariantViolated` if a result cannot be correct.
+        """
+
+    def check_now(self, world: World) -> None:
+        """Check the replicas during the run; raise `InvariantViolated` if one is wrong."""
+
+    async def check_end(self, judge: Client, world: World) -> None:
+        """Check the results of all clients, after all faults have ended and while every node runs.
+
+        Raises `InvariantViolated` if one is wrong.
+        """
+
+    def outcomes(self) -> Mapping[str, int]:
+        """Return the number of operations by outcome."""
+
+
+TODO: Final = "TodoList"
+DICTIONARY: Final = "KeyValue"
+KEYS: Final = 4
+LARGE_BYTES: Final = (20_000, 120_000)
+"""From about the size of a segment of the simulated log to several times that."""
+ITEMS_MAX: Final = 60
+"""Clients complete items with ids up to this number, many of which do not exist yet."""
+CHECK_SECONDS: Final = 20.0
+CHECK_BYTES: Final = 512 * 1024 * 1024
+
+
+class AsyncTodo(Protocol):
+    """The to-do list, as an async client uses it."""
+
+    async def add(self, text: str, *, by: str = "") -> Item:
+        """Add an item."""
+
+    @raises(NoSuchItem)
+    async def complete(self, item_id: int, *, by: str = "") -> Item:
+        """Mark an item as done."""
+
+    async def items(self) -> list[Item]:
+        """Return all items."""
+
+
+class AsyncKeyValue(Protocol):
+    """The key-value store, as an async client uses it."""
+
+    async def put(self, key: bytes, value: bytes) -> None:
+        """Set the value of a key."""
+
+    async def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key."""
+
+
+class TodoLedger:
+    """The texts that clients have added to the to-do list, by the outcome of the call."""
+
+    def __init__(self) -> None:
+        self.acknowledged: list[str] = []
+        self.unknown: list[str] = []
+        self.refused: list[str] = []
+        self.failed_as_told = 0
+        self.reads = 0
+
+    def check_final(self, items: Sequence[Item]) -> None:
+        """Check that every item occurs as often as the outcome of its call allows."""
+        times = Counter(item.text for item in items)
+        for text in self.acknowledged:
+            if times[text] != 1:
+                raise InvariantViolated(
+                    f"exactly once: {text!r} was acknowledged, but the list has it {times[text]} "
+                    "times"
+                )
+        for text in self.unknown:
+            if times[text] > 1:
+                raise InvariantViolated(
+                    f"exactly once: {text!r} has an unknown outcome, but the list has it twice"
+                )
+        for text in self.refused:
+            if times[text]:
+                raise InvariantViolated(f"exactly once: {text!r} was refused, but is in the list")
+        non_members = sorted(set(times) - {*self.acknowledged, *self.unknown})
+        if non_members:
+            raise InvariantViolated(f"exactly once: no client has added {non_members[0]!r}")
+
+
+class BuiltinWorkload:
+    """Implements `Workload`; see the module's docstring."""
+
+    def __init__(self) -> None:
+        self.ledger: Final = TodoLedger()
+        self.history: Final[list[Operation]] = []
+        self._count = 0
+
+    def objects(self) -> Mapping[str, object]:
+        """Return the objects that a node serves."""
+        return {TODO: TodoList(), DICTIONARY: KeyValue()}
+
+    async def step(self, client: Client) -> None:
+        """Make one call to one of the objects."""
+        draw = client.random.random()
+        if draw < 0.25:
+            await self._add(client)
+        elif draw < 0.32:
+            await self._complete(client)
+        elif draw < 0.38:
+            await self._read(client)
+        elif draw < 0.72:
+            await self._put(client)
+        else:
+            await self._get(client)
+
+    def check_now(self, world: World) -> None:
+        """Do nothing: the results are checked when they arrive, and at the end."""
+
+    async def check_end(self, judge: Client, world: World) -> None:
+        """Check that every item exists once, and that the history is linearizable."""
+        todo: AsyncTodo = judge.stub(TODO, AsyncTodo)
+        await todo.add("the last word", by="judge")
+        self.ledger.acknowledged.append("the last word")
+        self.ledger.check_final(await todo.items())
+        store: AsyncKeyValue = judge.stub(DICTIONARY, AsyncKeyValue)
+        for number in range(KEYS):
+            await self._call_get(judge, store, _key(number))
+        self._check_history(world)
+
+    def outcomes(self) -> Mapping[str, int]:
+        """Return the number of operations by outcome."""
+        return {
+            "acknowledged": len(self.ledger.acknowledged),
+            "unknown": len(self.ledger.unknown),
+            "reads": self.ledger.reads,
+            "failed as told": self.ledger.failed_as_told,
+            "dictionary": len(self.history),
+        }
+
+    def _check_history(self, world: World) -> None:
+        verdict = check(
+            KeyValueModel(), self.history, timeout=CHECK_SECONDS, memory_bytes=CHECK_BYTES
+        )
+        if verdict.outcome is Outcome.VIOLATION:
+            raise InvariantViolated(
+                f"linearizability: the history of {len(self.history)} operations on the "
+                f"key-value store is wrong: {verdict.reason}"
+            )
+        world.counts["history undecided"] += verdict.outcome is Outcome.UNDECIDED
+
+    # The to-do list.
+
+    async def _add(self, client: Client) -> None:
+        self._count += 1
+        text = f"{client.name}/{self._count}"
+        todo: AsyncTodo = client.stub(TODO, AsyncTodo)
+        try:
+            item = await todo.add(text, by=client.name)
+        except LiferaftError as error:
+            client.failed(error)
+            is_unknown = isinstance(error, (DeadlineExceeded, OutcomeUnknown))
+            (self.ledger.unknown if is_unknown else self.ledger.refused).append(text)
+        else:
+            if item.text != text:
+                raise InvariantViolated(f"exactly once: {text!r} was answered with {item!r}")
+            self.ledger.acknowledged.append(text)
+
+    async def _read(self, client: Client) -> None:
+        """Read the list, and check that it has every item that was acknowledged before the call."""
+        acknowledged = len(self.ledger.acknowledged)
+        todo: AsyncTodo = client.stub(TODO, AsyncTodo)
+        try:
+            items = await todo.items()
+        except LiferaftError as error:
+            client.failed(error)
+            return
+        self.ledger.reads += 1
+        texts = {item.text for item in items}
+        missing = [t for t in self.ledger.acknowledged[:acknowledged] if t not in texts]
+        if missing:
+            raise InvariantViolated(
+                f"linearizability: a read began after {missing[0]!r} was added, but lacks it"
+            )
+
+    async def _complete(self, client: Client) -> None:
+        todo: AsyncTodo = client.stub(TODO, AsyncTodo)
+        item_id = client.random.randint(1, ITEMS_MAX)
+        try:
+            await todo.complete(item_id, by=client.name)
+        except NoSuchItem as error:
+            if error.item_id != item_id:
+                raise InvariantViolated(
+                    f"wrong error: item {item_id} was requested, but the error is: {error}"
+                ) from error
+            self.ledger.failed_as_told += 1
+        except LiferaftError as error:
+            client.failed(error)  # completing an item twice is harmless, so ignore the outcome
+
+    # The key-value store.
+
+    async def _put(self, client: Client) -> None:
+        self._count += 1
+        size = client.random.randint(*LARGE_BYTES) if client.random.random() < 0.01 else 0
+        value = b"%s/%d" % (client.name.encode(), self._count) + b"." * size
+        key = _key(client.random.randrange(KEYS))
+        store: AsyncKeyValue = client.stub(DICTIONARY, AsyncKeyValue)
+        invoked_at = client.now
+        returned_at: float | None = None
+        try:
+            await store.put(key, value)
+            returned_at = client.now
+        except LiferaftError as error:
+            client.failed(error)
+            if not isinstance(error, (DeadlineExceeded, OutcomeUnknown)):
+                return  # it was refused and not executed; otherwise it may have been, or will be
+        self._note(client, key, ("put", value, None), invoked_at, returned_at)
+
+    async def _get(self, client: Client) -> None:
+        store: AsyncKeyValue = client.stub(DICTIONARY, AsyncKeyValue)
+        try:
+            await self._call_get(client, store, _key(client.random.randrange(KEYS)))
+        except LiferaftError as error:
+            client.failed(error)  # the history needs only reads with a result
+
+    async def _call_get(self, client: Client, store: AsyncKeyValue, key: bytes) -> None:
+        invoked_at = client.now
+        value = await store.get(key)
+        self._note(client, key, ("get", None, value), invoked_at, client.now)
+
+    def _note(
+        self,
+        client: Client,
+        key: bytes,
+        call: tuple[str, bytes | None, bytes | None],
+        invoked_at: float,
+        returned_at: float | None,
+    ) -> None:
+        function, argument, result = call
+        self.history.append(
+            Operation(
+                process=client.name,
+                function=function,
+                argument=_short(argument),
+                result=_short(result),
+                invoked_at=invoked_at,
+                returned_at=returned_at,
+                key=key.decode(),
+            )
+        )
+
+
+def _key(number: int) -> bytes:
+    return b"k%d" % number
+
+
+def _short(value: bytes | None) -> str | None:
+    """Return a short text that identifies a value, with its length."""
+    if value is None:
+        return None
+    return f"{value.rstrip(b'.').decode()}+{len(value)}"
+
+
+RETRY_INTERVAL: Final = 0.1
+"""Virtual seconds between two attempts of the last step. The caller limits the total time."""
+
+Step = Callable[[Any, random_module.Random], Awaitable[None]]
+Invariant = Callable[[Any], object]
+
+
+class UserWorkload:
+    """The workload that consists of a user's functions."""
+
+    def __init__(
+        self, target: type, make: Callable[[], object], step: Step, invariants: Sequence[Invariant]
+    ) -> None:
+        self._target = target
+        self._make = make
+        self._step = step
+        self._invariants = tuple(invariants)
+        self._outcomes: Counter[str] = Counter()
+
+    def objects(self) -> Mapping[str, object]:
+        """Return the object that a node serves."""
+        return {self._target.__name__: self._make()}
+
+    async def step(self, client: Client) -> None:
+        """Call the user's function once."""
+        await self._try_step(client)
+
+    async def _try_step(self, client: Client) -> bool:
+        """Call the user's function once, and return whether the cluster answered."""
+        stub = client.stub(self._target.__name__, self._target)
+        try:
+            await self._step(stub, client.random)
+        except RemoteError:
+            self._outcomes["raised by the class"] += 1
+        except LiferaftError as error:
+            client.failed(error)
+            self._outcomes["without an answer"] += 1
+            return False
+        except AssertionError as error:
+            raise InvariantViolated(f"workload: {error!r}") from error
+        except Exception as error:
+            if not self._is_declared(error):
+                raise InvariantViolated(f"workload: unexpected exception {error!r}") from error
+            self._outcomes["raised by the class"] += 1
+        else:
+            self._outcomes["acknowledged"] += 1
+        return True
+
+    def check_now(self, world: World) -> None:
+        """Check every invariant on every running replica."""
+        for node_id, node in world.nodes.items():
+            if node.is_running:
+                self._check(node_id, world.instances[node_id][self._target.__name__])
+
+    async def check_end(self, judge: Client, world: World) -> None:
+        """Repeat a step until the cluster answers it, then check every invariant again."""
+        # In virtual time, polling costs nothing.
+        while not await self._try_step(judge):  # noqa: ASYNC110
+            await asyncio.sleep(RETRY_INTERVAL)
+        self.check_now(world)
+
+    def outcomes(self) -> Mapping[str, int]:
+        """Return the number of steps by outcome."""
+        return dict(self._outcomes)
+
+    def _check(self, node_id: str, instance: object) -> None:
+        for invariant in self._invariants:
+            try:
+                is_kept = invariant(instance) is not False
+            except Exception as error:
+                name = getattr(invariant, "__name__", repr(invariant))
+                raise InvariantViolated(f"{name}: {node_id}: {error!r}") from error
+            if not is_kept:
+                name = getattr(invariant, "__name__", repr(invariant))
+                raise InvariantViolated(f"{name}: it is false on {node_id}")
+
+    def _is_declared(self, error: Exception) -> bool:
+        methods = Interface.of(self._target).methods.values()
+        return any(isinstance(error, codec.cls) for method in methods for codec in method.declared)
+
+
+def user_workload(target: str, workload: str, invariants: Sequence[str]) -> Callable[[], Workload]:
+    """Return a function that creates the workload. Each argument has the form `module:name`.
+
+    Raises `ConfigurationError` if one does not exist or has the wrong type.
+    """
+    found = find_named(target)
+    if not isinstance(found, type):
+        raise ConfigurationError(f"{target} is not a class")
+    if not workload:
+        raise ConfigurationError(f"{target} needs a workload: use --workload module:name")
+    step = find_named(workload)
+    if not inspect.iscoroutinefunction(step):
+        raise ConfigurationError(
+            f"{workload} must be an async function that takes a stub and a random.Random"
+        )
+    checks: list[Invariant] = []
+    for name in invariants:
+        check = find_named(name)
+        if not callable(check):
+            raise ConfigurationError(
+                f"{name} must be a function that takes an object of the class {found.__name__}"
+            )
+        checks.append(check)
+
+    def make() -> object:
+        return next(iter(load_objects([target]).values()))
+
+    return lambda: UserWorkload(found, make, step, checks)

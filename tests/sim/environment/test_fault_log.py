@@ -1,0 +1,93 @@
+"""The fault_log of a run records each fault, the nodes that it hit, and its start and end."""
+
+import pytest
+
+from liferaft.errors import InvariantViolated
+from liferaft.sim.environment.fault_log import FaultLog, note
+from liferaft.sim.faults.schedule import draw_schedule
+from liferaft.sim.options import FaultStep, SimulationOptions
+from liferaft.sim.run import SimulationFailed, simulate
+from liferaft.sim.workloads import BuiltinWorkload, Client
+from liferaft.sim.world import World
+
+
+def first_step(kind: str, *, seconds: float = 3.0) -> tuple[int, FaultStep]:
+    """Return the first seed whose schedule has a step of this kind, and that step."""
+    return next(
+        (seed, step)
+        for seed in range(1000)
+        for step in draw_schedule(seed, profile="mixed", seconds=seconds)
+        if step.kind == kind and step.at > 1.0
+    )
+
+
+def recorded(kind: str) -> tuple[FaultLog, FaultStep]:
+    """Simulate one fault of this kind and no others; return the fault_log and the fault."""
+    seed, step = first_step(kind)
+    fault_log = FaultLog()
+    simulate(seed, SimulationOptions(seconds=3.0, keep=(step.number,)), fault_log=fault_log)
+    return fault_log, step
+
+
+def test_a_crash_names_the_node_and_how_long_it_was_down() -> None:
+    fault_log, step = recorded("crash")
+    (fault,) = fault_log.faults
+    (down,) = fault_log.nodes
+
+    assert (step.number, "crash", [down.node_id]) == (fault.number, fault.kind, fault.notes)
+    assert "process" == fault.family
+    assert ("down", "power cut") == (down.condition, down.why)
+    assert down.end is not None
+    assert fault_log.ended_at is not None
+    assert fault.begin <= down.begin < down.end <= fault_log.ended_at
+
+
+def test_a_pause_lasts_as_long_as_its_fault() -> None:
+    fault_log, _ = recorded("pause")
+    (fault,) = fault_log.faults
+    pause = next(span for span in fault_log.nodes if span.condition == "paused")
+
+    assert (fault.begin, fault.end) == (pause.begin, pause.end)
+    assert [pause.node_id] == fault.notes
+
+
+def test_a_cut_names_its_direction() -> None:
+    fault_log, _ = recorded("one-way cut")
+    (fault,) = fault_log.faults
+    source, arrow, target = fault.notes[0].split()
+
+    assert "→" == arrow
+    assert source != target
+
+
+class Suspicious(BuiltinWorkload):
+    """Finds fault with the replicas from the beginning on."""
+
+    def check_now(self, world: World) -> None:
+        raise InvariantViolated("suspicion: something is wrong")
+
+
+class Pessimist(BuiltinWorkload):
+    """Finds fault with everything, at the end."""
+
+    async def check_end(self, judge: Client, world: World) -> None:
+        raise InvariantViolated("pessimism: nothing is ever right")
+
+
+@pytest.mark.parametrize("workload", [Suspicious, Pessimist])
+def test_the_time_of_the_violation_is_when_it_was_seen(workload: type[BuiltinWorkload]) -> None:
+    fault_log = FaultLog()
+    options = SimulationOptions(profile="calm", seconds=1.0)
+    with pytest.raises(SimulationFailed):
+        simulate(1, options, workload=workload, fault_log=fault_log)
+
+    assert fault_log.violated_at is not None
+    assert (workload is Suspicious) == (fault_log.violated_at < 0.1)
+    assert fault_log.ended_at is not None
+    assert fault_log.ended_at >= 1.0
+
+
+def test_a_note_outside_of_all_faults_is_nobodys() -> None:
+    note("n1")
+
+    assert [] == FaultLog().faults

@@ -1,8 +1,0 @@
-"""The script of a sweep, on a disk whose syncs have no effect."""
-
-import runpy
-
-import tests.tools.chaos.liar as _  # noqa: F401 - which tells the lie
-
-if __name__ == "__main__":
-    runpy.run_module("tools.chaos.sweep_runner", run_name="__main__")

@@ -1,0 +1,231 @@
+"""The server processes of the RPC benchmark: `python -m tools.bench.rpc_servers KIND`.
+
+The process listens on a free port of the loopback interface, prints the port, and exits when its
+standard input is closed. So it also ends when the benchmark is killed.
+
+gRPC uses msgspec instead of protobuf, which needs no generated code and is faster. Pyro5 gets
+functions that convert the dataclass to a dictionary and back. RPyC passes the dataclass by
+reference, or as a tuple that the client converts.
+"""
+
+import asyncio
+import contextlib
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final, cast
+
+import msgspec
+
+from liferaft.ops.node import new_event_loop
+from tools.bench.rpc_service import HOST, LENGTH, Order, OrderBook, Orders, Receipt
+
+GRPC_METHOD: Final = "/bench.Orders/Place"
+PYRO_OBJECT: Final = "orders"
+
+encode = msgspec.msgpack.Encoder().encode
+decode_order = msgspec.msgpack.Decoder(Order).decode
+decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
+
+
+def serve_rpyc(tell: Callable[[int], None]) -> None:
+    """Serve orders with RPyC, which returns the dataclass by reference or a tuple by value."""
+    import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - installed for benchmarks only
+    from rpyc.utils.server import ThreadedServer  # type: ignore[import-untyped] # noqa: PLC0415
+
+    class Service(rpyc.Service):  # type: ignore[misc] # rpyc has no types
+        """The method in two variants."""
+
+        def exposed_place(
+            self, number: int, customer: str, note: str, amounts: tuple[int, ...]
+        ) -> Receipt:
+            """Place an order."""
+            # RPyC would pass a list as another reference.
+            return Receipt(number, customer, note, cast("list[int]", amounts))
+
+        def exposed_place_tuple(
+            self, number: int, customer: str, note: str, amounts: tuple[int, ...]
+        ) -> tuple[Any, ...]:
+            """Place an order."""
+            return (number, customer, note, amounts)
+
+    # By default, RPyC does not allow clients to read the fields of a dataclass.
+    settings = {"allow_public_attrs": True}
+    server = ThreadedServer(Service, hostname=HOST, port=0, protocol_config=settings)
+    # RPyC only listens after `start`, but the client connects as soon as it knows the port.
+    server.listener.listen(server.backlog)
+    tell(server.port)
+    threading.Thread(target=server.start, daemon=True).start()
+    sys.stdin.read()
+
+
+def serve_pyro(tell: Callable[[int], None]) -> None:
+    """Serve orders with Pyro5 and its default serializer (serpent)."""
+    import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
+
+    @Pyro5.api.expose
+    class Orders:
+        """The method."""
+
+        def place(self, number: int, customer: str, note: str, amounts: list[int]) -> Receipt:
+            """Place an order."""
+            return Receipt(number, customer, note, amounts)
+
+    register_with_pyro()
+    daemon = Pyro5.api.Daemon(host=HOST)
+    daemon.register(Orders(), PYRO_OBJECT)
+    tell(daemon.sock.getsockname()[1])
+    threading.Thread(target=daemon.requestLoop, daemon=True).start()
+    sys.stdin.read()
+
+
+def register_with_pyro() -> None:
+    """Register the dataclass with Pyro5; the server and the client both need this."""
+    import Pyro5.api  # noqa: PLC0415 - as above
+
+    def as_dictionary(receipt: Receipt) -> dict[str, Any]:
+        return {"__class__": Receipt.__name__, **vars(receipt)}
+
+    def as_receipt(_class: str, fields: dict[str, Any]) -> Receipt:
+        return Receipt(fields["number"], fields["customer"], fields["note"], fields["amounts"])
+
+    Pyro5.api.register_class_to_dict(Receipt, as_dictionary)
+    Pyro5.api.register_dict_to_class(Receipt.__name__, as_receipt)
+
+
+def serve_grpc(tell: Callable[[int], None]) -> None:
+    """Serve orders with grpcio in threads."""
+    import grpc  # type: ignore[import-untyped] # noqa: PLC0415 - as above
+
+    def place(order: Order, _context: object) -> Receipt:
+        return Receipt(order.number, order.customer, order.note, order.amounts)
+
+    server = grpc.server(ThreadPoolExecutor(8))
+    server.add_generic_rpc_handlers((_handlers(grpc, place),))
+    port = server.add_insecure_port(f"{HOST}:0")
+    server.start()
+    tell(port)
+    sys.stdin.read()
+    server.stop(None)
+
+
+async def serve_grpc_aio(tell: Callable[[int], None], until_ended: Any) -> None:
+    """Serve orders with grpc.aio."""
+    import grpc  # noqa: PLC0415 - as above
+
+    async def place(order: Order, _context: object) -> Receipt:
+        return Receipt(order.number, order.customer, order.note, order.amounts)
+
+    server = grpc.aio.server()
+    server.add_generic_rpc_handlers((_handlers(grpc, place),))
+    port = server.add_insecure_port(f"{HOST}:0")
+    await server.start()
+    tell(port)
+    await until_ended()
+    await server.stop(None)
+
+
+def _handlers(grpc: Any, place: Any) -> Any:
+    handler = grpc.unary_unary_rpc_method_handler(
+        place, request_deserializer=decode_order, response_serializer=encode
+    )
+    return grpc.method_handlers_generic_handler("bench.Orders", {"Place": handler})
+
+
+class RawEcho(asyncio.Protocol):
+    """Answers each length-prefixed message, to measure the cost of msgspec and asyncio alone."""
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+        self._transport: asyncio.Transport | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Store the transport."""
+        # uvloop's transports have the interface of asyncio.Transport, but do not derive from it.
+        self._transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Answer all complete frames with a single write."""
+        buffer = self._buffer
+        buffer += data
+        end = 0
+        answers: list[bytes] = []
+        while len(buffer) - end >= LENGTH.size:
+            stop = end + LENGTH.size + LENGTH.unpack_from(buffer, end)[0]
+            if stop > len(buffer):
+                break
+            order = decode_order(bytes(buffer[end + LENGTH.size : stop]))
+            answer = encode(Receipt(order.number, order.customer, order.note, order.amounts))
+            answers += (LENGTH.pack(len(answer)), answer)
+            end = stop
+        if end and self._transport is not None:
+            self._transport.write(b"".join(answers))
+            del buffer[:end]
+
+
+UntilEnded = Callable[[], Awaitable[None]]
+
+
+async def _serve_ours(until_ended: UntilEnded) -> None:
+    from liferaft.api import aserve  # noqa: PLC0415 - each host loads only what it measures
+    from liferaft.rpc.server.server import Limits  # noqa: PLC0415 - likewise
+
+    limits = Limits(connections_max=5_000)
+    async with await aserve(OrderBook(), Orders, f"{HOST}:0", name="Orders", limits=limits) as host:
+        _tell(int(str(host.address).rpartition(":")[2]))
+        await until_ended()
+
+
+async def _serve_raw(until_ended: UntilEnded) -> None:
+    server = await asyncio.get_running_loop().create_server(RawEcho, HOST, 0)
+    _tell(server.sockets[0].getsockname()[1])
+    await until_ended()
+    server.close()
+
+
+async def _serve_grpc_aio(until_ended: UntilEnded) -> None:
+    await serve_grpc_aio(_tell, until_ended)
+
+
+def _tell(port: int) -> None:
+    print(port, flush=True)
+
+
+async def _until_stdin_ends(serve: Callable[[UntilEnded], Awaitable[None]]) -> None:
+    loop, ended = asyncio.get_running_loop(), asyncio.Event()
+
+    def watch() -> None:
+        sys.stdin.read()
+        with contextlib.suppress(RuntimeError):  # the loop may have ended first
+            loop.call_soon_threadsafe(ended.set)
+
+    async def until_ended() -> None:
+        await ended.wait()
+
+    threading.Thread(target=watch, daemon=True).start()
+    await serve(until_ended)
+
+
+_AWAITED: Final = {"ours": _serve_ours, "raw": _serve_raw, "grpc_aio": _serve_grpc_aio}
+_BLOCKING: Final = {
+    "rpyc": serve_rpyc,
+    "pyro": serve_pyro,
+    "grpc": serve_grpc,
+}
+
+
+def main() -> None:
+    """Run one kind of server."""
+    kind = sys.argv[1]
+    if kind in _BLOCKING:
+        _BLOCKING[kind](_tell)
+        return
+    # grpc.aio does not support uvloop.
+    factory = asyncio.new_event_loop if kind == "grpc_aio" else new_event_loop
+    with asyncio.Runner(loop_factory=factory) as runner:
+        runner.run(_until_stdin_ends(_AWAITED[kind]))
+
+
+if __name__ == "__main__":
+    main()
