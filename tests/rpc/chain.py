@@ -22,7 +22,7 @@ class Worker(Protocol):
 
 
 class FarWorker:
-    """Works on one thread, for as long as it is wanted; `counts` waits for that thread."""
+    """Works on one thread until the call is cancelled; `counts` waits for that thread."""
 
     def __init__(self) -> None:
         self.begun = self.ended = 0
@@ -42,7 +42,7 @@ class FarWorker:
 
 
 class Between:
-    """Passes calls on."""
+    """Forwards calls to the next server."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker

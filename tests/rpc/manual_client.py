@@ -16,7 +16,7 @@ ONE, OTHER = b"1" * 16, b"2" * 16
 
 
 class Hand:
-    """Moves one protocol by hand, and keeps what it sent."""
+    """Drives one client protocol step by step, and collects the frames that it sends."""
 
     def __init__(self, metadata: dict[str, str] | None = None) -> None:
         self.suspended = 0.0
@@ -55,7 +55,7 @@ class Hand:
         )
 
     def pass_time(self, until: float) -> list[tuple[float, wire.Frame]]:
-        """Advance to each due time up to `until`; return the frames sent, with their times."""
+        """Advance to each deadline up to `until`; return the frames sent, with their times."""
         sent = []
         while (due := self.protocol.deadline()) is not None and due <= until:
             self.now = max(self.now, due)

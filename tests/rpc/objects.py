@@ -46,7 +46,7 @@ class Counter(Protocol):
 
 
 class CounterObject:
-    """Counts, and remembers how it was treated."""
+    """A counter that records its calls and their cancellations."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -80,7 +80,7 @@ class CounterObject:
 
 
 class Host:
-    """One server with one object, that can be stopped and started anew at the same address."""
+    """One server with one object, that can be stopped and restarted at the same address."""
 
     def __init__(
         self,

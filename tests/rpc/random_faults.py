@@ -28,9 +28,9 @@ TOLD: Final = (
     StubClosed,
     Unreachable,
 )
-"""What a caller may be told then; above all not that its arguments are wrong."""
+"""The errors that a call may raise during these faults. `InvalidArgument` is not among them."""
 QUIET: Final = 100.0
-"""Seconds, more than any lease."""
+"""A duration in seconds that exceeds every lease."""
 
 
 def leaky(inside: MemoryNetwork, seed: int, random: Random) -> LeakyNetwork:

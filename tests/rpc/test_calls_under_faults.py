@@ -47,7 +47,7 @@ class RegisterObject:
 
 
 class Scene:
-    """Two hosts, several callers, and what became of each call."""
+    """Two servers, several clients, and the outcome of each call."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -136,7 +136,9 @@ class Scene:
 
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.usefixtures("one_chance")
-async def test_a_call_is_executed_once_at_most_and_what_is_told_of_it_is_true(seed: int) -> None:
+async def test_a_call_is_executed_at_most_once_and_its_outcome_is_reported_correctly(
+    seed: int,
+) -> None:
     scene = Scene(seed)
     await scene.run()
 

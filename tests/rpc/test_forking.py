@@ -49,7 +49,7 @@ def in_a_forked_child(work: Callable[[], str]) -> str:
     return said
 
 
-def test_a_stub_from_before_the_fork_says_so_and_a_new_one_works() -> None:
+def test_a_stub_from_before_a_fork_raises_and_a_new_stub_works() -> None:
     with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
         stub = liferaft.connect(Adder, host.address)
         assert 3 == stub.add(1, 2)
@@ -80,7 +80,7 @@ def test_a_loop_from_before_the_fork_does_nothing() -> None:
     bridge.release()
 
 
-def test_a_host_from_before_the_fork_is_left_to_the_parent() -> None:
+def test_a_forked_child_does_not_affect_the_server_of_its_parent() -> None:
     with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
 
         def stop_it() -> str:
@@ -94,7 +94,7 @@ def test_a_host_from_before_the_fork_is_left_to_the_parent() -> None:
             liferaft.close(stub)
 
 
-async def test_an_awaited_stub_says_so_too() -> None:
+async def test_an_async_stub_from_before_a_fork_raises() -> None:
     async with await liferaft.aserve(AdderObject(), AsyncAdder, "127.0.0.1:0") as host:
         stub = await liferaft.aconnect(AsyncAdder, host.address)
 
@@ -110,7 +110,7 @@ async def test_an_awaited_stub_says_so_too() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_a_blocking_stub_works_where_a_loop_runs_as_in_a_notebook() -> None:
+async def test_a_blocking_stub_works_inside_a_running_loop_as_in_a_notebook() -> None:
     with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
         stub = liferaft.connect(Adder, host.address)
         assert 3 == stub.add(1, 2)

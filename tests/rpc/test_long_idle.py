@@ -45,7 +45,7 @@ class BankObject:
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_a_stub_keeps_its_connection_and_its_references_however_long_it_rests(
+async def test_an_idle_stub_keeps_its_connection_and_its_references(
     seed: int,
 ) -> None:
     random = Random(seed)

@@ -92,7 +92,7 @@ async def _slow(invocation: Invocation, proceed: Proceed) -> Any:
 
 
 class Scene:
-    """A hub, its callers, and what goes wrong between them."""
+    """A hub server, its clients, and the faulty network between them."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -144,7 +144,7 @@ class Scene:
 
 
 class HubCaller:
-    """Passes things to and fro, at random."""
+    """A client that sends and fetches references at random."""
 
     def __init__(self, scene: Scene, number: int) -> None:
         self.scene = scene
@@ -241,7 +241,7 @@ class HubCaller:
 
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.usefixtures("one_chance")
-async def test_every_answer_is_the_call_s_own_and_nothing_is_left(seed: int) -> None:
+async def test_every_call_gets_its_own_reply_and_no_reference_leaks(seed: int) -> None:
     scene = Scene(seed)
     await scene.run()
 

@@ -64,7 +64,7 @@ async def store_at(
 
 
 @pytest.mark.parametrize("rate", [4_000_000, 500_000, 140_000])
-async def test_what_is_large_crosses_a_slow_connection_once_and_as_fast_as_that_is(
+async def test_a_large_value_is_sent_once_and_at_the_full_speed_of_a_slow_connection(
     rate: int,
 ) -> None:
     leak = Leak(bytes_per_second=rate)
@@ -109,7 +109,7 @@ async def test_large_items_of_streams_cross_a_slow_connection(rate: int) -> None
         assert (transport,) == network.transports, "it was not taken for silent"
 
 
-async def test_a_host_does_not_end_a_connection_on_which_a_large_call_is_coming() -> None:
+async def test_a_server_keeps_a_connection_while_a_large_call_is_arriving() -> None:
     leak = Leak(bytes_per_second=SIZE / 20)
     inside = MemoryNetwork()
     slow = LeakyNetwork(inside, seed=1, incoming=leak)
@@ -119,7 +119,7 @@ async def test_a_host_does_not_end_a_connection_on_which_a_large_call_is_coming(
         assert (transport,) == slow.transports
 
 
-async def test_a_host_that_is_gone_is_found_once_a_large_call_has_left() -> None:
+async def test_a_dead_server_is_detected_after_a_large_call_was_sent() -> None:
     inside = MemoryNetwork()
     network = LeakyNetwork(inside, seed=1, outgoing=Leak(bytes_per_second=1_000_000))
     async with store_at(inside, network) as (stub, _):
@@ -132,7 +132,7 @@ async def test_a_host_that_is_gone_is_found_once_a_large_call_has_left() -> None
         assert transport.is_closed
 
 
-async def test_a_host_that_is_gone_is_found_though_a_large_call_was_under_way() -> None:
+async def test_a_dead_server_is_detected_while_a_large_call_is_being_sent() -> None:
     inside = MemoryNetwork()
     network = LeakyNetwork(inside, seed=1)
     async with store_at(inside, network) as (stub, _):

@@ -24,12 +24,12 @@ def book_of(*addresses: Address) -> AddressBook:
     return AddressBook(addresses, Random(1))
 
 
-def test_no_address_is_an_error_that_says_so() -> None:
+def test_an_empty_address_list_is_an_error() -> None:
     with pytest.raises(AddressError, match="no address"):
         book_of()
 
 
-def test_the_others_are_asked_in_turn_after_a_short_while() -> None:
+def test_other_addresses_are_tried_in_turn_after_a_short_pause() -> None:
     book = book_of(*parse_addresses("memory:a,memory:b,memory:c"))
 
     pauses = [book.choose_next(0.0, is_gone=True)]
@@ -40,7 +40,7 @@ def test_the_others_are_asked_in_turn_after_a_short_while() -> None:
     assert all(BACKOFF_FIRST / 2 <= pause <= BACKOFF_FIRST for pause in pauses)
 
 
-def test_the_only_address_is_asked_ever_more_seldom() -> None:
+def test_a_single_address_is_retried_with_growing_backoff() -> None:
     book = book_of(A)
     pauses = [book.choose_next(0.0, is_gone=True) for _ in range(10)]
 
@@ -49,7 +49,7 @@ def test_the_only_address_is_asked_ever_more_seldom() -> None:
         assert ceiling / 2 <= pause <= ceiling
 
 
-def test_one_that_is_gone_does_not_keep_the_caller_from_the_others() -> None:
+def test_a_dead_server_does_not_delay_attempts_at_other_addresses() -> None:
     """During an election, the client tries the live nodes often and the dead one seldom."""
     book, now = book_of(A, B, C), 0.0
     asked = dict.fromkeys((A, B, C), 0)
@@ -68,7 +68,7 @@ def test_one_that_is_gone_does_not_keep_the_caller_from_the_others() -> None:
     assert sum(asked.values()) < 30
 
 
-def test_the_one_that_was_left_alone_for_longest_comes_first() -> None:
+def test_the_least_recently_tried_address_comes_first() -> None:
     book = book_of(A, B, C)
     for _ in range(5):
         book.choose_next(0.0, is_gone=True, stays=True)
@@ -78,7 +78,7 @@ def test_the_one_that_was_left_alone_for_longest_comes_first() -> None:
     assert B == book.current, "A waits ten times as long"
 
 
-def test_a_host_that_is_named_is_asked_at_once() -> None:
+def test_a_redirect_is_followed_at_once() -> None:
     book = book_of(A, B, C)
     book.redirected(C)
 
@@ -86,7 +86,7 @@ def test_a_host_that_is_named_is_asked_at_once() -> None:
     assert C == book.current
 
 
-def test_a_host_that_was_left_a_moment_ago_is_asked_at_once_when_it_is_named() -> None:
+def test_a_redirect_to_the_previous_server_is_followed_at_once() -> None:
     """The server redirected the client before it became leader; this must not cause a delay."""
     book = book_of(A, B)
     book.choose_next(0.0, is_gone=False)
@@ -96,7 +96,7 @@ def test_a_host_that_was_left_a_moment_ago_is_asked_at_once_when_it_is_named() -
     assert A == book.current
 
 
-def test_a_host_that_was_gone_a_moment_ago_is_not_asked_at_once_when_it_is_named() -> None:
+def test_a_redirect_to_a_server_that_just_failed_is_delayed() -> None:
     book = book_of(A, B, C)
     book.choose_next(0.0, is_gone=True)
     book.redirected(A)
@@ -105,7 +105,7 @@ def test_a_host_that_was_gone_a_moment_ago_is_not_asked_at_once_when_it_is_named
     assert C == book.current
 
 
-def test_it_is_asked_when_it_was_left_alone_for_long_enough() -> None:
+def test_a_redirect_to_a_failed_server_is_followed_after_the_first_backoff() -> None:
     book = book_of(A, B, C)
     book.choose_next(0.0, is_gone=True)
     book.redirected(A)
@@ -114,7 +114,7 @@ def test_it_is_asked_when_it_was_left_alone_for_long_enough() -> None:
     assert A == book.current
 
 
-def test_one_that_was_gone_for_long_is_asked_at_once_when_it_is_named() -> None:
+def test_a_redirect_to_a_server_that_failed_long_ago_is_followed_at_once() -> None:
     """Another server names it, so it is probably reachable again."""
     book, now = book_of(A, B), 0.0
     while now < 30.0:
@@ -127,7 +127,7 @@ def test_one_that_was_gone_for_long_is_asked_at_once_when_it_is_named() -> None:
     assert 0.0 == book.choose_next(now, is_gone=False)
 
 
-def test_hosts_that_name_each_other_are_asked_ever_more_seldom() -> None:
+def test_a_redirect_loop_is_followed_with_growing_backoff() -> None:
     book, now = book_of(A, B), 0.0
     pauses = []
     for _ in range(20):
@@ -140,7 +140,7 @@ def test_hosts_that_name_each_other_are_asked_ever_more_seldom() -> None:
     assert pauses[-1] > BACKOFF_MAX / 4
 
 
-def test_a_loss_ends_a_row_of_redirects() -> None:
+def test_a_lost_connection_resets_the_count_of_redirects() -> None:
     book, now = book_of(A, B), 0.0
     for _ in range(REDIRECTS_AT_ONCE_MAX):
         book.redirected(B if book.current == A else A)
@@ -151,7 +151,7 @@ def test_a_loss_ends_a_row_of_redirects() -> None:
     assert 0.0 == book.choose_next(now, is_gone=False)
 
 
-def test_who_was_served_begins_anew_with_every_host() -> None:
+def test_a_successful_connection_resets_the_backoff_of_all_addresses() -> None:
     """Otherwise a client that has seen many leaders would need longer to find the next one."""
     book, now = book_of(A, B), 0.0
     for _ in range(12):
@@ -168,7 +168,7 @@ def test_who_was_served_begins_anew_with_every_host() -> None:
     assert book.choose_next(now, is_gone=True) <= 2 * BACKOFF_FIRST
 
 
-def test_the_same_host_is_asked_again_where_all_are_alike() -> None:
+def test_a_client_that_stays_with_its_server_retries_it_with_backoff() -> None:
     book = book_of(A, B)
 
     pauses = [book.choose_next(0.0, is_gone=False, stays=True) for _ in range(8)]
@@ -177,7 +177,7 @@ def test_the_same_host_is_asked_again_where_all_are_alike() -> None:
     assert pauses[-1] >= BACKOFF_MAX / 2
 
 
-def test_an_address_beside_others_is_given_little_time_at_first() -> None:
+def test_the_first_connect_timeout_is_short_if_there_are_other_addresses() -> None:
     """The machine may be down and not answer, or it may be far away and need more time."""
     alone, book = book_of(A), book_of(A, B)
     alone.choose_next(0.0, is_gone=True)
@@ -193,14 +193,14 @@ def test_an_address_beside_others_is_given_little_time_at_first() -> None:
     assert CONNECT_TIMEOUT_FIRST == book.connect_timeout
 
 
-def test_the_others_are_all_but_the_current_one() -> None:
+def test_others_lists_all_addresses_except_the_current_one() -> None:
     book = book_of(A, B, C)
     book.choose_next(0.0, is_gone=True)
 
     assert [C, A] == book.others
 
 
-def test_the_current_address_does_not_give_way_to_one_that_is_named() -> None:
+def test_a_redirect_does_not_evict_the_current_address_from_a_full_list() -> None:
     known = [parse_address(f"memory:a{number}") for number in range(ADDRESSES_MAX)]
     book = book_of(*known)
     for _ in known[1:]:
@@ -211,7 +211,7 @@ def test_the_current_address_does_not_give_way_to_one_that_is_named() -> None:
     assert [*known[:-2], A] == sorted(book.others, key=[*known, A].index)
 
 
-def test_redirects_cannot_grow_the_list_for_ever() -> None:
+def test_redirects_cannot_grow_the_list_forever() -> None:
     book = book_of(A)
     for number in range(1000):
         book.redirected(parse_address(f"memory:b{number}"))

@@ -39,7 +39,7 @@ class Worker(Protocol):
 
 
 class WorkerObject:
-    """Answers with its name; `hold` answers once it is let go."""
+    """Answers with its name; `hold` answers when the test releases it."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -66,7 +66,7 @@ class WorkerObject:
 
 
 class Service:
-    """Three hosts of one service."""
+    """Three servers of one service."""
 
     def __init__(self) -> None:
         self.network = MemoryNetwork()
@@ -98,7 +98,7 @@ async def until_all_are_bound(stub: Worker) -> None:
             await asyncio.sleep(0.1)  # advances virtual time; calls alone do not
 
 
-async def test_round_robin_gives_each_host_as_many_calls() -> None:
+async def test_round_robin_gives_each_server_the_same_number_of_calls() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -109,7 +109,7 @@ async def test_round_robin_gives_each_host_as_many_calls() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_least_pending_avoids_the_host_that_is_busy() -> None:
+async def test_least_pending_avoids_the_server_that_is_busy() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="least-pending", network=service.network
@@ -129,7 +129,9 @@ async def test_least_pending_avoids_the_host_that_is_busy() -> None:
 
 
 @pytest.mark.parametrize("balance", ["round-robin", "least-pending"])
-async def test_calls_go_on_while_a_host_is_away_and_return_to_it(balance: Balance) -> None:
+async def test_calls_avoid_a_stopped_server_and_use_it_again_after_its_restart(
+    balance: Balance,
+) -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(Worker, ADDRESSES, balance=balance, network=service.network)
         await until_all_are_bound(stub)
@@ -141,7 +143,7 @@ async def test_calls_go_on_while_a_host_is_away_and_return_to_it(balance: Balanc
         await liferaft.aclose(stub)
 
 
-async def test_a_call_that_does_no_harm_twice_goes_to_another_host() -> None:
+async def test_an_idempotent_call_is_retried_on_another_server() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -160,7 +162,7 @@ async def test_a_call_that_does_no_harm_twice_goes_to_another_host() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_what_one_host_may_have_executed_is_not_said_to_be_nothing_by_another() -> None:
+async def test_an_unknown_outcome_stays_unknown_when_the_retry_is_refused() -> None:
     async def refuse(_: Invocation, __: Proceed) -> Any:
         raise Overloaded("come later")
 
@@ -192,7 +194,7 @@ async def test_what_one_host_may_have_executed_is_not_said_to_be_nothing_by_anot
         await liferaft.aclose(stub)
 
 
-async def test_any_other_call_is_not_made_twice() -> None:
+async def test_a_call_that_is_not_idempotent_is_not_retried() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -211,7 +213,7 @@ async def test_any_other_call_is_not_made_twice() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_without_any_host_a_call_waits_for_one_until_its_deadline() -> None:
+async def test_without_any_server_a_call_waits_for_one_until_its_deadline() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -228,7 +230,7 @@ async def test_without_any_host_a_call_waits_for_one_until_its_deadline() -> Non
         await liferaft.aclose(stub)
 
 
-async def test_a_call_waits_for_whichever_host_comes_first_not_for_one_that_is_silent() -> None:
+async def test_a_waiting_call_goes_to_the_first_server_that_becomes_available() -> None:
     async with Service() as service:
         leaky = LeakyNetwork(service.network, seed=1)
         stub = await liferaft.aconnect(Worker, ADDRESSES, balance="round-robin", network=leaky)
@@ -250,7 +252,7 @@ async def numbers_below(end: int) -> AsyncIterator[int]:
         yield number
 
 
-async def test_without_any_host_a_call_with_streams_waits_for_one_until_its_deadline() -> None:
+async def test_without_any_server_a_call_with_streams_waits_for_one_until_its_deadline() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -274,7 +276,7 @@ async def test_without_any_host_a_call_with_streams_waits_for_one_until_its_dead
         await liferaft.aclose(stub)
 
 
-async def test_a_stream_that_waits_for_a_host_ends_with_its_stub() -> None:
+async def test_a_stream_that_waits_for_a_server_ends_with_its_stub() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -293,7 +295,7 @@ async def test_a_stream_that_waits_for_a_host_ends_with_its_stub() -> None:
             await first
 
 
-async def test_a_stream_waits_for_a_host_for_as_long_as_it_is_given() -> None:
+async def test_a_stream_waits_for_a_server_until_its_timeout() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network, timeout=60
@@ -311,7 +313,7 @@ async def test_a_stream_waits_for_a_host_for_as_long_as_it_is_given() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_calls_are_spread_over_connections_that_lose_and_repeat() -> None:
+async def test_calls_are_balanced_despite_lost_and_duplicated_frames() -> None:
     async with Service() as service:
         leak = Leak(loss=0.2, duplicate=0.2, delay_max=0.02)
         network = LeakyNetwork(service.network, seed=7, outgoing=leak, incoming=leak)
@@ -324,7 +326,7 @@ async def test_calls_are_spread_over_connections_that_lose_and_repeat() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_one_host_that_differs_is_said_when_connecting() -> None:
+async def test_an_interface_mismatch_of_one_server_is_reported_when_connecting() -> None:
     class Other(Protocol):
         async def name(self) -> int: ...
 
@@ -334,7 +336,7 @@ async def test_one_host_that_differs_is_said_when_connecting() -> None:
             await liferaft.aconnect(Other, "memory:a", balance="round-robin", network=network)
 
 
-async def test_a_closed_stub_says_so() -> None:
+async def test_a_call_on_a_closed_stub_raises() -> None:
     async with Service() as service:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
@@ -344,6 +346,6 @@ async def test_a_closed_stub_says_so() -> None:
             await stub.name()
 
 
-async def test_a_way_of_balancing_that_there_is_not_is_refused() -> None:
+async def test_an_unknown_balancing_policy_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="'failover', 'round-robin', 'least-pending'"):
         await liferaft.aconnect(Worker, ADDRESSES, balance="random")  # type: ignore[arg-type]

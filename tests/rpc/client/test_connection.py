@@ -44,7 +44,7 @@ from tests.rpc.objects import (
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
-async def test_a_call_returns_what_the_method_returned() -> None:
+async def test_a_call_returns_the_result_of_the_method() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
         await counter.increment()
@@ -63,7 +63,7 @@ async def test_calls_in_flight_are_answered_out_of_order() -> None:
         assert (1, False) == (fast, is_slow_done)
 
 
-async def test_a_declared_exception_arrives_as_itself_with_its_fields() -> None:
+async def test_a_declared_exception_keeps_its_class_and_fields() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
         with pytest.raises(NotFound, match="no milk") as caught:
@@ -72,7 +72,7 @@ async def test_a_declared_exception_arrives_as_itself_with_its_fields() -> None:
         assert ("milk", 1) == (caught.value.key, caught.value.tries)
 
 
-async def test_another_exception_arrives_as_remote_error_with_its_traceback() -> None:
+async def test_an_undeclared_exception_arrives_as_remote_error_with_its_traceback() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
         with pytest.raises(RemoteError) as caught:
@@ -92,7 +92,7 @@ async def test_a_wrong_argument_is_named_and_nothing_is_executed() -> None:
     assert 0 == object_.count
 
 
-async def test_an_argument_that_cannot_be_encoded_is_named_at_the_caller() -> None:
+async def test_an_argument_that_cannot_be_encoded_is_named_at_the_client() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
         with pytest.raises(InvalidArgument, match=r"Counter\.increment\(by\)"):
@@ -101,7 +101,7 @@ async def test_an_argument_that_cannot_be_encoded_is_named_at_the_caller() -> No
         assert 1 == await counter.increment()
 
 
-async def test_arguments_too_large_for_a_frame_are_refused_at_the_caller() -> None:
+async def test_arguments_too_large_for_a_frame_are_refused_at_the_client() -> None:
     network = MemoryNetwork()
     limits = Limits(frame_bytes_max=1000)
     async with (
@@ -128,7 +128,7 @@ async def test_a_result_too_large_for_a_frame_is_an_error_for_that_call_only() -
 
 
 class Knocking:
-    """A network that counts how often a connection was asked for."""
+    """A network that counts connection attempts."""
 
     def __init__(self, inner: MemoryNetwork) -> None:
         self._inner = inner
@@ -156,7 +156,7 @@ class Abyss(Knocking):
         return await super().connect(address)
 
 
-async def test_a_machine_that_is_gone_does_not_hold_up_the_first_call_for_long() -> None:
+async def test_an_unresponsive_address_delays_the_first_call_only_briefly() -> None:
     network = Abyss(MemoryNetwork(), "memory:gone", "memory:gone-too")
     addresses = "memory:gone,memory:gone-too,memory:host"
     began = asyncio.get_running_loop().time()
@@ -186,7 +186,7 @@ class NestObject:
         return len(str(nest))
 
 
-async def test_what_is_nested_too_deep_is_an_error_for_that_call_only() -> None:
+async def test_a_value_nested_too_deeply_fails_only_its_own_call() -> None:
     """Otherwise the server would close the connection, and the client would repeat the call."""
     network = MemoryNetwork()
     deep = await NestObject().build(900)
@@ -210,8 +210,8 @@ async def test_a_oneway_call_is_executed_and_not_answered() -> None:
 
 
 @pytest.mark.slow
-async def test_ten_thousand_increments_through_loss_and_repeats_are_executed_once_each() -> None:
-    """At most once; exactly once if the deadline is long enough (DESIGN section 3)."""
+async def test_ten_thousand_calls_are_each_executed_once_despite_loss_and_duplicates() -> None:
+    """Delivery is at most once, and exactly once if the deadline is long enough."""
     leak = Leak(loss=0.3, duplicate=0.1, delay_max=0.02)
     network = LeakyNetwork(MemoryNetwork(), seed=7, outgoing=leak, incoming=leak)
     object_ = CounterObject()
@@ -250,7 +250,7 @@ async def test_reordering_and_lost_connections_never_run_a_call_twice(seed: int)
     assert 300 == object_.count
 
 
-async def test_a_call_that_was_under_way_when_the_host_restarted_has_an_unknown_outcome() -> None:
+async def test_a_call_that_was_in_flight_when_the_server_restarted_has_an_unknown_outcome() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
     host = await Host(network, object_, Counter).start()
     async with connected(network, Counter) as counter:
@@ -269,7 +269,7 @@ async def test_a_call_that_was_under_way_when_the_host_restarted_has_an_unknown_
     await host.stop()
 
 
-async def test_an_idempotent_call_is_sent_again_to_the_restarted_host() -> None:
+async def test_an_idempotent_call_is_sent_again_to_the_restarted_server() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     host = await Host(network, CounterObject(), Counter).start()
@@ -286,7 +286,7 @@ async def test_an_idempotent_call_is_sent_again_to_the_restarted_host() -> None:
     await host.stop()
 
 
-async def test_calls_wait_for_a_host_that_comes_later() -> None:
+async def test_calls_wait_for_a_server_that_starts_later() -> None:
     network = MemoryNetwork()
     async with connected(network, Counter) as counter:
         waiting = asyncio.ensure_future(counter.increment())
@@ -309,7 +309,7 @@ async def test_the_default_timeout_bounds_a_call() -> None:
         assert pytest.approx(3.0, abs=0.1) == loop.time() - begin
 
 
-async def test_the_ambient_deadline_bounds_a_call_and_stops_it_at_the_host() -> None:
+async def test_the_ambient_deadline_bounds_a_call_and_stops_it_at_the_server() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
     async with hosted(network, object_, Counter), connected(network, Counter) as counter:
         with deadline(0.5), pytest.raises(DeadlineExceeded):
@@ -332,7 +332,7 @@ class Front(Protocol):
     async def ask(self) -> None: ...
 
 
-async def test_a_deadline_bounds_nested_calls_over_two_hosts() -> None:
+async def test_a_deadline_bounds_nested_calls_over_two_servers() -> None:
     """The client's deadline of 0.5 s also limits the inner call, whose own timeout is 60 s."""
     network, object_ = MemoryNetwork(), CounterObject()
     async with (
@@ -352,7 +352,7 @@ async def test_a_deadline_bounds_nested_calls_over_two_hosts() -> None:
             assert 1 == object_.cancelled
 
 
-async def test_cancelling_the_caller_cancels_the_callee() -> None:
+async def test_cancelling_a_call_cancels_the_method_on_the_server() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
     async with hosted(network, object_, Counter), connected(network, Counter) as counter:
         await counter.increment()
@@ -385,7 +385,7 @@ async def test_a_mismatch_names_the_method_and_both_signatures() -> None:
     ) == str(caught.value)
 
 
-async def test_calls_to_a_host_that_differs_fail_at_once() -> None:
+async def test_calls_to_a_server_with_a_mismatched_interface_fail_at_once() -> None:
     network = MemoryNetwork()
     loop = asyncio.get_running_loop()
     async with hosted(network, CounterObject(), Counter), connected(network, OtherCounter) as other:
@@ -395,7 +395,7 @@ async def test_calls_to_a_host_that_differs_fail_at_once() -> None:
         assert loop.time() < 1.0
 
 
-async def test_an_object_that_is_not_there_is_reported_with_those_that_are() -> None:
+async def test_the_error_for_an_unknown_object_lists_the_served_objects() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter):
         connection = connection_to(network, Counter, object="Todo")
@@ -404,7 +404,7 @@ async def test_an_object_that_is_not_there_is_reported_with_those_that_are() -> 
         await connection.aclose()
 
 
-async def test_nobody_at_the_address_is_reported_within_the_deadline() -> None:
+async def test_an_address_without_a_server_is_reported_within_the_deadline() -> None:
     loop = asyncio.get_running_loop()
     connection = connection_to(MemoryNetwork(), Counter, "memory:a,memory:b", timeout=2.0)
     with pytest.raises(Unreachable, match="nobody answers at memory:a,memory:b"):
@@ -414,7 +414,7 @@ async def test_nobody_at_the_address_is_reported_within_the_deadline() -> None:
     assert pytest.approx(2.0, abs=0.1) == loop.time()
 
 
-async def test_what_went_wrong_is_told_with_the_address_at_which_it_did() -> None:
+async def test_a_connection_error_names_the_address_that_failed() -> None:
     class Careless(MemoryNetwork):
         async def connect(self, address: Address) -> MemoryTransport:
             raise ConfigurationError("no certificate is there")
@@ -431,7 +431,7 @@ async def test_a_call_that_was_never_sent_says_that_nothing_was_executed() -> No
             await counter.increment()
 
 
-async def test_the_next_address_is_tried_when_a_host_does_not_answer() -> None:
+async def test_the_next_address_is_tried_when_a_server_does_not_answer() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     silent = await Host(network, CounterObject(), Counter, address="memory:a").start()
@@ -448,7 +448,7 @@ async def test_the_next_address_is_tried_when_a_host_does_not_answer() -> None:
     await silent.stop()
 
 
-async def test_calls_that_give_up_do_not_have_it_connect_more_often() -> None:
+async def test_calls_that_time_out_cause_no_extra_connection_attempts() -> None:
     network = Knocking(MemoryNetwork())
     async with connected(network, Counter) as counter:
         for _ in range(200):
@@ -467,7 +467,7 @@ async def test_a_closed_stub_is_refused_at_once() -> None:
             await counter.increment()
 
 
-async def test_closing_ends_the_calls_under_way() -> None:
+async def test_closing_ends_the_calls_in_flight() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter):
         async with connected(network, Counter) as counter:
@@ -477,7 +477,7 @@ async def test_closing_ends_the_calls_under_way() -> None:
             await call
 
 
-async def test_a_session_that_was_dropped_while_away_is_expired_and_a_new_one_begins() -> None:
+async def test_a_session_dropped_during_a_disconnection_expires_and_is_replaced() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=3)
     memory = Memory(sessions_max=1, session_idle_max=5.0)
@@ -502,7 +502,7 @@ async def test_a_session_that_was_dropped_while_away_is_expired_and_a_new_one_be
         assert SessionExpired is type(caught.value)
 
 
-async def test_too_many_calls_in_flight_are_turned_away() -> None:
+async def test_too_many_calls_in_flight_are_refused() -> None:
     network, limits = MemoryNetwork(), Limits(in_flight_max=2)
     async with (
         hosted(network, CounterObject(), Counter, limits=limits),
@@ -519,7 +519,7 @@ async def test_too_many_calls_in_flight_are_turned_away() -> None:
         assert 1 == await counter.increment()
 
 
-async def test_an_idle_connection_stays_up_and_a_dead_host_is_noticed() -> None:
+async def test_an_idle_connection_stays_up_and_a_dead_server_is_noticed() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with hosted(network, CounterObject(), Counter):
@@ -553,7 +553,7 @@ async def test_a_call_costs_no_timer_of_its_own() -> None:
         await connection.aclose()
 
 
-async def test_a_frame_that_makes_no_sense_ends_that_connection_with_one_warning(
+async def test_a_malformed_frame_closes_its_connection_with_one_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     network = MemoryNetwork()
@@ -590,7 +590,7 @@ async def test_a_silent_connection_is_dropped(caplog: pytest.LogCaptureFixture) 
         assert (1, 0) == (before, host.server.connection_count)
 
 
-async def test_nothing_is_left_when_all_is_closed() -> None:
+async def test_closing_client_and_server_releases_all_resources() -> None:
     network = MemoryNetwork()
     before = asyncio.all_tasks()
     async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
@@ -603,7 +603,9 @@ async def test_nothing_is_left_when_all_is_closed() -> None:
     assert before == asyncio.all_tasks()
 
 
-async def test_a_caller_without_a_brake_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_refuses_calls_beyond_its_limit_of_unanswered_calls(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(driving_module, "UNANSWERED_MAX", 2)
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:

@@ -50,7 +50,7 @@ class RoomObject:
 
 
 class HouseObject:
-    """Takes its time to say its name."""
+    """Returns its name after a delay."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -83,7 +83,7 @@ class HouseObject:
 
 
 class Street:
-    """Two houses and a stub that knows both, over a network of its own."""
+    """Two servers on a private network, and a stub with both addresses."""
 
     def __init__(self) -> None:
         self.inside = MemoryNetwork()
@@ -120,7 +120,7 @@ async def street() -> AsyncIterator[Street]:
             await host.astop()
 
 
-async def test_a_call_made_while_a_host_is_drained_goes_to_the_next_at_once() -> None:
+async def test_a_call_made_while_a_server_is_drained_goes_to_the_next_at_once() -> None:
     async with street() as here:
         under_way = asyncio.ensure_future(here.stub.name(5))
         await asyncio.sleep(0.1)
@@ -136,7 +136,9 @@ async def test_a_call_made_while_a_host_is_drained_goes_to_the_next_at_once() ->
         assert [[], ["news"]] == [house.told for house in here.houses.values()]
 
 
-async def test_what_is_done_for_each_item_of_a_stream_does_not_hold_the_stream_up() -> None:
+async def test_new_calls_go_to_the_next_server_while_a_stream_finishes_on_the_draining_one() -> (
+    None
+):
     async with street() as here:
         seen = ""
         async for number in here.stub.count(10):
@@ -149,7 +151,7 @@ async def test_what_is_done_for_each_item_of_a_stream_does_not_hold_the_stream_u
         assert asyncio.get_running_loop().time() < 10
 
 
-async def test_a_callback_may_call_the_host_that_waits_for_it() -> None:
+async def test_a_callback_may_call_the_server_that_waits_for_it() -> None:
     async with street() as here:
         call = asyncio.ensure_future(here.stub.apply(here.stub.name, 1))
         await asyncio.sleep(0.1)
@@ -159,7 +161,7 @@ async def test_a_callback_may_call_the_host_that_waits_for_it() -> None:
         await stopping
 
 
-async def test_what_a_host_has_referred_to_is_called_there_until_it_has_stopped() -> None:
+async def test_references_to_a_draining_server_work_until_it_stops() -> None:
     async with street() as here:
         room = await here.stub.room()
         under_way = asyncio.ensure_future(here.stub.name(1))
@@ -174,7 +176,7 @@ async def test_what_a_host_has_referred_to_is_called_there_until_it_has_stopped(
         assert "a room of b" == await (await here.stub.room()).name()
 
 
-async def test_what_does_no_harm_twice_is_made_elsewhere_when_a_host_stops_too_early() -> None:
+async def test_an_idempotent_call_moves_to_the_next_server_when_the_drain_times_out() -> None:
     async with street() as here:
         once = asyncio.ensure_future(here.stub.name(50))
         again = asyncio.ensure_future(here.stub.name_again(50))
@@ -188,7 +190,7 @@ async def test_what_does_no_harm_twice_is_made_elsewhere_when_a_host_stops_too_e
         assert "b" == await again
 
 
-async def test_a_host_that_has_restarted_gets_what_does_no_harm_twice_and_is_left_then() -> None:
+async def test_a_server_restarted_during_a_drain_gets_only_pending_idempotent_calls() -> None:
     async with street() as here:
         first = connection_of(here.stub)
         again = asyncio.ensure_future(here.stub.name_again(1))
@@ -202,7 +204,7 @@ async def test_a_host_that_has_restarted_gets_what_does_no_harm_twice_and_is_lef
         assert "b" == await here.stub.name()
 
 
-async def test_a_host_that_falls_silent_while_it_is_drained_is_given_up() -> None:
+async def test_the_client_gives_up_on_a_draining_server_that_stops_responding() -> None:
     async with street() as here:
         once = asyncio.ensure_future(here.stub.name(50))
         again = asyncio.ensure_future(here.stub.name_again(5))
@@ -219,7 +221,7 @@ async def test_a_host_that_falls_silent_while_it_is_drained_is_given_up() -> Non
         await stopping
 
 
-async def test_who_loses_the_connection_to_a_host_that_is_drained_gets_its_answer_there() -> None:
+async def test_a_client_reconnects_to_a_draining_server_to_get_its_reply() -> None:
     async with street() as here:
         under_way = asyncio.ensure_future(here.stub.name(5))
         await asyncio.sleep(0.1)
@@ -231,7 +233,7 @@ async def test_who_loses_the_connection_to_a_host_that_is_drained_gets_its_answe
         await stopping
 
 
-async def test_calls_that_were_made_too_early_find_the_host_that_is_there_now() -> None:
+async def test_calls_created_before_a_failover_go_to_the_new_server() -> None:
     """A coroutine may be awaited long after its creation, and a thread's call may start late."""
     async with street() as here:
         first = connection_of(here.stub)
@@ -253,7 +255,7 @@ async def test_calls_that_were_made_too_early_find_the_host_that_is_there_now() 
         assert ["late"] == here.houses["b"].told
 
 
-async def test_hosts_may_be_drained_one_after_the_other_while_calls_are_under_way() -> None:
+async def test_servers_may_be_drained_one_after_the_other_while_calls_are_in_flight() -> None:
     async with street() as here:
         calls = []
         for name in "abab":
@@ -269,7 +271,7 @@ async def test_hosts_may_be_drained_one_after_the_other_while_calls_are_under_wa
 
 
 @pytest.mark.parametrize("is_awaited", [True, False])
-async def test_a_stub_that_is_closed_waits_for_no_host_that_is_drained(is_awaited: bool) -> None:
+async def test_closing_a_stub_does_not_wait_for_a_draining_server(is_awaited: bool) -> None:
     async with street() as here:
         before = asyncio.all_tasks()
         calls: list[asyncio.Task[Any]] = []
@@ -306,7 +308,7 @@ def held_open(peer: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[asyncio.Ev
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_a_stub_that_is_closed_waits_for_the_socket_of_the_host_that_it_left(
+async def test_closing_a_stub_waits_for_the_socket_to_the_previous_server(
     at_once: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with street() as here:
@@ -327,7 +329,7 @@ async def test_a_stub_that_is_closed_waits_for_the_socket_of_the_host_that_it_le
         await asyncio.gather(closing, stopping)
 
 
-async def test_a_connection_of_nodes_waits_for_the_socket_of_the_host_that_it_left(
+async def test_closing_a_peer_connection_waits_for_the_socket_to_the_previous_server(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It has no stub that switches to another connection, so it reconnects itself."""
@@ -344,7 +346,7 @@ async def test_a_connection_of_nodes_waits_for_the_socket_of_the_host_that_it_le
         await asyncio.gather(closing, stopping)
 
 
-async def test_a_stub_that_is_closed_ends_the_socket_of_a_host_that_takes_nothing(
+async def test_closing_a_stub_closes_the_socket_to_a_server_that_does_not_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with street() as here:
@@ -365,7 +367,7 @@ async def test_a_stub_that_is_closed_ends_the_socket_of_a_host_that_takes_nothin
         await asyncio.gather(closing, stopping)
 
 
-async def test_who_connects_as_a_host_begins_to_stop_is_connected_to_the_next(
+async def test_a_client_that_connects_to_a_stopping_server_moves_to_the_next(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """One read can contain both frames: `Bound`, and `Leaving` from the stopping server."""

@@ -28,7 +28,7 @@ INTERFACE = Interface.of(Counter)
 
 
 class Replica(ObjectDispatcher):
-    """Serves a durable counter, or says who does; it keeps what it was asked."""
+    """Serves a durable counter or redirects to another server; records the requests."""
 
     def __init__(self, elsewhere: Address | str | None = None) -> None:
         super().__init__(CounterObject(), INTERFACE)
@@ -80,27 +80,27 @@ def inquirer(network: Any, *, name: str = "Counter") -> Inquirer:
     return Inquirer(network, object_name=name, signatures=INTERFACE.signatures, token="")
 
 
-async def test_a_host_that_serves_the_object_says_so() -> None:
+async def test_an_inquiry_returns_the_asked_server_if_it_serves_the_object() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: None}) as found:
         assert A == await inquirer(network).find_server(A, SESSION)
         assert [(SESSION, True)] == found[A].asked, "or it would open the session"
 
 
-async def test_a_host_that_does_not_serve_it_says_who_does() -> None:
+async def test_an_inquiry_returns_the_target_of_a_redirect() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: B}):
         assert B == await inquirer(network).find_server(A, SESSION)
 
 
-async def test_who_cannot_tell_is_no_answer() -> None:
+async def test_an_inquiry_returns_none_for_an_unknown_object_or_an_unreachable_server() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: None}):
         assert await inquirer(network, name="Nothing").find_server(A, SESSION) is None
         assert await inquirer(network).find_server(B, SESSION) is None
 
 
-async def test_what_is_no_answer_is_known_at_once() -> None:
+async def test_an_inquiry_ends_at_once_after_an_invalid_redirect_or_a_reset() -> None:
     network, loop = MemoryNetwork(), asyncio.get_running_loop()
     await network.listen(B, lambda transport: transport.abort())
     async with replicas(network, {A: "nowhere in particular"}):
@@ -109,7 +109,7 @@ async def test_what_is_no_answer_is_known_at_once() -> None:
         assert loop.time() < ANSWER_WITHIN
 
 
-async def test_no_connection_is_left_of_a_question() -> None:
+async def test_an_inquiry_closes_its_connection() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter, address="memory:a") as host:
         await inquirer(network).find_server(A, SESSION)
@@ -118,7 +118,7 @@ async def test_no_connection_is_left_of_a_question() -> None:
         assert 0 == host.server.connection_count
 
 
-async def test_a_host_that_says_nothing_is_waited_for_in_vain_for_a_second() -> None:
+async def test_an_inquiry_to_a_silent_server_times_out_after_a_second() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(loss=1.0))
     loop = asyncio.get_running_loop()
@@ -129,7 +129,7 @@ async def test_a_host_that_says_nothing_is_waited_for_in_vain_for_a_second() -> 
         assert ANSWER_WITHIN == pytest.approx(loop.time(), abs=0.01)
 
 
-async def test_the_question_is_repeated_where_frames_are_lost() -> None:
+async def test_an_inquiry_is_repeated_when_frames_are_lost() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(loss=0.4))
     async with replicas(network, {A: None}):
@@ -138,7 +138,7 @@ async def test_the_question_is_repeated_where_frames_are_lost() -> None:
         assert answers.count(A) > 10
 
 
-async def test_a_silent_host_is_left_when_another_serves_its_object() -> None:
+async def test_the_client_leaves_a_silent_server_when_another_serves_its_object() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     loop = asyncio.get_running_loop()
@@ -155,7 +155,7 @@ async def test_a_silent_host_is_left_when_another_serves_its_object() -> None:
         assert C == connection._book.current
 
 
-async def test_a_silent_host_is_kept_while_the_others_know_no_better() -> None:
+async def test_the_client_stays_with_a_silent_server_while_no_other_serves_its_object() -> None:
     """The server may be overloaded, and clients that reconnect would add to its load."""
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
@@ -175,7 +175,7 @@ async def test_a_silent_host_is_kept_while_the_others_know_no_better() -> None:
         assert found[C].asked
 
 
-async def test_a_host_that_is_heard_again_is_kept_whatever_the_others_say() -> None:
+async def test_the_client_ignores_the_inquiry_if_its_server_responds_again() -> None:
     """If it does not serve the object any more, the server itself redirects the client."""
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
@@ -197,7 +197,7 @@ async def test_a_host_that_is_heard_again_is_kept_whatever_the_others_say() -> N
         assert 1 == len(found[A].asked)
 
 
-async def test_many_calls_ask_no_more_often_than_one() -> None:
+async def test_many_calls_cause_no_more_inquiries_than_one() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with (
@@ -216,7 +216,7 @@ async def test_many_calls_ask_no_more_often_than_one() -> None:
         assert 1 <= len(found[B].asked) <= 4
 
 
-async def test_nobody_else_is_asked_while_the_host_answers() -> None:
+async def test_no_inquiry_is_made_while_the_server_responds() -> None:
     """A long call is not silence: the server reports that it is still working."""
     network = MemoryNetwork()
     async with (
@@ -230,7 +230,7 @@ async def test_nobody_else_is_asked_while_the_host_answers() -> None:
         assert not found[B].asked
 
 
-async def test_a_host_far_away_is_given_the_time_to_answer() -> None:
+async def test_a_server_with_high_latency_gets_more_time_to_respond() -> None:
     network = MemoryNetwork()
     far = LeakyNetwork(network, seed=1, outgoing=Leak(delay_min=0.35, delay_max=0.35))
     async with (
@@ -246,7 +246,7 @@ async def test_a_host_far_away_is_given_the_time_to_answer() -> None:
         assert not found[B].asked
 
 
-async def test_a_host_that_answers_other_calls_is_not_in_doubt() -> None:
+async def test_no_inquiry_is_made_while_the_server_answers_other_calls() -> None:
     network = MemoryNetwork()
     async with (
         replicas(network, {A: None, B: A}),
@@ -260,7 +260,7 @@ async def test_a_host_that_answers_other_calls_is_not_in_doubt() -> None:
         call.cancel()
 
 
-async def test_an_idle_connection_asks_nobody() -> None:
+async def test_an_idle_connection_makes_no_inquiry() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with (
@@ -274,7 +274,7 @@ async def test_an_idle_connection_asks_nobody() -> None:
         assert not found[B].asked
 
 
-async def test_nobody_else_is_asked_where_the_session_is_the_hosts_own() -> None:
+async def test_no_inquiry_is_made_if_the_session_is_not_replicated() -> None:
     """Another server could run the call again, so the client waits until the connection ends."""
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
@@ -292,7 +292,7 @@ async def test_nobody_else_is_asked_where_the_session_is_the_hosts_own() -> None
         assert not found[B].asked
 
 
-async def test_closing_ends_the_question() -> None:
+async def test_closing_the_connection_cancels_the_inquiry() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with replicas(network, {A: None, B: A}):

@@ -71,11 +71,13 @@ def feed(feed_object: FeedObject, request: pytest.FixtureRequest) -> Iterator[Fe
             liferaft.close(stub)
 
 
-def test_a_result_is_iterated(feed: Feed) -> None:
+def test_a_result_stream_is_iterable(feed: Feed) -> None:
     assert list(range(1000)) == list(feed.count(1000))
 
 
-def test_a_reader_that_leaves_closes_the_generator(feed: Feed, feed_object: FeedObject) -> None:
+def test_a_reader_that_stops_early_closes_the_generator(
+    feed: Feed, feed_object: FeedObject
+) -> None:
     for number in feed.count(10**9):
         if number == 10:
             break
@@ -84,13 +86,13 @@ def test_a_reader_that_leaves_closes_the_generator(feed: Feed, feed_object: Feed
 
 
 @pytest.mark.parametrize("feed", [2], indirect=True, ids=["on threads"])
-def test_arguments_are_iterated_in_the_threads_of_both(feed: Feed) -> None:
+def test_argument_streams_work_between_blocking_client_and_server(feed: Feed) -> None:
     assert 499_500 == feed.total(iter(range(1000)))
     assert 45 == feed.total(iter(range(10**9)), most=10)
     assert [0, 2, 4] == list(feed.double(iter(range(3))))
 
 
-def test_the_awaited_methods_of_a_blocking_class_stream_too(feed: Feed) -> None:
+def test_async_methods_of_a_blocking_class_can_stream(feed: Feed) -> None:
     async def numbers() -> AsyncIterator[int]:
         for number in range(100):
             yield number
@@ -106,7 +108,7 @@ def test_the_awaited_methods_of_a_blocking_class_stream_too(feed: Feed) -> None:
     assert (4950, [0, 1, 2, 3, 4, 5]) == asyncio.run(scene())
 
 
-def test_an_argument_s_thread_ends_with_its_stream(feed_object: FeedObject) -> None:
+def test_the_thread_of_an_argument_stream_ends_with_the_stream(feed_object: FeedObject) -> None:
     before = set(threading.enumerate())
     with liferaft.serve(feed_object, Feed, "127.0.0.1:0") as host:
         feed = liferaft.connect(Feed, host.address)

@@ -16,7 +16,7 @@ async def thread_name() -> str:
     return threading.current_thread().name
 
 
-def test_its_users_share_one_thread_that_ends_with_the_last() -> None:
+def test_all_users_share_one_thread_which_ends_with_the_last_user() -> None:
     before = threading.enumerate()
     first, second = Bridge.acquire(), Bridge.acquire()
     names = [first.run(thread_name()), second.run(thread_name())]
@@ -38,7 +38,7 @@ def test_a_new_user_after_the_last_gets_a_new_thread() -> None:
     assert "liferaft-loop" == name
 
 
-def test_an_exception_comes_back_to_who_asked() -> None:
+def test_run_raises_the_exception_of_the_coroutine() -> None:
     async def fail() -> None:
         raise ValueError("broken")
 
@@ -48,7 +48,7 @@ def test_an_exception_comes_back_to_who_asked() -> None:
     bridge.release()
 
 
-def test_its_own_thread_cannot_wait_for_itself() -> None:
+def test_the_loop_thread_cannot_wait_for_itself() -> None:
     bridge = Bridge.acquire()
 
     async def ask() -> None:
@@ -59,7 +59,7 @@ def test_its_own_thread_cannot_wait_for_itself() -> None:
     bridge.release()
 
 
-def test_what_still_runs_when_the_last_user_goes_is_cancelled() -> None:
+def test_running_tasks_are_cancelled_when_the_last_user_releases_the_bridge() -> None:
     bridge = Bridge.acquire()
     ended = threading.Event()
 
@@ -76,7 +76,7 @@ def test_what_still_runs_when_the_last_user_goes_is_cancelled() -> None:
     assert (True, True) == (ended.is_set(), future.cancelled())
 
 
-def test_what_it_is_to_do_is_done_before_what_is_run_next() -> None:
+def test_do_and_run_execute_in_the_order_of_submission() -> None:
     bridge = Bridge.acquire()
     done: list[int] = []
 
@@ -85,14 +85,14 @@ def test_what_it_is_to_do_is_done_before_what_is_run_next() -> None:
 
     counts = []
     for number in range(100):
-        bridge.do(lambda number=number: done.append(number))  # type: ignore[misc] # of its default
+        bridge.do(lambda number=number: done.append(number))  # type: ignore[misc] # lambda default
         counts.append(bridge.run(count()))
     bridge.release()
 
     assert list(range(1, 101)) == counts
 
 
-def test_an_exception_of_what_it_did_comes_back_too() -> None:
+def test_do_raises_the_exception_of_the_function() -> None:
     def fail() -> None:
         raise ValueError("broken")
 
@@ -102,7 +102,7 @@ def test_an_exception_of_what_it_did_comes_back_too() -> None:
     bridge.release()
 
 
-def test_its_own_thread_does_it_at_once() -> None:
+def test_do_executes_directly_on_the_loop_thread() -> None:
     bridge = Bridge.acquire()
     names: list[str] = []
 
@@ -115,7 +115,7 @@ def test_its_own_thread_does_it_at_once() -> None:
     assert ["liferaft-loop"] == names
 
 
-async def test_the_same_holds_for_a_loop_of_somebody_else() -> None:
+async def test_a_bridge_also_works_with_an_external_event_loop() -> None:
     runner = LoopRunner(asyncio.get_running_loop())
     names: list[str] = []
 
@@ -128,7 +128,7 @@ async def test_the_same_holds_for_a_loop_of_somebody_else() -> None:
     assert [threading.current_thread().name] * 2 == names
 
 
-def test_a_loop_that_has_ended_does_nothing_more() -> None:
+def test_a_stopped_loop_executes_nothing() -> None:
     loop = asyncio.new_event_loop()
     with ThreadPoolExecutor(1) as pool:
         runner = pool.submit(LoopRunner, loop).result()
@@ -139,7 +139,7 @@ def test_a_loop_that_has_ended_does_nothing_more() -> None:
 
 
 class SlowToEnd(asyncio.SelectorEventLoop):
-    """A loop that is given something when it has just ended, and when it is about to be closed."""
+    """A loop that receives work just after it stops, and just before it is closed."""
 
     late: Callable[[], object] | None = None
 
@@ -167,7 +167,7 @@ def slow(monkeypatch: pytest.MonkeyPatch) -> SlowToEnd:
     return loop
 
 
-def test_what_comes_too_late_is_told_so_and_waits_for_nothing(slow: SlowToEnd) -> None:
+def test_work_submitted_after_the_loop_stopped_raises_instead_of_hanging(slow: SlowToEnd) -> None:
     bridge = Bridge.acquire()
     work = thread_name()
     with ThreadPoolExecutor(1) as pool:
@@ -181,7 +181,7 @@ def test_what_comes_too_late_is_told_so_and_waits_for_nothing(slow: SlowToEnd) -
     work.close()
 
 
-def test_what_just_comes_in_time_is_begun_and_cancelled(slow: SlowToEnd) -> None:
+def test_work_submitted_during_shutdown_is_started_and_cancelled(slow: SlowToEnd) -> None:
     """The cancellation wakes the code that waits for the task."""
     begun: list[asyncio.Task[None]] = []
 

@@ -26,7 +26,7 @@ from tests.rpc.random_faults import QUIET, TOLD, foul_weather, leaky
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 LOST = ("ConnectionLost", "StubClosed", "NoSuchObject", "OutcomeUnknown")
-"""What a host may have been told of its caller, when it tells the caller so."""
+"""Errors that a callback may raise on the server, which then forwards them to the client."""
 
 
 class Feed(Protocol):
@@ -45,7 +45,7 @@ class Reader(Protocol):
 
 
 class Open:
-    """Counts the iterators that are under way on either side."""
+    """Counts the iterators that are open on either side."""
 
     def __init__(self) -> None:
         self.count: Counter[str] = Counter()
@@ -126,7 +126,7 @@ class ReaderObject:
 
 
 class Scene:
-    """A reader at a host, a caller of it, and the network between them."""
+    """A server that reads streams, its client, and the network between them."""
 
     def __init__(self, network: Network | None = None, *, timeout: float = 60.0) -> None:
         self.inside = MemoryNetwork()
@@ -157,12 +157,12 @@ class Scene:
 
     @property
     def open_calls(self) -> int:
-        """How many callbacks are being executed at the caller."""
+        """How many callbacks are being executed at the client."""
         callbacks = connection_of(self.reader)._callbacks
         return 0 if callbacks is None else callbacks._dispatcher._execution_count
 
 
-async def test_a_host_reads_writes_and_does_both() -> None:
+async def test_callbacks_support_result_streams_argument_streams_and_both() -> None:
     async with Scene() as here:
         assert 1000 == await here.reader.read(here.feed, 1000, 0.0)
         assert 499500 == await here.reader.push(here.feed, 1000, 0.0)
@@ -172,7 +172,7 @@ async def test_a_host_reads_writes_and_does_both() -> None:
     assert not +here.is_open.count
 
 
-async def test_who_has_read_enough_ends_the_stream_at_the_caller() -> None:
+async def test_a_server_that_stops_reading_closes_the_stream_on_the_client() -> None:
     async with Scene() as here:
         assert [0, 1, 2] == await here.reader.first(here.feed, 3)
         await asyncio.sleep(0.1)
@@ -183,7 +183,7 @@ async def test_who_has_read_enough_ends_the_stream_at_the_caller() -> None:
         assert not +here.is_open.count
 
 
-async def test_a_call_that_is_given_up_ends_the_stream_behind_it() -> None:
+async def test_cancelling_a_call_closes_the_stream_of_its_callback() -> None:
     async with Scene() as here:
         with pytest.raises(DeadlineExceeded), liferaft.deadline(5.0):
             await here.reader.read(here.feed, 10, 1.0)
@@ -193,13 +193,13 @@ async def test_a_call_that_is_given_up_ends_the_stream_behind_it() -> None:
         assert not +here.is_open.count
 
 
-async def test_a_stream_may_be_quiet_for_as_long_as_both_are_there() -> None:
+async def test_an_idle_stream_stays_open_while_both_sides_are_connected() -> None:
     async with Scene(timeout=1e6) as here:
         assert 2 == await here.reader.read(here.feed, 2, 3 * SILENCE_MAX)
         assert 1 == await here.reader.push(here.feed, 2, 3 * SILENCE_MAX)
 
 
-async def test_a_host_that_restarts_ends_the_streams_of_the_one_before() -> None:
+async def test_a_server_restart_ends_its_callback_streams() -> None:
     async with Scene() as here:
         reading = asyncio.ensure_future(here.reader.read(here.feed, 10**6, 1.0))
         await asyncio.sleep(5.0)
@@ -213,7 +213,7 @@ async def test_a_host_that_restarts_ends_the_streams_of_the_one_before() -> None
         assert not +here.is_open.count
 
 
-async def test_a_caller_that_leaves_ends_what_the_host_reads_of_it() -> None:
+async def test_closing_the_client_ends_the_streams_that_the_server_reads() -> None:
     async with Scene() as here:
         reading = asyncio.ensure_future(here.reader.read(here.feed, 10**6, 1.0))
         await asyncio.sleep(5.0)
@@ -225,7 +225,7 @@ async def test_a_caller_that_leaves_ends_what_the_host_reads_of_it() -> None:
         assert not +here.is_open.count
 
 
-async def test_a_host_that_has_left_its_caller_wants_no_more_of_its_streams() -> None:
+async def test_a_server_that_has_dropped_a_client_cancels_its_streams() -> None:
     references = SessionReferences(Interface.of(Reader), received_at=lambda _: 0.0)
     sent: list[Any] = []
     references.attach(b"s" * 16, sent.append)
@@ -235,7 +235,7 @@ async def test_a_host_that_has_left_its_caller_wants_no_more_of_its_streams() ->
 
 
 class FoulWeather(Scene):
-    """Callers at work while connections lose frames, are cut, and the host restarts."""
+    """Clients make calls while connections lose frames or break, and the server restarts."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -253,7 +253,7 @@ class FoulWeather(Scene):
         async with foul_weather(self.leaky, self.host, self.random, pause=10.0):
             await asyncio.gather(*(self.read_at_random() for _ in range(3)))
         await asyncio.sleep(QUIET)
-        gc.collect()  # errors hold their frames, and those their iterators
+        gc.collect()  # tracebacks keep iterators alive
         await asyncio.sleep(QUIET)
 
     async def read_at_random(self) -> None:
@@ -291,7 +291,7 @@ class FoulWeather(Scene):
 
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.usefixtures("one_chance")
-async def test_what_arrives_is_whole_and_nothing_stays_open(seed: int) -> None:
+async def test_streams_arrive_intact_and_are_closed_under_random_faults(seed: int) -> None:
     async with FoulWeather(seed) as scene:
         await scene.run()
 

@@ -31,7 +31,7 @@ def answer(session: IncomingSession[int], number: int, reply: bytes) -> None:
     session.finish(number, reply)
 
 
-def test_acknowledged_replies_take_no_room() -> None:
+def test_acknowledged_replies_use_no_memory() -> None:
     sessions = Sessions(Memory())
     session = admitted(sessions, "a")
     for number in range(1, 10):
@@ -42,7 +42,7 @@ def test_acknowledged_replies_take_no_room() -> None:
     assert 0 == sessions.replies.count
 
 
-def test_who_leaves_most_behind_pays_first_with_the_older_half() -> None:
+def test_the_session_with_most_reply_bytes_loses_its_older_half_first() -> None:
     sessions = Sessions(Memory(reply_bytes_max=100))
     modest, greedy = admitted(sessions, "modest"), admitted(sessions, "greedy")
     answer(modest, 1, b"x" * 10)
@@ -55,7 +55,7 @@ def test_who_leaves_most_behind_pays_first_with_the_older_half() -> None:
     assert Action.REPEAT is greedy.receive(6, 1)
 
 
-def test_who_is_idle_makes_room_and_its_replies_with_it() -> None:
+def test_an_idle_session_is_evicted_together_with_its_replies() -> None:
     sessions = Sessions(Memory(sessions_max=1, session_idle_max=60.0))
     answer(admitted(sessions, "idle"), 1, b"reply")
     with pytest.raises(Overloaded):
@@ -65,7 +65,7 @@ def test_who_is_idle_makes_room_and_its_replies_with_it() -> None:
     assert (1, 0) == (len(sessions), sessions.replies.count)
 
 
-def test_no_limit_makes_a_host_forget_a_session_within_a_minute_of_its_last_call() -> None:
+def test_no_limit_makes_a_server_forget_a_session_within_a_minute_of_its_last_call() -> None:
     """Clients rely on this minimum: see `OutgoingCalls`, `_session_expired`."""
     sessions = Sessions(Memory(sessions_max=1, session_idle_max=5.0))
     answer(admitted(sessions, "idle"), 1, b"reply")
@@ -76,7 +76,7 @@ def test_no_limit_makes_a_host_forget_a_session_within_a_minute_of_its_last_call
     assert 1 == len(sessions)
 
 
-def test_who_has_a_call_under_way_is_never_forgotten() -> None:
+def test_a_session_with_a_running_call_is_never_evicted() -> None:
     sessions = Sessions(Memory(sessions_max=1, session_idle_max=60.0))
     admitted(sessions, "busy").receive(1, 1)
 
@@ -84,13 +84,13 @@ def test_who_has_a_call_under_way_is_never_forgotten() -> None:
         admitted(sessions, "late", now=600.0)
 
 
-def test_who_was_forgotten_cannot_go_on_as_if_it_were_not() -> None:
+def test_an_evicted_session_cannot_be_resumed() -> None:
     with pytest.raises(SessionExpired):
         Sessions(Memory()).admit(b"x" * 16, is_resumed=True, now=0.0)
 
 
 @given(st.randoms(use_true_random=False))
-def test_what_all_sessions_hold_is_counted(chance: random.Random) -> None:
+def test_the_memory_of_all_sessions_is_counted(chance: random.Random) -> None:
     memory = Memory(
         sessions_max=3,
         session_idle_max=5.0,

@@ -12,7 +12,7 @@ from liferaft.transport.base import BYTES_PER_SECOND_MIN
 from tests.rpc.manual_client import INCREMENT, VALUE, Hand
 
 
-def test_what_goes_with_every_call_goes_beside_what_one_call_has() -> None:
+def test_connection_metadata_is_merged_with_call_metadata() -> None:
     hand = Hand({"within": "1.0"})
     hand.bind()
     hand.call()
@@ -24,7 +24,7 @@ def test_what_goes_with_every_call_goes_beside_what_one_call_has() -> None:
     assert [{"within": "1.0"}, {"trace": "7", "within": "1.0"}] == [c.metadata for c in calls]
 
 
-def test_a_call_that_was_never_sent_says_so_whatever_became_of_the_connection() -> None:
+def test_an_unsent_call_is_reported_as_not_executed_after_any_connection_failure() -> None:
     hand = Hand()
     hand.bind()
     hand.protocol.connection_lost(ConnectionLost("it broke"))
@@ -49,7 +49,7 @@ def test_an_unanswered_call_is_sent_again_under_its_number_at_growing_intervals(
     assert [99.75, 99.25, 98.75, 98.25] == [call.time_left for _, call in calls]
 
 
-def test_working_makes_the_interval_long() -> None:
+def test_a_working_frame_lengthens_the_retransmission_interval() -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -60,7 +60,7 @@ def test_working_makes_the_interval_long() -> None:
     assert [2.0] == calls
 
 
-def test_a_host_that_is_slower_than_was_thought_is_asked_again_later() -> None:
+def test_the_retransmission_interval_grows_for_an_unexpectedly_slow_server() -> None:
     """With the old interval, every call would be repeated, and no round trip could be measured."""
     hand = Hand()
     hand.bind()
@@ -85,7 +85,7 @@ def first_repeat(hand: Hand) -> float:
     return hand.now - began
 
 
-def test_a_repeated_answer_is_given_once() -> None:
+def test_a_duplicate_reply_is_delivered_once() -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -127,7 +127,7 @@ def test_a_deadline_ends_a_call_that_was_never_sent_with_the_reason() -> None:
     assert [NoLeader] == [type(outcome) for outcome in hand.outcomes()]
 
 
-def test_a_call_that_another_connection_took_over_is_sent_there_and_nothing_else_is_taken() -> None:
+def test_a_call_moves_to_another_connection_without_affecting_other_calls() -> None:
     here, there = Hand(), Hand()
     for hand in (here, there):
         hand.bind()
@@ -148,7 +148,7 @@ def test_a_call_that_another_connection_took_over_is_sent_there_and_nothing_else
     assert stays in here.protocol.session.pending.values()
 
 
-def test_a_call_is_not_sent_again_while_a_large_answer_comes() -> None:
+def test_a_call_is_not_sent_again_while_a_large_answer_is_arriving() -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -162,7 +162,7 @@ def test_a_call_is_not_sent_again_while_a_large_answer_comes() -> None:
     assert wire.Call in {type(frame) for _, frame in sent}
 
 
-def test_a_large_call_is_given_time_by_its_length_until_the_host_says_that_it_has_it() -> None:
+def test_retransmission_of_a_large_call_is_delayed_by_size_until_receipt_is_confirmed() -> None:
     size_bytes = 10 * BYTES_PER_SECOND_MIN
     left = []
     for has_arrived in (False, True):
@@ -180,7 +180,7 @@ def test_a_large_call_is_given_time_by_its_length_until_the_host_says_that_it_ha
     assert [13.0, 4.0] == left
 
 
-def test_a_large_item_of_a_stream_is_given_time_by_its_length() -> None:
+def test_the_timeout_of_a_large_stream_item_grows_with_its_size() -> None:
     hand = Hand()
     hand.bind()
     streams = CallStreams(sending=(1,), receiving=())
@@ -193,7 +193,7 @@ def test_a_large_item_of_a_stream_is_given_time_by_its_length() -> None:
     assert 13 == round(hand.left_at(50.0) or 0)
 
 
-def test_a_large_call_has_to_arrive_anew_over_each_connection_and_once_over_one() -> None:
+def test_the_transfer_time_of_a_large_call_restarts_only_on_a_new_connection() -> None:
     hand = Hand()
     hand.protocol.call(INCREMENT, (1,), now=0.0, deadline=None, waiter="w")
     (call,) = hand.protocol.session.pending.values()
@@ -214,7 +214,7 @@ def test_a_large_call_has_to_arrive_anew_over_each_connection_and_once_over_one(
     assert not call.has_arrived
 
 
-def test_arguments_larger_than_the_host_bears_are_refused_when_it_has_said_so() -> None:
+def test_a_queued_call_above_the_server_limit_fails_after_the_handshake() -> None:
     hand = Hand()
     hand.protocol.call(INCREMENT, ("x" * 2000,), now=0.0, deadline=None, waiter="w")
     hand.bind()
@@ -222,7 +222,7 @@ def test_arguments_larger_than_the_host_bears_are_refused_when_it_has_said_so() 
     assert [InvalidArgument] == [type(outcome) for outcome in hand.outcomes()]
 
 
-def test_arguments_larger_than_the_host_bears_are_not_sent() -> None:
+def test_arguments_above_the_server_limit_are_not_sent() -> None:
     hand = Hand()
     hand.bind()
     with pytest.raises(InvalidArgument, match="1000 are allowed"):
@@ -231,7 +231,7 @@ def test_arguments_larger_than_the_host_bears_are_not_sent() -> None:
     assert [] == hand.sent()
 
 
-def test_the_answer_to_a_call_that_was_sent_twice_measures_nothing() -> None:
+def test_the_reply_to_a_retransmitted_call_gives_no_round_trip_sample() -> None:
     """Karn's algorithm: the answer may belong to either copy, so it gives no round-trip time."""
     hand = Hand()
     hand.bind()
@@ -248,7 +248,7 @@ def turned_away(number: int) -> wire.Failure:
     return wire.Failure(number, "liferaft", "Overloaded", "too many calls", "", nothing)
 
 
-def test_a_call_sent_once_and_turned_away_was_not_executed() -> None:
+def test_a_call_sent_once_and_refused_was_not_executed() -> None:
     hand = Hand()
     hand.bind()
     hand.call(deadline=5.0)
@@ -257,7 +257,7 @@ def test_a_call_sent_once_and_turned_away_was_not_executed() -> None:
     assert [turned_away(1)] == [outcome for _, outcome in hand.protocol.answers]
 
 
-def test_a_repeated_call_that_is_turned_away_is_asked_again() -> None:
+def test_a_retransmitted_call_is_retried_after_a_refusal() -> None:
     """In simulation seed 1506 (five nodes), the copy at the first leader was executed later."""
     hand = Hand()
     hand.bind()

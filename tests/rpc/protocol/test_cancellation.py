@@ -18,10 +18,10 @@ BLINK = 0.002
 
 
 class Work(Protocol):
-    """One method that blocks for as long as its caller waits, and one that passes it on."""
+    """A service with a method that blocks until its call is cancelled."""
 
     async def toil(self) -> str:
-        """Work until nobody wants it any more."""
+        """Work until the call is cancelled."""
         ...
 
     async def rest(self) -> str:
@@ -30,7 +30,7 @@ class Work(Protocol):
 
 
 class Worker:
-    """Blocks in a worker thread; remembers what it saw."""
+    """Blocks in a worker thread, and records whether it was cancelled."""
 
     def __init__(self) -> None:
         self.begun = threading.Event()
@@ -50,7 +50,7 @@ class Worker:
 
 
 class Foreman:
-    """Awaits another host, within the deadline and the life of its own call."""
+    """Calls another server, which inherits the deadline and the cancellation of this call."""
 
     def __init__(self, worker: Any) -> None:
         self._worker = worker
@@ -67,7 +67,7 @@ async def waited(event: threading.Event) -> bool:
     return await asyncio.get_running_loop().run_in_executor(None, event.wait, 30)
 
 
-async def test_a_blocking_method_sees_that_its_caller_gave_up_and_its_thread_is_not_lost() -> None:
+async def test_a_blocking_method_sees_the_cancellation_and_frees_its_thread() -> None:
     worker = Worker()
     async with await liferaft.aserve(worker, Work, "127.0.0.1:0", threads=1) as host:
         stub = await liferaft.aconnect(Work, host.address)
@@ -92,7 +92,7 @@ async def test_a_blocking_method_sees_that_its_deadline_has_passed() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_a_host_that_stops_tells_its_blocking_methods() -> None:
+async def test_stopping_a_server_cancels_its_blocking_methods() -> None:
     worker = Worker()
     async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as host:
         stub = await liferaft.aconnect(Work, host.address)
@@ -107,7 +107,7 @@ async def test_a_host_that_stops_tells_its_blocking_methods() -> None:
 
 
 @pytest.mark.parametrize("way", ["cancelled", "deadline"])
-async def test_it_goes_through_a_host_in_between(way: str) -> None:
+async def test_cancellation_propagates_through_an_intermediate_server(way: str) -> None:
     worker = Worker()
     async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as far:
         to_far = await liferaft.aconnect(Work, far.address)
@@ -127,7 +127,7 @@ async def test_it_goes_through_a_host_in_between(way: str) -> None:
 
 
 class Chain:
-    """Three processes: this one calls one between, and that the one which works."""
+    """Three processes: this one calls an intermediate server, which calls the worker."""
 
     def __init__(self) -> None:
         self.far, address = self._start()
@@ -163,7 +163,7 @@ def chain() -> Iterator[Chain]:
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_a_cancelled_call_is_seen_by_what_blocks_two_processes_away(chain: Chain) -> None:
+async def test_cancellation_reaches_a_blocking_method_across_two_processes(chain: Chain) -> None:
     """The worker's only thread must be free again, or `counts` would not be answered."""
     worker = await liferaft.aconnect(chains.Worker, chain.address)
     call = asyncio.ensure_future(worker.work())
@@ -176,7 +176,7 @@ async def test_a_cancelled_call_is_seen_by_what_blocks_two_processes_away(chain:
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_a_deadline_bounds_what_is_called_two_processes_away(chain: Chain) -> None:
+async def test_a_deadline_propagates_across_two_processes(chain: Chain) -> None:
     worker = await liferaft.aconnect(chains.Worker, chain.address)
     with liferaft.deadline(60):
         left = await worker.time_left()
@@ -194,12 +194,12 @@ class Tally(Protocol):
     """A stream that is made in a thread."""
 
     def count(self) -> AsyncIterator[int]:
-        """Give numbers until nobody wants them any more."""
+        """Yield numbers until the call is cancelled."""
         ...
 
 
 class TallyObject:
-    """Makes its second number only once nobody waits for it."""
+    """Yields its second number only after the call is cancelled."""
 
     def __init__(self) -> None:
         self.ended = threading.Event()

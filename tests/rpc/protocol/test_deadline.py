@@ -9,7 +9,7 @@ from liferaft.rpc.protocol.deadline import clear, deadline, set_time_left, time_
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
-async def test_there_is_none_unless_it_is_set() -> None:
+async def test_there_is_no_deadline_by_default() -> None:
     before = time_left()
     with deadline(3.0):
         inside = time_left()
@@ -17,7 +17,7 @@ async def test_there_is_none_unless_it_is_set() -> None:
     assert [None, 3.0, None] == [before, inside, time_left()]
 
 
-async def test_of_nested_ones_the_earlier_counts() -> None:
+async def test_the_earlier_of_two_nested_deadlines_applies() -> None:
     with deadline(1.0), deadline(5.0):
         longer = time_left()
     with deadline(5.0), deadline(1.0):
@@ -26,14 +26,14 @@ async def test_of_nested_ones_the_earlier_counts() -> None:
     assert [1.0, 1.0] == [longer, shorter]
 
 
-async def test_time_runs_on_the_loops_clock() -> None:
+async def test_a_deadline_uses_the_event_loop_clock() -> None:
     with deadline(5.0):
         await asyncio.sleep(3.0)
 
         assert pytest.approx(2.0) == time_left()
 
 
-async def test_it_is_seen_by_tasks_that_are_begun_inside() -> None:
+async def test_tasks_inherit_the_deadline() -> None:
     async def look() -> float | None:
         return time_left()
 
@@ -43,7 +43,7 @@ async def test_it_is_seen_by_tasks_that_are_begun_inside() -> None:
     assert pytest.approx(5.0) == await task
 
 
-async def test_no_time_left_keeps_the_outer_deadline() -> None:
+async def test_a_timeout_of_none_keeps_the_outer_deadline() -> None:
     with deadline(5.0):
         set_time_left(None)
         kept = time_left()
@@ -52,7 +52,7 @@ async def test_no_time_left_keeps_the_outer_deadline() -> None:
         assert [5.0, None] == [kept, time_left()]
 
 
-def test_outside_of_a_loop_it_runs_on_the_systems_clock() -> None:
+def test_outside_an_event_loop_a_deadline_uses_the_system_clock() -> None:
     with deadline(1000.0):
         left = time_left()
 

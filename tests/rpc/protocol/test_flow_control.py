@@ -60,7 +60,7 @@ def pair() -> tuple[CallStreams, CallStreams]:
     chance=st.randoms(use_true_random=False),
     loss=st.sampled_from([0.0, 0.3, 0.6]),
 )
-def test_whatever_the_connection_does_the_items_arrive_whole_and_in_order(
+def test_items_arrive_complete_and_in_order_despite_network_faults(
     sizes: list[int], chance: Random, loss: float
 ) -> None:
     """The connection loses, repeats and reorders frames; the items must arrive unchanged."""
@@ -96,7 +96,7 @@ def test_whatever_the_connection_does_the_items_arrive_whole_and_in_order(
     assert [bytes(item) for item in items] == arrived
 
 
-def test_a_reader_that_does_not_read_holds_the_writer() -> None:
+def test_a_reader_that_does_not_read_blocks_the_writer() -> None:
     writing, reading = pair()
     sender, receiver = writing.senders[CHANNEL], reading.receivers[CHANNEL]
     first = offer_all(sender, 10_000)
@@ -147,7 +147,7 @@ def decode_chunk(data: bytes) -> Chunk:
     return frame
 
 
-def test_a_writer_that_may_go_on_does_not_ask() -> None:
+def test_a_writer_with_credit_does_not_request_more() -> None:
     writing, reading = pair()
     writing.senders[CHANNEL].offer(raw(5))
     pass_on(writing, reading)
@@ -156,7 +156,7 @@ def test_a_writer_that_may_go_on_does_not_ask() -> None:
     assert writing.due() is None
 
 
-def test_a_writer_holds_a_bounded_amount_whatever_is_allowed() -> None:
+def test_a_writer_buffers_a_bounded_amount_regardless_of_its_credit() -> None:
     """A peer may grant any amount of credit and never acknowledge an item."""
     writing, _ = pair()
     sender = writing.senders[CHANNEL]
@@ -165,13 +165,13 @@ def test_a_writer_holds_a_bounded_amount_whatever_is_allowed() -> None:
     assert WINDOW <= offer_all(sender, 10_000) * 10_000 < WINDOW + 20_000
 
 
-def test_before_the_first_credit_little_is_sent() -> None:
+def test_a_writer_sends_only_a_small_amount_before_the_first_credit() -> None:
     writing, _ = pair()
 
     assert WINDOW_FIRST // 1000 >= offer_all(writing.senders[CHANNEL], 1000) - 1
 
 
-def test_what_is_not_acknowledged_is_sent_again_and_later_each_time() -> None:
+def test_unacknowledged_items_are_retransmitted_with_backoff() -> None:
     writing, _ = pair()
     writing.senders[CHANNEL].offer(raw(5))
     sent_at = []
@@ -186,7 +186,7 @@ def test_what_is_not_acknowledged_is_sent_again_and_later_each_time() -> None:
     assert [0.0, RESEND_FIRST, 0.3, 0.7] == sent_at[:4]
 
 
-def test_a_reader_that_closes_ends_the_writing() -> None:
+def test_closing_the_reader_stops_the_writer() -> None:
     writing, reading = pair()
     sender, receiver = writing.senders[CHANNEL], reading.receivers[CHANNEL]
     offer_all(sender, 100)
@@ -198,7 +198,7 @@ def test_a_reader_that_closes_ends_the_writing() -> None:
     assert writing.due() is None
 
 
-def test_a_repeat_is_acknowledged_again() -> None:
+def test_a_duplicate_chunk_is_acknowledged_again() -> None:
     """The first acknowledgement may have been lost."""
     writing, reading = pair()
     writing.senders[CHANNEL].offer(raw(5))
@@ -223,14 +223,14 @@ def test_a_repeat_is_acknowledged_again() -> None:
     ],
     ids=["more than allowed", "early and more than allowed", "nothing", "another channel"],
 )
-def test_what_no_writer_of_ours_sends_is_an_error(chunk: Chunk) -> None:
+def test_invalid_chunks_are_an_error(chunk: Chunk) -> None:
     _, reading = pair()
 
     with pytest.raises(ProtocolError):
         reading.take(chunk)
 
 
-def test_nothing_comes_behind_the_end() -> None:
+def test_items_after_the_end_of_a_stream_are_rejected() -> None:
     receiver = Receiver()
     receiver.take_chunk(Chunk(1, CHANNEL, 0, [raw(1)], is_last=True))
 
@@ -238,13 +238,13 @@ def test_nothing_comes_behind_the_end() -> None:
         receiver.take_chunk(Chunk(1, CHANNEL, 2, [raw(1)], is_last=False))
 
 
-def test_an_acknowledgement_of_what_was_never_sent_is_an_error() -> None:
+def test_an_acknowledgement_of_unsent_items_is_an_error() -> None:
     with pytest.raises(ProtocolError):
         Sender().take_credit(Credit(1, CHANNEL, 1, WINDOW, is_closed=False))
 
 
 def repeats(sender: Sender, until: float) -> list[float]:
-    """Advance to each due time up to `until`; return the times at which chunks were sent."""
+    """Advance to each deadline up to `until`; return the times at which chunks were sent."""
     times = []
     while (due := sender.due()) is not None and due <= until:
         if list(sender.chunks(1, CHANNEL, due)):
@@ -252,7 +252,7 @@ def repeats(sender: Sender, until: float) -> list[float]:
     return times
 
 
-def test_a_large_item_is_given_the_time_that_it_takes_before_it_is_sent_again() -> None:
+def test_retransmission_of_a_large_item_waits_for_its_transfer_time() -> None:
     sender = Sender()
     sender.offer(raw(4 * LARGE_BYTES_PER_SECOND))
     assert 1 == len(list(sender.chunks(1, CHANNEL, 0.0)))
@@ -282,7 +282,7 @@ def test_small_items_that_are_lost_do_not_make_large_ones_slow() -> None:
     assert [9.1] == repeats(sender, 12.0)
 
 
-def test_a_large_item_arrives_by_its_length_at_the_least_rate_over_the_present_connection() -> None:
+def test_the_arrival_of_a_large_item_is_estimated_from_its_size_and_the_minimum_rate() -> None:
     streams, _ = pair()
     sender = streams.senders[CHANNEL]
     assert 0.0 == streams.arrives_at(3.0)

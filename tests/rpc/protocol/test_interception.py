@@ -79,7 +79,7 @@ class SumsObject:
 
 
 class Recorder:
-    """Notes what goes by, and how it ends."""
+    """Records each call and its outcome."""
 
     def __init__(self, name: str, events: list[str]) -> None:
         self._name = name
@@ -115,7 +115,7 @@ async def sums_at(
             await liferaft.aclose(stub)
 
 
-async def test_a_call_goes_through_all_of_them_in_order() -> None:
+async def test_a_call_passes_through_all_interceptors_in_order() -> None:
     events: list[str] = []
     outer, inner = Recorder("outer", events), Recorder("inner", events)
     host = Recorder("host", events)
@@ -132,7 +132,7 @@ async def test_a_call_goes_through_all_of_them_in_order() -> None:
     assert ("Sums", (2, 3)) == (host.seen[0].object, host.seen[0].arguments)
 
 
-async def test_metadata_travels_to_the_host_and_not_back() -> None:
+async def test_metadata_travels_to_the_server_and_not_back() -> None:
     async def mark(invocation: Invocation, proceed: Proceed) -> Any:
         return await proceed(invocation.replace(metadata={"user": "somebody"}))
 
@@ -147,7 +147,7 @@ async def test_metadata_travels_to_the_host_and_not_back() -> None:
     assert ["add", "tell", "total", "upwards"] == sorted(told.method for told in host.seen)
 
 
-async def test_one_may_change_answer_refuse_and_see_what_is_raised() -> None:
+async def test_an_interceptor_can_change_answer_or_refuse_a_call_and_see_its_error() -> None:
     async def meddle(invocation: Invocation, proceed: Proceed) -> Any:
         match invocation.arguments:
             case (0, _):
@@ -173,7 +173,7 @@ async def test_one_may_change_answer_refuse_and_see_what_is_raised() -> None:
     assert "caller NotPositive" in events
 
 
-async def test_a_call_that_is_repeated_on_the_way_is_seen_once() -> None:
+async def test_a_retransmitted_call_is_intercepted_once() -> None:
     leak = Leak(loss=0.3, duplicate=0.4, delay_max=0.05)
     network = LeakyNetwork(MemoryNetwork(), seed=11, outgoing=leak, incoming=leak)
     host, caller = Recorder("host", []), Recorder("caller", [])
@@ -184,7 +184,7 @@ async def test_a_call_that_is_repeated_on_the_way_is_seen_once() -> None:
     assert 40 == sums.added == len(host.seen) == len(caller.seen)
 
 
-async def test_what_is_refused_before_the_method_may_come_again() -> None:
+async def test_a_call_refused_by_an_interceptor_is_not_executed_despite_duplicates() -> None:
     refusals = 0
 
     async def refuse_half(invocation: Invocation, proceed: Proceed) -> Any:
@@ -208,7 +208,7 @@ async def test_what_is_refused_before_the_method_may_come_again() -> None:
     assert 0 < served < 40
 
 
-async def test_a_stream_is_within_them_until_its_end() -> None:
+async def test_interceptors_wrap_a_stream_until_it_ends() -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(),
@@ -226,7 +226,7 @@ async def test_a_stream_is_within_them_until_its_end() -> None:
     assert ["caller before", "host before", "host after", "caller after"] * 2 == events
 
 
-async def test_arguments_that_are_streams_go_through() -> None:
+async def test_argument_streams_pass_through_interceptors() -> None:
     async with sums_at(
         MemoryNetwork(), at_host=[Recorder("host", [])], at_caller=[Recorder("caller", [])]
     ) as (stub, _):
@@ -234,7 +234,7 @@ async def test_arguments_that_are_streams_go_through() -> None:
 
 
 @pytest.mark.parametrize("how", ["close", "drop"])
-async def test_a_stream_that_is_given_up_ends_at_the_host(how: str) -> None:
+async def test_an_abandoned_stream_ends_on_the_server(how: str) -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(),
@@ -255,7 +255,7 @@ async def test_a_stream_that_is_given_up_ends_at_the_host(how: str) -> None:
     assert {"caller CancelledError", "caller after", "host after"} <= set(events)
 
 
-async def test_what_ends_a_stream_early_is_its_readers_to_hear_and_not_the_loops() -> None:
+async def test_a_stream_error_goes_to_the_reader_and_not_to_the_loop_exception_handler() -> None:
     async def passing(invocation: Invocation, proceed: Proceed) -> Any:
         return await proceed(invocation)
 
@@ -273,7 +273,7 @@ async def test_what_ends_a_stream_early_is_its_readers_to_hear_and_not_the_loops
     assert [] == told
 
 
-async def test_a_stream_that_was_not_let_through_yet_ends_with_its_stub() -> None:
+async def test_closing_a_stub_ends_a_stream_that_an_interceptor_delays() -> None:
     async def never(_: Invocation, __: Proceed) -> Any:
         await asyncio.get_running_loop().create_future()
 
@@ -316,7 +316,7 @@ async def test_an_argument_that_is_a_stream_cannot_be_read_twice(side: str) -> N
         assert 499500 == await stub.total(stub.upwards(0))
 
 
-async def test_a_host_sends_a_stream_once() -> None:
+async def test_a_server_sends_a_stream_once() -> None:
     async def twice(invocation: Invocation, proceed: Proceed) -> Any:
         await proceed(invocation)
         with pytest.raises(ConfigurationError, match="cannot be made again"):
@@ -326,7 +326,7 @@ async def test_a_host_sends_a_stream_once() -> None:
         assert list(range(1000)) == [number async for number in stub.upwards(0)]
 
 
-async def test_cancelling_the_caller_cancels_the_method_within_them() -> None:
+async def test_cancelling_a_call_cancels_the_intercepted_method() -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(), at_host=[Recorder("host", events)], at_caller=[Recorder("caller", [])]
@@ -339,7 +339,7 @@ async def test_cancelling_the_caller_cancels_the_method_within_them() -> None:
     assert ["host before", "host CancelledError", "host after"] == events
 
 
-async def test_the_deadline_bounds_attempts_together() -> None:
+async def test_one_deadline_covers_all_attempts() -> None:
     attempts = 0
 
     async def again_and_again(invocation: Invocation, proceed: Proceed) -> Any:
@@ -360,7 +360,7 @@ async def test_the_deadline_bounds_attempts_together() -> None:
     assert 5 <= attempts <= 6
 
 
-def test_blocking_methods_and_stubs_have_them_too() -> None:
+def test_interceptors_apply_to_blocking_methods_and_stubs() -> None:
     events: list[str] = []
 
     class Doubles(Protocol):

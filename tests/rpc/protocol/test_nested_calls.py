@@ -93,7 +93,7 @@ async def fronted(*, error: type[Refused] = Overloaded) -> AsyncIterator[tuple[F
         await liferaft.aclose(back)
 
 
-async def test_a_refusal_of_a_call_that_a_method_made_is_none_of_the_method() -> None:
+async def test_a_refused_nested_call_does_not_make_the_outer_call_refused() -> None:
     """The outer call was executed, so a client that retries refused calls must not repeat it."""
     async with fronted() as (front, implementation):
         with pytest.raises(RemoteError, match=r"Overloaded: come later"):
@@ -103,13 +103,13 @@ async def test_a_refusal_of_a_call_that_a_method_made_is_none_of_the_method() ->
 
 
 @pytest.mark.parametrize("how", ["text", "object", "large", "deep"])
-async def test_arguments_that_a_method_got_wrong_are_not_its_caller_s(how: str) -> None:
+async def test_invalid_arguments_of_a_nested_call_arrive_as_remote_error(how: str) -> None:
     async with fronted() as (front, _):
         with pytest.raises(RemoteError, match=r"InvalidArgument: .*work"):
             await front.miscall(how)
 
 
-async def test_an_object_that_a_method_misses_is_not_the_one_that_its_caller_called() -> None:
+async def test_a_missing_object_in_a_nested_call_is_not_reported_as_the_outer_object() -> None:
     network = MemoryNetwork()
     there = await liferaft.aserve(BackObject(), Back, "memory:back", network=network)
     back = await liferaft.aconnect(Back, "memory:back", name="Back", network=network)
@@ -137,14 +137,14 @@ async def test_a_refusal_that_is_declared_is_passed_on() -> None:
 
 @pytest.mark.parametrize("error", [NoSuchObject, PermissionDenied, Overloaded])
 @pytest.mark.parametrize("pause", [0.0, 3.0])
-async def test_a_method_may_refuse_by_itself(error: type[Refused], pause: float) -> None:
+async def test_a_method_can_refuse_its_own_call(error: type[Refused], pause: float) -> None:
     """The client receives this refusal even if it has repeated the call in the meantime."""
     async with fronted(error=error) as (front, _):
         with pytest.raises(error, match="not to you"):
             await front.refuse(pause)
 
 
-async def test_an_argument_of_one_s_own_that_does_not_fit_is_told_as_such() -> None:
+async def test_an_invalid_argument_of_the_outer_call_raises_invalid_argument() -> None:
     async with fronted() as (front, _):
         wrong: Any = "much"
         with pytest.raises(InvalidArgument, match=r"Front\.charge\(amount\)"):

@@ -100,7 +100,7 @@ async def test_a_repeated_call_gets_the_first_answer() -> None:
     assert (1, 1) == (object_.count, dispatcher.calls_served)
 
 
-async def test_a_connection_with_too_many_calls_has_new_ones_refused_and_no_repeats() -> None:
+async def test_the_call_limit_refuses_new_calls_but_not_duplicates() -> None:
     """Refusing the repeat would report "not executed" for a call that was executed."""
     object_ = CounterObject()
     dispatcher = await dispatcher_of(object_)
@@ -113,7 +113,7 @@ async def test_a_connection_with_too_many_calls_has_new_ones_refused_and_no_repe
     assert 2 == object_.count
 
 
-async def test_a_repeat_of_a_call_under_way_is_told_so_and_gets_the_answer() -> None:
+async def test_a_duplicate_of_a_running_call_gets_working_and_then_the_reply() -> None:
     """The first request's connection may be closed, so the answer goes to the latest request."""
     dispatcher = await dispatcher_of(CounterObject())
     first, second = FakeRequest(1, "increment", 1), FakeRequest(1, "increment", 1)
@@ -148,7 +148,7 @@ async def test_replies_of_all_sessions_together_are_bounded() -> None:
     assert OutcomeUnknown is type(answer)
 
 
-async def test_who_has_left_is_not_missed_and_may_be_let_in_again() -> None:
+async def test_a_closed_session_is_not_waited_for_and_can_be_admitted_again() -> None:
     dispatcher = ObjectDispatcher(CounterObject(), Interface.of(Counter))
     now = asyncio.get_running_loop().time()
     assert not dispatcher.may_come_back(SESSION)
@@ -166,7 +166,7 @@ async def test_who_has_left_is_not_missed_and_may_be_let_in_again() -> None:
     await dispatcher.stop()
 
 
-async def test_sessions_are_bounded_and_idle_ones_make_room() -> None:
+async def test_sessions_are_bounded_and_idle_ones_are_evicted() -> None:
     memory = Memory(sessions_max=1, session_idle_max=60.0)
     dispatcher = await dispatcher_of(CounterObject(), memory=memory)
     await ask(dispatcher, 1, "increment", 1)
@@ -178,7 +178,7 @@ async def test_sessions_are_bounded_and_idle_ones_make_room() -> None:
     assert 1 == dispatcher.session_count
 
 
-async def test_sessions_without_a_call_keep_nobody_out() -> None:
+async def test_idle_sessions_do_not_block_new_ones() -> None:
     """Many idle sessions must not block new ones. Recently used sessions are kept longest."""
     dispatcher = await dispatcher_of(CounterObject(), memory=Memory(sessions_max=10))
     await ask(dispatcher, 1, "increment", 1)
@@ -193,7 +193,7 @@ async def test_sessions_without_a_call_keep_nobody_out() -> None:
     assert 3 == await ask(dispatcher, 1, "increment", 1, session=b"heard of" * 2)
 
 
-async def test_calls_being_executed_are_bounded_whoever_made_them() -> None:
+async def test_the_limit_on_running_calls_applies_across_sessions() -> None:
     """A client can reconnect with a new session while methods of its old one still run."""
     dispatcher = await dispatcher_of(CounterObject(), memory=Memory(executions_max=3))
     requests = [FakeRequest(number, "hang") for number in range(1, 5)]
@@ -208,7 +208,7 @@ async def test_calls_being_executed_are_bounded_whoever_made_them() -> None:
     assert 3 == dispatcher._execution_count
 
 
-async def test_the_bytes_of_calls_being_executed_are_bounded_but_for_one() -> None:
+async def test_the_bytes_of_running_calls_are_limited_but_one_call_is_always_admitted() -> None:
     memory = Memory(execution_bytes_max=1_000)
     dispatcher = await dispatcher_of(CounterObject(), memory=memory)
     alone = await ask(dispatcher, 1, "fail", "x" * 2_000)
@@ -273,7 +273,7 @@ async def test_blocking_methods_run_on_threads_or_on_the_loop() -> None:
     assert ["liferaft-worker_0", threading.current_thread().name] == names
 
 
-async def test_the_time_left_is_the_methods_ambient_deadline() -> None:
+async def test_the_deadline_of_a_call_is_the_ambient_deadline_of_its_method() -> None:
     with ambient.deadline(1.0):  # a deadline around the setup must not limit calls
         dispatcher = await dispatcher_of(Blocking(), Blocking, threads=0)
     left = await ask(dispatcher, 1, "left", deadline=asyncio.get_running_loop().time() + 7)
@@ -282,7 +282,7 @@ async def test_the_time_left_is_the_methods_ambient_deadline() -> None:
     assert (pytest.approx(7.0), None) == (left, none_left)
 
 
-async def test_a_result_that_cannot_be_sent_is_the_callers_remote_error() -> None:
+async def test_a_result_that_cannot_be_encoded_arrives_as_remote_error() -> None:
     dispatcher = await dispatcher_of(Blocking(), Blocking, threads=0)
     answer = await ask(dispatcher, 1, "broken")
 
@@ -290,7 +290,7 @@ async def test_a_result_that_cannot_be_sent_is_the_callers_remote_error() -> Non
     assert "TypeError" == answer.remote_type
 
 
-async def test_a_method_that_exits_ends_neither_thread_nor_loop() -> None:
+async def test_system_exit_in_a_method_stops_neither_thread_nor_loop() -> None:
     dispatcher = await dispatcher_of(Blocking(), Blocking, threads=1)
     answers = [await ask(dispatcher, 1, "exits"), await ask(dispatcher, 2, "increment", 4)]
     await dispatcher.stop()
@@ -328,7 +328,7 @@ async def test_a_serial_object_takes_one_call_at_a_time(is_serial: bool, most: i
     assert most == object_.most
 
 
-async def test_stopping_ends_what_runs_and_what_waits() -> None:
+async def test_stopping_ends_running_and_queued_calls() -> None:
     dispatcher = await dispatcher_of(Slow(), Slow, is_serial=True)
     requests = [FakeRequest(number, "step") for number in (1, 2)]
     for request in requests:

@@ -19,7 +19,7 @@ from liferaft.rpc.wire.codec import decode_frame, encode_expired, encode_raised
 from tests.rpc.manual_client import INCREMENT, INTERFACE, ONE, OTHER, VALUE, Hand
 
 
-def test_the_handshake_greets_binds_and_then_sends_what_waited() -> None:
+def test_the_client_sends_hello_then_bind_then_the_queued_calls() -> None:
     hand = Hand()
     hand.call()
     hand.protocol.connection_opened(0.0)
@@ -43,7 +43,7 @@ def test_the_handshake_greets_binds_and_then_sends_what_waited() -> None:
 @pytest.mark.parametrize(
     "where", [{"exported": [5, -5]}, {"object_name": "Counter#5"}, {"exported": [5]}]
 )
-def test_a_call_that_was_not_sent_ends_with_its_session_if_it_counts_on_the_hosts_references(
+def test_an_unsent_call_with_server_references_fails_when_its_session_ends(
     where: dict[str, Any],
 ) -> None:
     """-5 is a reference that the server had sent; 5 is the client's own and stays valid."""
@@ -92,7 +92,7 @@ def test_the_second_binding_says_that_it_is_resumed() -> None:
     assert wire.Bind("", INTERFACE.signatures, is_resumed=True) == bind
 
 
-def test_another_incarnation_makes_sent_calls_unknown_but_not_idempotent_or_unsent_ones() -> None:
+def test_after_a_server_restart_only_sent_non_idempotent_calls_have_an_unknown_outcome() -> None:
     hand = Hand()
     hand.bind(ONE)
     hand.call(INCREMENT)
@@ -105,7 +105,7 @@ def test_another_incarnation_makes_sent_calls_unknown_but_not_idempotent_or_unse
     assert [2, 3] == [call.number for call in calls if isinstance(call, wire.Call)]
 
 
-def test_a_durable_session_goes_on_at_another_incarnation() -> None:
+def test_a_durable_session_survives_a_server_restart() -> None:
     hand = Hand()
     hand.bind(ONE, is_durable=True)
     hand.call()
@@ -142,8 +142,8 @@ def test_an_expired_session_fails_old_calls_that_were_sent_and_renumbers_the_oth
     assert (1, 1) == (call.number, call.acked_below)
 
 
-def test_a_young_call_of_an_expired_session_is_sent_again_in_a_new_one() -> None:
-    """The server keeps a session for a minute, so it cannot have executed a call this young."""
+def test_a_recent_call_of_an_expired_session_is_sent_again_in_a_new_one() -> None:
+    """The server keeps a session for a minute, so it cannot have executed a call this recent."""
     hand = Hand()
     hand.bind()
     hand.now = 5000.0
@@ -208,7 +208,7 @@ def test_answers_to_calls_of_the_old_session_are_not_taken_for_those_of_the_new_
     assert 1 == second.number
 
 
-def test_a_session_that_was_never_bound_is_greeted_over_one_connection_only() -> None:
+def test_an_unbound_session_is_used_on_one_connection_only() -> None:
     """A session whose `Bind` was not answered is used on one connection only.
 
     The first `Bind` can stay in a paused server's socket until the session has been dropped. It
@@ -229,7 +229,7 @@ def test_a_session_that_was_never_bound_is_greeted_over_one_connection_only() ->
     assert [b"A", b"B", b"C"] == sessions
 
 
-def test_an_expired_session_that_the_method_met_itself_is_an_answer() -> None:
+def test_session_expired_from_a_nested_call_is_an_ordinary_reply() -> None:
     """The method itself called another server and got this error, so the call was executed."""
     hand = Hand()
     hand.bind()
@@ -240,7 +240,7 @@ def test_an_expired_session_that_the_method_met_itself_is_an_answer() -> None:
     assert hand.protocol.disconnect is None
 
 
-def test_a_mismatch_fails_what_waits_and_what_comes() -> None:
+def test_an_interface_mismatch_fails_queued_and_future_calls() -> None:
     hand = Hand()
     hand.call()
     hand.protocol.connection_opened(0.0)
@@ -264,7 +264,7 @@ def test_a_refused_binding_keeps_its_class_as_the_reason(code: str) -> None:
     assert [getattr(errors, code)] == [type(outcome) for outcome in hand.outcomes()]
 
 
-def test_a_redirect_of_a_waiting_call_asks_to_move() -> None:
+def test_a_redirect_for_a_pending_call_requests_a_reconnect() -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -276,7 +276,7 @@ def test_a_redirect_of_a_waiting_call_asks_to_move() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1, 9])
-def test_a_late_redirect_moves_nobody(number: int) -> None:
+def test_a_late_redirect_is_ignored(number: int) -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -285,7 +285,7 @@ def test_a_late_redirect_moves_nobody(number: int) -> None:
     assert hand.protocol.disconnect is None
 
 
-def test_a_host_that_is_being_left_is_left_at_once_when_it_owes_nothing() -> None:
+def test_the_client_leaves_a_draining_server_at_once_if_no_call_is_pending() -> None:
     hand = Hand()
     hand.bind()
     hand.protocol.is_draining = True
@@ -296,7 +296,7 @@ def test_a_host_that_is_being_left_is_left_at_once_when_it_owes_nothing() -> Non
     assert hand.protocol.disconnect.is_graceful
 
 
-def test_silence_is_asked_about_and_then_left() -> None:
+def test_a_silent_server_is_pinged_and_then_disconnected() -> None:
     hand = Hand()
     hand.bind()
     sent = hand.pass_time(20.0)
@@ -307,7 +307,7 @@ def test_silence_is_asked_about_and_then_left() -> None:
     assert isinstance(hand.protocol.disconnect.reason, Unreachable)
 
 
-def test_a_host_is_not_taken_for_silent_because_it_was_not_asked() -> None:
+def test_silence_counts_only_while_the_client_expects_a_response() -> None:
     hand = Hand()
     hand.bind()
     hand.now = 4.5
@@ -316,7 +316,7 @@ def test_a_host_is_not_taken_for_silent_because_it_was_not_asked() -> None:
     assert 7.5 == hand.left_at(20.0)
 
 
-def test_calls_that_end_early_do_not_hide_that_a_host_is_silent() -> None:
+def test_calls_that_end_early_do_not_hide_that_a_server_is_silent() -> None:
     hand = Hand()
     hand.bind()
     hand.now = 4.5
@@ -327,7 +327,7 @@ def test_calls_that_end_early_do_not_hide_that_a_host_is_silent() -> None:
     assert 7.5 <= hand.now < 8
 
 
-def test_a_ping_that_an_idle_host_has_not_answered_is_a_question_too() -> None:
+def test_silence_counts_from_an_unanswered_idle_ping() -> None:
     hand = Hand()
     hand.bind()
     assert [(5.0, wire.Ping(1))] == hand.pass_time(5.4)
@@ -336,7 +336,7 @@ def test_a_ping_that_an_idle_host_has_not_answered_is_a_question_too() -> None:
     assert 8.0 == hand.left_at(20.0)
 
 
-def test_a_host_that_was_heard_of_while_it_owed_an_answer_is_left_three_seconds_later() -> None:
+def test_with_a_pending_call_the_client_disconnects_three_seconds_after_the_last_frame() -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -348,7 +348,7 @@ def test_a_host_that_was_heard_of_while_it_owed_an_answer_is_left_three_seconds_
     assert 4.0 == hand.left_at(20.0)
 
 
-def test_nothing_more_is_sent_or_judged_while_what_was_sent_waits_to_leave() -> None:
+def test_retransmission_and_silence_detection_stop_while_sending_is_paused() -> None:
     hand = Hand()
     hand.bind()
     hand.call()
@@ -361,7 +361,7 @@ def test_nothing_more_is_sent_or_judged_while_what_was_sent_waits_to_leave() -> 
     assert 103.0 == hand.left_at(200.0)
 
 
-def test_an_idle_host_is_asked_again_once_what_was_sent_has_left() -> None:
+def test_an_idle_server_is_pinged_again_when_sending_resumes() -> None:
     hand = Hand()
     hand.bind()
     hand.protocol.set_sending_paused(hand.now, is_paused=True)
@@ -371,7 +371,7 @@ def test_an_idle_host_is_asked_again_once_what_was_sent_has_left() -> None:
     assert [(6.5, wire.Ping(1))] == hand.pass_time(6.9)
 
 
-def test_a_new_connection_is_not_clogged() -> None:
+def test_sending_is_not_paused_on_a_new_connection() -> None:
     hand = Hand()
     hand.bind()
     hand.protocol.set_sending_paused(hand.now, is_paused=True)
@@ -381,8 +381,8 @@ def test_a_new_connection_is_not_clogged() -> None:
     assert [(5.0, wire.Ping(1))] == hand.pass_time(5.4)
 
 
-def test_a_ping_that_is_due_is_sent_however_its_time_was_rounded() -> None:
-    """Rounding once made `now - heard_at >= ping` false at the due time: time did not advance."""
+def test_a_ping_is_sent_at_its_deadline_despite_rounding() -> None:
+    """A rounding error once skipped the ping at its deadline, so time did not advance."""
     for step in range(1, 500):
         hand = Hand()
         hand.now = step * 0.1
@@ -396,7 +396,7 @@ def test_a_ping_that_is_due_is_sent_however_its_time_was_rounded() -> None:
         assert due < following
 
 
-def test_a_host_of_another_version_is_left() -> None:
+def test_the_client_disconnects_from_a_server_with_another_protocol_version() -> None:
     hand = Hand()
     hand.protocol.connection_opened(0.0)
     hand.give(wire.Welcome(2, ONE, 1000))
@@ -406,7 +406,7 @@ def test_a_host_of_another_version_is_left() -> None:
     assert isinstance(leave.reason, ProtocolError)
 
 
-def test_what_only_callers_send_breaks_the_protocol() -> None:
+def test_client_frames_from_a_server_are_a_protocol_error() -> None:
     hand = Hand()
     hand.bind()
     with pytest.raises(ProtocolError, match="a server does not send Ping"):

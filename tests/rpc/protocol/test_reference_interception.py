@@ -63,7 +63,7 @@ class BankObject:
 
 
 class Seen:
-    """Notes the calls that go by, and marks them."""
+    """Records the calls that pass, and marks them."""
 
     def __init__(self) -> None:
         self.calls: list[Invocation] = []
@@ -114,7 +114,7 @@ async def test_calls_of_references_go_through_the_interceptors_of_their_stub(
     assert {"Bank", "Bank#1"} == {call.object for call in at_host.calls}
 
 
-async def test_references_with_interceptors_and_without_do_not_get_in_each_other_s_way() -> None:
+async def test_references_with_and_without_interceptors_are_independent() -> None:
     network, seen = MemoryNetwork(), Seen()
     async with await liferaft.aserve(BankObject(), Bank, "memory:bank", network=network):
         for interceptors in ([], [seen], []):
@@ -127,7 +127,7 @@ async def test_references_with_interceptors_and_without_do_not_get_in_each_other
     assert ["Bank.account", "Account.pay"] == seen.names()
 
 
-async def test_a_reference_with_interceptors_ends_as_any_other() -> None:
+async def test_a_reference_with_interceptors_is_released_like_any_other() -> None:
     """Interceptors do not see the messages with which the two sides release the reference."""
     network, seen, at_host = MemoryNetwork(), Seen(), Seen()
     async with await liferaft.aserve(
@@ -187,7 +187,7 @@ class ShopObject:
         return await function(to)
 
 
-async def test_what_a_host_calls_back_goes_through_callback_interceptors_at_either_side() -> None:
+async def test_callbacks_pass_through_the_callback_interceptors_of_both_sides() -> None:
     async def double(number: int) -> int:
         return 2 * number
 
@@ -252,7 +252,7 @@ async def test_a_copy_of_a_callback_that_was_refused_is_not_executed() -> None:
     assert [0, 2] == taken
 
 
-async def test_a_call_that_was_turned_away_and_is_asked_again_still_has_its_references() -> None:
+async def test_a_refused_call_keeps_its_references_when_it_is_retried() -> None:
     """The client had repeated the call before the refusal arrived, so it keeps repeating it."""
     refusals = [Overloaded("not yet")]
 
@@ -276,7 +276,7 @@ async def test_a_call_that_was_turned_away_and_is_asked_again_still_has_its_refe
 
 
 @pytest.mark.parametrize("error", [Overloaded, PermissionDenied])
-async def test_of_what_a_call_that_was_turned_away_carried_nobody_holds_anything(
+async def test_references_in_a_refused_call_are_released_on_both_sides(
     error: type[Refused],
 ) -> None:
     async def refuse(_: Invocation, __: Proceed) -> Any:
@@ -299,7 +299,7 @@ async def test_of_what_a_call_that_was_turned_away_carried_nobody_holds_anything
         await liferaft.aclose(shop)
 
 
-async def test_what_is_given_to_an_intercepted_method_is_let_go_of_after_it() -> None:
+async def test_arguments_of_an_intercepted_method_are_released_after_the_call() -> None:
     """Timers of the method's callbacks must not keep its arguments alive."""
     network, given = MemoryNetwork(), [PurseObject() for _ in range(10)]
     gone = [weakref.ref(purse) for purse in given]

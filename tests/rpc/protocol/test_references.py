@@ -158,7 +158,7 @@ class WatcherObject:
 
 
 class World:
-    """A bank and one caller of it."""
+    """A bank server and one client."""
 
     def __init__(self, network: Network, bank: Bank, host: CalleeStub, object: BankObject) -> None:  # noqa: A002
         self.network = network
@@ -197,7 +197,7 @@ async def world(
         await host.astop()
 
 
-async def test_a_result_that_is_an_object_is_called_where_it_is() -> None:
+async def test_a_returned_object_stays_on_the_server_and_is_called_by_reference() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
 
@@ -221,7 +221,7 @@ async def test_references_lie_within_lists_and_dictionaries_and_may_be_none() ->
         assert ada is everybody["ada"] is await here.bank.find("ada")
 
 
-async def test_the_same_object_is_the_same_stub_and_home_it_is_itself() -> None:
+async def test_an_object_maps_to_one_stub_and_returns_to_its_owner_as_itself() -> None:
     async with world() as here:
         ada = await here.bank.open("ada")
         assert ada is await here.bank.open("ada")
@@ -243,7 +243,7 @@ async def test_an_argument_that_is_an_object_is_called_back_over_the_same_connec
         assert [10, 10] == here.object.accounts["watched"].amounts
 
 
-async def test_a_function_travels_too() -> None:
+async def test_a_function_is_passed_by_reference() -> None:
     async def double(number: int) -> int:
         return 2 * number
 
@@ -262,7 +262,7 @@ async def triple(number: int) -> int:
     return 3 * number
 
 
-async def test_what_is_kept_is_called_later_and_hears_one_way_calls() -> None:
+async def test_a_stored_reference_accepts_later_calls_and_one_way_calls() -> None:
     async with world() as here:
         watcher = WatcherObject()
         await here.bank.keep(watcher)
@@ -273,7 +273,7 @@ async def test_what_is_kept_is_called_later_and_hears_one_way_calls() -> None:
         assert ["told hello", "hello"] == watcher.seen
 
 
-async def test_what_nobody_holds_any_more_is_let_go_of() -> None:
+async def test_an_unused_reference_is_released() -> None:
     async with world() as here:
         account: Any = await here.bank.open("ada")
         assert 1 == here.exports_of_host
@@ -286,7 +286,7 @@ async def test_what_nobody_holds_any_more_is_let_go_of() -> None:
         assert (0, 0) == (here.exports_of_host, here.exports_of_caller)
 
 
-async def test_a_stub_that_is_closed_is_let_go_of_at_once() -> None:
+async def test_closing_a_stub_releases_its_reference_at_once() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
         await liferaft.aclose(account)
@@ -297,7 +297,7 @@ async def test_a_stub_that_is_closed_is_let_go_of_at_once() -> None:
             await account.deposit(1)
 
 
-async def test_a_reference_that_is_sent_while_it_is_let_go_of_lives_on() -> None:
+async def test_a_reference_sent_again_during_its_release_stays_valid() -> None:
     async with world() as here:
         for _ in range(50):
             account: Any = await here.bank.open("ada")
@@ -330,7 +330,7 @@ async def test_references_survive_a_connection_that_loses_repeats_and_reorders()
         assert 0 == here.exports_of_host
 
 
-async def test_a_call_that_is_given_up_leaks_nothing() -> None:
+async def test_a_cancelled_call_leaks_no_reference() -> None:
     async with world() as here:
         with pytest.raises(DeadlineExceeded), liferaft.deadline(1):
             await here.bank.slow(WatcherObject())
@@ -343,7 +343,7 @@ async def test_a_call_that_is_given_up_leaks_nothing() -> None:
         assert (0, 0) == (here.exports_of_host, here.exports_of_caller)
 
 
-async def test_an_answer_that_comes_too_late_leaks_nothing() -> None:
+async def test_a_late_reply_leaks_no_reference() -> None:
     inside = MemoryNetwork()
     outside = LeakyNetwork(inside, seed=1)
     async with world(outside, inside) as here:
@@ -360,7 +360,7 @@ async def test_an_answer_that_comes_too_late_leaks_nothing() -> None:
         assert 0 == here.exports_of_host
 
 
-async def test_what_a_host_refuses_was_not_given_to_it() -> None:
+async def test_an_invalid_reference_argument_is_not_exported() -> None:
     async with world() as here:
         for wrong in (3, None, "text", object()):
             with pytest.raises(InvalidArgument, match="a Watcher is wanted"):
@@ -370,7 +370,7 @@ async def test_what_a_host_refuses_was_not_given_to_it() -> None:
         assert 0 == here.exports_of_caller
 
 
-async def test_a_host_that_restarts_has_forgotten_all_references() -> None:
+async def test_a_server_that_restarts_has_forgotten_all_references() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
         await here.bank.keep(WatcherObject())
@@ -385,7 +385,7 @@ async def test_a_host_that_restarts_has_forgotten_all_references() -> None:
         assert await (await here.bank.open("ada")).deposit(5)
 
 
-async def test_a_host_that_restarted_calls_back_as_one_that_did_not() -> None:
+async def test_callbacks_work_after_a_server_restart() -> None:
     """It reuses the call numbers of its previous run, whose answers the client still keeps."""
 
     async def double(number: int) -> int:
@@ -400,7 +400,7 @@ async def test_a_host_that_restarted_calls_back_as_one_that_did_not() -> None:
         assert [8, 10, 12] == [await here.bank.apply(double, number) for number in (4, 5, 6)]
 
 
-async def test_what_a_host_called_before_it_restarted_ends_and_answers_no_other_call() -> None:
+async def test_a_callback_from_before_a_server_restart_ends_and_answers_no_new_call() -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
     stubborn = _stubborn(begun, ended)
 
@@ -420,7 +420,7 @@ async def test_what_a_host_called_before_it_restarted_ends_and_answers_no_other_
         assert ended.is_set()
 
 
-async def test_a_stub_that_is_closed_waits_for_what_an_earlier_host_called() -> None:
+async def test_closing_a_stub_waits_for_callbacks_from_before_a_server_restart() -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
     async with world() as here:
         call = asyncio.ensure_future(here.bank.apply(_stubborn(begun, ended), 1))
@@ -449,7 +449,7 @@ def _stubborn(begun: asyncio.Event, ended: asyncio.Event) -> Callable[[int], Awa
     return stubborn
 
 
-async def test_the_numbers_of_callbacks_go_on_when_a_caller_was_forgotten_for_a_while() -> None:
+async def test_callback_numbers_are_not_reused_after_the_server_dropped_a_client() -> None:
     """A client that did not notice this still keeps the answers to the earlier numbers."""
     received_at = 0.0
     references = SessionReferences(Interface.of(Bank), received_at=lambda _: received_at)
@@ -471,7 +471,7 @@ async def test_the_numbers_of_callbacks_go_on_when_a_caller_was_forgotten_for_a_
     assert [1, 2] == numbers
 
 
-async def test_the_numbers_of_references_go_on_when_a_caller_was_forgotten_for_a_while() -> None:
+async def test_reference_numbers_are_not_reused_after_the_server_dropped_a_client() -> None:
     """A recorded answer may contain an earlier number, which must not refer to a new object."""
     references = SessionReferences(Interface.of(Bank), received_at=lambda _: 0.0)
     numbers = []
@@ -484,7 +484,7 @@ async def test_the_numbers_of_references_go_on_when_a_caller_was_forgotten_for_a
     assert [1, 2] == numbers
 
 
-async def test_what_two_callers_gave_each_other_is_gone_when_they_are() -> None:
+async def test_references_exchanged_by_two_clients_are_released_when_both_close() -> None:
     references = SessionReferences(Interface.of(Bank), received_at=lambda _: 0.0)
     methods = Interface.of(Bank).methods
     sessions = [b"a" * 16, b"b" * 16]
@@ -500,7 +500,7 @@ async def test_what_two_callers_gave_each_other_is_gone_when_they_are() -> None:
     assert [None, None] == [each() for each in watched]
 
 
-async def test_a_call_of_a_reference_is_not_made_at_a_host_that_restarted() -> None:
+async def test_a_call_on_a_reference_is_not_sent_to_a_restarted_server() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
         await here.host.astop()
@@ -513,7 +513,9 @@ async def test_a_call_of_a_reference_is_not_made_at_a_host_that_restarted() -> N
         assert not here.object.accounts["ada"].amounts
 
 
-async def test_a_call_with_what_leads_home_is_not_made_at_a_host_that_restarted() -> None:
+async def test_a_call_with_a_server_reference_as_argument_is_not_sent_to_a_restarted_server() -> (
+    None
+):
     async with world() as here:
         account = await here.bank.open("ada")
         await here.host.astop()
@@ -525,7 +527,7 @@ async def test_a_call_with_what_leads_home_is_not_made_at_a_host_that_restarted(
             await call
 
 
-async def test_a_call_that_was_not_sent_takes_its_references_to_a_host_that_restarted() -> None:
+async def test_a_call_that_was_not_sent_takes_its_references_to_a_server_that_restarted() -> None:
     async def double(number: int) -> int:
         return 2 * number
 
@@ -547,7 +549,7 @@ async def test_a_call_that_was_not_sent_takes_its_references_to_a_host_that_rest
         assert (0, 0) == (here.exports_of_caller, here.exports_of_host)
 
 
-async def test_what_goes_home_is_not_let_go_of_before_it_has_arrived() -> None:
+async def test_a_reference_returned_to_its_owner_is_not_released_before_it_arrives() -> None:
     """A lost answer is sent again; a release sent in the meantime must not arrive before it."""
     inside = MemoryNetwork()
     lossy = LeakyNetwork(inside, seed=4, outgoing=Leak(loss=0.4), incoming=Leak(loss=0.5))
@@ -562,7 +564,7 @@ async def test_what_goes_home_is_not_let_go_of_before_it_has_arrived() -> None:
         assert 0 == here.exports_of_caller
 
 
-async def test_a_host_that_calls_back_what_makes_no_sense_is_left_with_one_warning(
+async def test_a_malformed_callback_closes_the_connection_with_one_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     call = wire.Call(1, 1, "#1", "saw", -1.0, msgspec.Raw(encode([])))
@@ -578,7 +580,7 @@ async def test_a_host_that_calls_back_what_makes_no_sense_is_left_with_one_warni
         assert 5 == await (await here.bank.open("ada")).deposit(5)
 
 
-async def test_a_caller_calls_what_another_caller_has_given() -> None:
+async def test_a_client_can_call_a_reference_from_another_client() -> None:
     async with world() as here:
         watcher = WatcherObject()
         await here.bank.keep(watcher)
@@ -590,7 +592,7 @@ async def test_a_caller_calls_what_another_caller_has_given() -> None:
         await liferaft.aclose(other)
 
 
-async def test_a_stub_is_hosted_as_any_other_object() -> None:
+async def test_a_stub_can_be_served_like_any_other_object() -> None:
     async with world() as here:
         relay = await liferaft.aserve(here.bank, Bank, "memory:relay", network=here.network)
         bank = await liferaft.aconnect(Bank, "memory:relay", network=here.network)
@@ -603,7 +605,7 @@ async def test_a_stub_is_hosted_as_any_other_object() -> None:
         await relay.astop()
 
 
-async def test_a_caller_that_leaves_holds_nothing_any_more() -> None:
+async def test_closing_a_client_releases_its_references() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
         watcher = WatcherObject()
@@ -623,7 +625,7 @@ async def test_a_caller_that_leaves_holds_nothing_any_more() -> None:
         assert held() is None or here.exports_of_caller == 1
 
 
-async def test_the_lease_of_a_caller_that_went_silent_ends() -> None:
+async def test_the_lease_of_a_client_that_went_silent_ends() -> None:
     inside = MemoryNetwork()
     outside = LeakyNetwork(inside, seed=1)
     async with world(outside, inside) as here:
@@ -641,7 +643,7 @@ async def test_the_lease_of_a_caller_that_went_silent_ends() -> None:
             await account.deposit(1)
 
 
-async def test_a_short_cut_ends_no_lease() -> None:
+async def test_a_short_network_interruption_does_not_end_a_lease() -> None:
     inside = MemoryNetwork()
     outside = LeakyNetwork(inside, seed=1)
     async with world(outside, inside) as here:
@@ -655,7 +657,7 @@ async def test_a_short_cut_ends_no_lease() -> None:
         assert 10 == await here.bank.tell_kept("x")
 
 
-async def test_a_caller_that_was_away_for_long_begins_anew() -> None:
+async def test_a_client_starts_over_after_a_long_disconnection() -> None:
     inside = MemoryNetwork()
     outside = LeakyNetwork(inside, seed=1)
     async with world(outside, inside) as here:
@@ -676,7 +678,7 @@ async def test_a_caller_that_was_away_for_long_begins_anew() -> None:
         assert 8 == await again.deposit(1)
 
 
-async def test_references_of_others_are_no_ones_to_call() -> None:
+async def test_a_client_cannot_call_the_references_of_another_session() -> None:
     async with world() as here:
         await here.bank.open("ada")
         stranger = await liferaft.aconnect(Bank, "memory:bank", network=here.network)
@@ -688,7 +690,7 @@ async def test_references_of_others_are_no_ones_to_call() -> None:
         await liferaft.aclose(stranger)
 
 
-def test_many_references_made_and_dropped_leave_nothing() -> None:
+def test_creating_and_dropping_many_references_leaks_none() -> None:
     class Maker(Protocol):
         def make(self) -> Account2: ...
 
@@ -740,7 +742,7 @@ class ListenerObject:
         return 2 * number
 
 
-def test_blocking_objects_are_called_back_while_their_caller_waits() -> None:
+def test_blocking_objects_are_called_back_while_their_client_waits() -> None:
     said: list[str] = []
     listener = ListenerObject()
     with liferaft.serve(RadioObject(), Radio, "127.0.0.1:0") as host:
@@ -752,7 +754,7 @@ def test_blocking_objects_are_called_back_while_their_caller_waits() -> None:
     assert threading.get_ident() not in listener.threads
 
 
-def test_a_blocking_callback_on_the_loop_itself_says_what_to_do() -> None:
+def test_a_blocking_callback_on_the_event_loop_raises_an_error_with_advice() -> None:
     class Impatient:
         async def play(self, listener: Listener, after: Callable[[str], None]) -> int:
             return listener.heard(1)
@@ -764,7 +766,7 @@ def test_a_blocking_callback_on_the_loop_itself_says_what_to_do() -> None:
         liferaft.close(radio)
 
 
-async def test_both_sides_compare_what_is_referred_to() -> None:
+async def test_the_handshake_compares_the_interfaces_of_references() -> None:
     class Account(Protocol):
         async def deposit(self, amount: str) -> int: ...
 
@@ -776,7 +778,7 @@ async def test_both_sides_compare_what_is_referred_to() -> None:
             await liferaft.aconnect(Bank, "memory:bank", network=here.network)
 
 
-async def test_a_call_that_was_given_up_is_not_begun_any_more() -> None:
+async def test_an_abandoned_call_is_not_started_later() -> None:
     """The client repeats the call after the network recovers, only to settle its references."""
     inside = MemoryNetwork()
     network = LeakyNetwork(inside, seed=1)
@@ -804,7 +806,7 @@ async def test_a_call_that_was_given_up_is_not_begun_any_more() -> None:
     assert (0, 0) == held
 
 
-def test_what_is_kept_has_its_number_still_and_is_held_as_often_as_it_is_to_be_let_out() -> None:
+def test_an_exported_object_keeps_its_number_until_all_its_references_are_released() -> None:
     table = ReferenceTable(make_stub=lambda *_: None, on_release=lambda: None)
     keep = Interface.of(Bank).methods["keep"]
     watcher, other = WatcherObject(), WatcherObject()
@@ -822,7 +824,7 @@ def test_what_is_kept_has_its_number_still_and_is_held_as_often_as_it_is_to_be_l
     assert ((3,), [3]) == table.arguments_out(keep, (other,))
 
 
-def test_of_arguments_of_which_one_is_wrong_nothing_has_come_in() -> None:
+def test_no_reference_is_imported_if_one_argument_is_invalid() -> None:
     """The peer takes back all references of a refused call, so none may be released as well."""
 
     class Two(Protocol):
@@ -845,7 +847,7 @@ def test_of_arguments_of_which_one_is_wrong_nothing_has_come_in() -> None:
     assert [] == table.take_released()
 
 
-async def test_who_holds_as_much_as_may_be_is_given_no_more(
+async def test_a_peer_at_the_reference_limit_gets_no_more_references(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Keeper(Protocol):
@@ -865,7 +867,7 @@ async def test_who_holds_as_much_as_may_be_is_given_no_more(
     assert refused.value.is_of_a_call
 
 
-def test_references_stand_where_they_can() -> None:
+def test_references_in_unsupported_positions_are_an_interface_error() -> None:
     class InField(Protocol):
         def bad(self, what: "list[Account] | list[int]") -> None: ...
 
@@ -885,7 +887,7 @@ def test_references_stand_where_they_can() -> None:
             Interface.of(cls)
 
 
-async def test_interfaces_that_name_each_other_are_no_riddle() -> None:
+async def test_interfaces_may_refer_to_each_other() -> None:
     text = Interface.of(Node).signatures["parent"]
     assert "parent() -> Ref[Node] where Node = {parent() -> Ref[Node]; name() -> str}" == text
 

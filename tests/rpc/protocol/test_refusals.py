@@ -11,7 +11,7 @@ class Clock:
         return self.now
 
 
-def test_only_the_very_frame_that_was_turned_away_is_known() -> None:
+def test_a_refusal_is_remembered_only_for_the_identical_frame() -> None:
     refusals = Refusals(Clock())
     refusals.remember(7, b"call 7", b"refused")
 
@@ -20,7 +20,7 @@ def test_only_the_very_frame_that_was_turned_away_is_known() -> None:
     assert None is refusals.answer_to(8, b"call 7")
 
 
-def test_it_is_known_for_longer_than_a_connection_holds_a_copy_and_not_for_ever() -> None:
+def test_a_refusal_is_remembered_longer_than_a_duplicate_can_be_delayed_and_then_expires() -> None:
     clock = Clock()
     refusals = Refusals(clock)
     refusals.remember(7, b"call", b"refused")
@@ -32,7 +32,7 @@ def test_it_is_known_for_longer_than_a_connection_holds_a_copy_and_not_for_ever(
     assert None is refusals.answer_to(7, b"call")
 
 
-def test_the_earliest_are_forgotten_first() -> None:
+def test_the_oldest_refusals_are_forgotten_first() -> None:
     refusals = Refusals(Clock())
     for number in range(REFUSALS_MAX + 1):
         refusals.remember(number, b"call", b"refused")

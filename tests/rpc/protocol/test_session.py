@@ -19,7 +19,7 @@ def callee(replies_max: int = 100, reply_bytes_max: int = 10_000) -> IncomingSes
     return IncomingSession(replies_max=replies_max, reply_bytes_max=reply_bytes_max)
 
 
-def test_a_call_is_executed_once_however_often_it_comes() -> None:
+def test_a_call_is_executed_once_however_often_it_arrives() -> None:
     session = callee()
 
     assert Action.EXECUTE is session.receive(1, 1)
@@ -30,7 +30,7 @@ def test_a_call_is_executed_once_however_often_it_comes() -> None:
 
 
 def test_calls_may_arrive_in_any_order() -> None:
-    """Trap 43: a call that arrives late must not be treated as a repeat."""
+    """A call that arrives late must not be treated as a duplicate."""
     session = callee()
     verdicts = [session.receive(number, 1) for number in (3, 1, 2)]
 
@@ -47,7 +47,7 @@ def test_an_acknowledged_reply_is_dropped_and_its_call_never_runs_again() -> Non
     assert Action.FORGOTTEN is session.receive(1, 1)
 
 
-def test_a_call_that_was_turned_away_may_come_again() -> None:
+def test_a_refused_call_can_be_retried() -> None:
     session = callee()
     session.receive(1, 1)
     session.withdraw(1)
@@ -55,7 +55,7 @@ def test_a_call_that_was_turned_away_may_come_again() -> None:
     assert Action.EXECUTE is session.receive(1, 1)
 
 
-def test_a_reply_dropped_for_want_of_room_is_forgotten_not_executed_again() -> None:
+def test_a_call_whose_reply_was_evicted_is_not_executed_again() -> None:
     session = callee(replies_max=4)
     for number in range(1, 6):
         session.receive(number, 1)
@@ -75,11 +75,11 @@ def test_replies_are_bounded_in_bytes() -> None:
 
 
 class Held:
-    """Something that is gone when nobody has it."""
+    """An object whose garbage collection the test observes."""
 
 
 @pytest.mark.parametrize("end", ["acknowledged", "forgotten"])
-def test_what_an_answer_speaks_of_lives_as_long_as_the_answer(end: str) -> None:
+def test_a_stored_reply_keeps_its_referenced_objects_alive(end: str) -> None:
     session = callee()
     held = Held()
     session.receive(1, 1)
@@ -95,7 +95,7 @@ def test_what_an_answer_speaks_of_lives_as_long_as_the_answer(end: str) -> None:
     assert watched() is None
 
 
-def test_a_reply_that_nobody_waits_for_any_more_is_not_kept() -> None:
+def test_the_reply_to_an_abandoned_call_is_not_stored() -> None:
     session = callee()
     session.receive(1, 1)
     session.acknowledge(2)
@@ -104,7 +104,7 @@ def test_a_reply_that_nobody_waits_for_any_more_is_not_kept() -> None:
     assert 0 == session.reply_bytes
 
 
-def test_an_enormous_acknowledgement_costs_nothing() -> None:
+def test_a_huge_acknowledgement_number_causes_no_extra_work() -> None:
     """The peer chooses the number, so a loop up to it might not end."""
     session = callee()
     session.receive(1, 1)
@@ -132,7 +132,7 @@ def test_no_order_of_calls_repeats_and_acknowledgements_executes_twice(
         assert session.reply_bytes <= 50
 
 
-def test_the_caller_acknowledges_up_to_its_lowest_unanswered_call() -> None:
+def test_the_client_acknowledges_up_to_its_lowest_unanswered_call() -> None:
     session: OutgoingSession[None] = OutgoingSession(b"s" * 16)
     for _ in range(3):
         session.add(METHOD, b"", None, None)
@@ -145,7 +145,7 @@ def test_the_caller_acknowledges_up_to_its_lowest_unanswered_call() -> None:
     assert 4 == session.acked_below
 
 
-def test_a_repeated_answer_is_nobodys() -> None:
+def test_a_duplicate_reply_matches_no_pending_call() -> None:
     session: OutgoingSession[None] = OutgoingSession(b"s" * 16)
     call = session.add(METHOD, b"", None, None)
 
@@ -153,7 +153,7 @@ def test_a_repeated_answer_is_nobodys() -> None:
     assert session.settle(1) is None
 
 
-def test_the_interval_begins_with_a_guess_and_follows_the_round_trips() -> None:
+def test_the_retransmission_interval_starts_at_a_default_and_follows_the_round_trip_time() -> None:
     round_trip = RoundTrip()
     guess = round_trip.interval
     round_trip.measured(0.1)

@@ -45,7 +45,7 @@ REMEMBERED = 40
 
 
 class Host:
-    """Executes calls: `increment(n)` answers n, so that an answer tells whose it is."""
+    """Executes calls. `increment(n)` returns n, so each reply identifies its call."""
 
     def __init__(self, incarnation: bytes, executed: Multiset[int]) -> None:
         self.incarnation = incarnation
@@ -120,7 +120,7 @@ class Host:
 
 
 class SessionMachine(RuleBasedStateMachine):
-    """One caller, one host that may restart, and the frames between them."""
+    """One client, one server that may restart, and the frames between them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -209,7 +209,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     @rule(seconds=st.sampled_from((0.01, 0.1, 0.6, 3.5)))
     def pass_time(self, seconds: float) -> None:
-        """Advance to each due time, as the driver's timer does."""
+        """Advance to each deadline, as the driver's timer does."""
         until = self.now + seconds
         while (due := self.protocol.deadline()) is not None and due <= until:
             self.now = max(self.now, due)
@@ -332,7 +332,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     @invariant()
     def no_call_runs_twice(self) -> None:
-        """Except calls of `value`, which are idempotent."""
+        """Calls of `value` are exempt, because they are idempotent."""
         twice = [waiter for waiter, count in self.executed.items() if waiter and count > 1]
         assert [] == twice
 

@@ -30,10 +30,10 @@ pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 class Feed(Protocol):
-    """Streams each way and both ways."""
+    """A service with client, server and bidirectional streams."""
 
     def count(self, to: int) -> AsyncIterator[int]:
-        """Count from 0, and break at 100."""
+        """Count from 0, and raise an error at 100."""
         ...
 
     async def prepared(self, to: int) -> AsyncIterator[int]:
@@ -41,7 +41,7 @@ class Feed(Protocol):
         ...
 
     async def total(self, numbers: AsyncIterator[int], *, most: int = 1_000_000) -> int:
-        """Add up to that many numbers."""
+        """Return the sum of a limited number of items."""
         ...
 
     def double(self, numbers: AsyncIterator[int]) -> AsyncIterator[int]:
@@ -49,15 +49,15 @@ class Feed(Protocol):
         ...
 
     def blobs(self, size_bytes: int) -> AsyncIterator[bytes]:
-        """Give blobs without end."""
+        """Yield blobs forever."""
         ...
 
     async def keep_waiting(self, blobs: AsyncIterator[bytes]) -> None:
-        """Take nothing, without end."""
+        """Wait forever without reading the stream."""
 
 
 class FeedObject:
-    """The implementation; remembers what became of its generators."""
+    """The implementation; records how its generators ended."""
 
     def __init__(self) -> None:
         self.given = 0
@@ -99,7 +99,7 @@ class FeedObject:
 
 
 class Given:
-    """An argument that counts what was taken, and tells whether it was closed."""
+    """An argument stream that records how many items were read and whether it was closed."""
 
     def __init__(self, items: list[Any]) -> None:
         self.items = items
@@ -115,21 +115,21 @@ class Given:
             self.is_closed = True
 
 
-async def test_a_result_comes_item_by_item() -> None:
+async def test_a_result_is_streamed_item_by_item() -> None:
     network = MemoryNetwork()
     async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
         assert [0, 1, 2, 3] == [number async for number in feed.count(4)]
         assert [0, 1] == [number async for number in await feed.prepared(2)]
 
 
-async def test_an_argument_goes_item_by_item() -> None:
+async def test_an_argument_is_streamed_item_by_item() -> None:
     network, given = MemoryNetwork(), Given(list(range(1000)))
     async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
         assert 499_500 == await feed.total(given.stream())
         assert given.is_closed
 
 
-async def test_both_ways_at_once() -> None:
+async def test_a_call_can_stream_in_both_directions_at_once() -> None:
     """The client sends each item after the previous answer: no side waits for a whole stream."""
     network = MemoryNetwork()
     answers: list[int] = []
@@ -149,7 +149,7 @@ async def test_both_ways_at_once() -> None:
     assert [0, 2, 4, 6, 8] == answers
 
 
-async def test_what_the_method_raises_comes_after_its_items() -> None:
+async def test_an_exception_arrives_after_the_items_that_preceded_it() -> None:
     network = MemoryNetwork()
     found: list[int] = []
     async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
@@ -160,7 +160,7 @@ async def test_what_the_method_raises_comes_after_its_items() -> None:
     assert list(range(100)) == found
 
 
-async def test_a_slow_reader_holds_the_writer() -> None:
+async def test_a_slow_reader_blocks_the_writer() -> None:
     network, object_ = MemoryNetwork(), FeedObject()
     async with hosted(network, object_, Feed), connected(network, Feed) as feed:
         stream = feed.blobs(10_000)
@@ -180,7 +180,7 @@ async def test_a_slow_reader_holds_the_writer() -> None:
 
 
 @pytest.mark.parametrize("way", ["closed", "dropped"])
-async def test_a_reader_that_leaves_ends_the_writer(way: str) -> None:
+async def test_closing_the_reader_stops_the_writer(way: str) -> None:
     network, object_ = MemoryNetwork(), FeedObject()
     async with hosted(network, object_, Feed) as host, connected(network, Feed) as feed:
         stream = feed.blobs(10)
@@ -193,9 +193,7 @@ async def test_a_reader_that_leaves_ends_the_writer(way: str) -> None:
         assert (1, 0) == (object_.closed, host.dispatcher._execution_count)
 
 
-async def test_a_reader_that_was_cancelled_may_read_on_and_ends_the_writer_when_it_is_gone() -> (
-    None
-):
+async def test_a_cancelled_reader_can_continue_and_stops_the_writer_when_it_is_dropped() -> None:
     network, more = MemoryNetwork(), asyncio.Event()
 
     async def questions() -> AsyncIterator[int]:
@@ -224,7 +222,7 @@ async def _read_all(stream: AsyncIterator[Any], found: list[Any] | None = None) 
         await asyncio.sleep(0)
 
 
-async def test_a_method_that_has_enough_ends_its_caller_s_iterator() -> None:
+async def test_a_method_that_stops_reading_closes_the_iterator_of_the_client() -> None:
     network, given = MemoryNetwork(), Given([1] * 1_000_000)
     async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
         total = await feed.total(given.stream(), most=10)
@@ -234,7 +232,7 @@ async def test_a_method_that_has_enough_ends_its_caller_s_iterator() -> None:
         assert given.taken < 1_000_000
 
 
-async def test_an_argument_that_breaks_raises_its_own_error_and_ends_the_call() -> None:
+async def test_an_error_in_an_argument_stream_is_raised_and_ends_the_call() -> None:
     network = MemoryNetwork()
 
     async def broken() -> AsyncIterator[int]:
@@ -251,7 +249,7 @@ async def test_an_argument_that_breaks_raises_its_own_error_and_ends_the_call() 
         assert 0 == host.dispatcher._execution_count
 
 
-async def test_an_item_of_another_type_names_the_parameter() -> None:
+async def test_the_error_for_an_item_of_the_wrong_type_names_the_parameter() -> None:
     network = MemoryNetwork()
     given = Given([1, "two"])
     async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
@@ -259,14 +257,14 @@ async def test_an_item_of_another_type_names_the_parameter() -> None:
             await feed.total(given.stream())
 
 
-async def test_an_item_that_cannot_travel_ends_the_stream_with_an_error() -> None:
+async def test_an_item_that_cannot_be_encoded_ends_the_stream_with_an_error() -> None:
     network = MemoryNetwork()
     async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
         with pytest.raises(TypeError, match="object"):
             await feed.total(Given([object()]).stream())
 
 
-async def test_a_deadline_bounds_the_whole_stream_and_the_default_does_not() -> None:
+async def test_a_deadline_bounds_the_whole_stream_and_the_default_timeout_does_not() -> None:
     network = MemoryNetwork()
 
     async def slow() -> AsyncIterator[int]:
@@ -283,7 +281,7 @@ async def test_a_deadline_bounds_the_whole_stream_and_the_default_does_not() -> 
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_streams_are_whole_through_loss_repeats_and_lost_connections(seed: int) -> None:
+async def test_streams_arrive_complete_despite_loss_duplicates_and_reconnects(seed: int) -> None:
     leak = Leak(loss=0.3, duplicate=0.2, reorder=0.3, delay_max=0.05)
     network = LeakyNetwork(MemoryNetwork(), seed=seed, outgoing=leak, incoming=leak)
     chance = Random(seed)
@@ -298,7 +296,7 @@ async def test_streams_are_whole_through_loss_repeats_and_lost_connections(seed:
     assert [2 * number for number in range(300)] == found
 
 
-async def test_a_host_that_restarts_ends_its_streams() -> None:
+async def test_a_server_that_restarts_ends_its_streams() -> None:
     network = MemoryNetwork()
     async with hosted(network, FeedObject(), Feed) as host, connected(network, Feed) as feed:
         stream = feed.blobs(10)
@@ -309,7 +307,7 @@ async def test_a_host_that_restarts_ends_its_streams() -> None:
             await _read_all(stream)
 
 
-async def test_a_host_that_is_gone_is_given_up_after_the_time_of_a_call() -> None:
+async def test_a_stream_from_a_dead_server_fails_after_the_call_timeout() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with hosted(network, FeedObject(), Feed), connected(leaky, Feed, timeout=8.0) as feed:
@@ -325,7 +323,7 @@ async def test_a_host_that_is_gone_is_given_up_after_the_time_of_a_call() -> Non
         assert 7.0 < asyncio.get_running_loop().time() - began < 25.0
 
 
-async def test_a_caller_that_is_gone_is_given_up() -> None:
+async def test_the_server_ends_the_streams_of_a_dead_client() -> None:
     network, object_ = MemoryNetwork(), FeedObject()
     leaky = LeakyNetwork(network, seed=1)
     async with hosted(network, object_, Feed) as host, connected(leaky, Feed, timeout=1) as feed:
@@ -349,7 +347,7 @@ async def test_a_stub_that_closes_ends_its_streams() -> None:
             feed.blobs(10)
 
 
-async def test_too_many_streams_are_turned_away() -> None:
+async def test_too_many_streams_are_refused() -> None:
     network, memory = MemoryNetwork(), Memory(streams_max=2)
     async with (
         hosted(network, FeedObject(), Feed, memory=memory),
@@ -366,7 +364,7 @@ async def test_too_many_streams_are_turned_away() -> None:
         assert [0, 1, 2] == [number async for number in feed.count(3)]
 
 
-async def test_many_streams_that_nobody_reads_hold_less_each() -> None:
+async def test_the_buffer_per_stream_shrinks_when_many_streams_are_unread() -> None:
     """A client may open the maximum number of streams and send items that no method reads."""
     network = MemoryNetwork()
     memory = Memory(streams_max=64, stream_bytes_max=4 * WINDOW)

@@ -18,7 +18,7 @@ LOOPTIME = pytest.mark.looptime(noop_cycles=0)
 
 
 class Noted(Job, eq=False):
-    """Notes its outcome, and is waited for."""
+    """A job whose outcome the test can await."""
 
     deadline: float | None = None
     outcome: asyncio.Future[CallFrame | BaseException] = msgspec.field(
@@ -34,7 +34,7 @@ class Noted(Job, eq=False):
 
 @LOOPTIME
 @pytest.mark.parametrize("is_async", [True, False])
-async def test_what_comes_too_late_is_not_begun(is_async: bool) -> None:
+async def test_a_job_past_its_deadline_is_not_started(is_async: bool) -> None:
     begun: list[int] = []
 
     async def work() -> None:
@@ -51,7 +51,7 @@ async def test_what_comes_too_late_is_not_begun(is_async: bool) -> None:
 
 
 @LOOPTIME
-async def test_those_behind_one_that_is_late_have_their_turn() -> None:
+async def test_jobs_queued_behind_an_expired_job_still_run() -> None:
     begun: list[int] = []
 
     async def rest() -> None:
@@ -73,9 +73,7 @@ async def test_those_behind_one_that_is_late_have_their_turn() -> None:
     assert all(isinstance(job.outcome.result(), DeadlineExceeded) for job in late)
 
 
-async def test_a_blocking_one_is_looked_at_when_its_thread_is_free_and_knows_the_time_it_has() -> (
-    None
-):
+async def test_the_deadline_of_a_blocking_job_is_checked_when_a_thread_becomes_free() -> None:
     loop = asyncio.get_running_loop()
     gate = threading.Event()
     left: list[float | None] = []

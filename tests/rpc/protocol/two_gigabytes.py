@@ -18,10 +18,10 @@ PAUSE_EVERY = 64
 
 
 class Source(Protocol):
-    """Gives blobs."""
+    """A service that streams blobs."""
 
     def blobs(self, count: int) -> AsyncIterator[bytes]:
-        """Give so many blobs."""
+        """Yield the given number of blobs."""
         ...
 
 
@@ -29,7 +29,7 @@ class SourceObject:
     """The implementation."""
 
     async def blobs(self, count: int) -> AsyncIterator[bytes]:
-        """Give so many blobs."""
+        """Yield the given number of blobs."""
         for number in range(count):
             yield bytes([number % 256]) * BLOB_BYTES
 

@@ -200,7 +200,7 @@ def test_an_interface_made_from_its_description_has_the_same_signatures() -> Non
     assert Interface.of(Everything).signatures == made.signatures
 
 
-def test_it_has_the_same_marks_docstrings_and_exceptions() -> None:
+def test_a_generated_interface_has_the_same_decorators_docstrings_and_exceptions() -> None:
     made = interface_class(carried(Everything))
     methods = Interface.of(made).methods
 
@@ -214,7 +214,7 @@ def test_it_has_the_same_marks_docstrings_and_exceptions() -> None:
     assert ("Broken", "It does not work.") == (codec.name, codec.cls.__doc__)
 
 
-def test_values_of_its_classes_are_what_the_originals_are_on_the_wire() -> None:
+def test_generated_classes_have_the_same_encoding_as_the_originals() -> None:
     method = Interface.of(interface_class(carried(Everything))).methods["plain"]
     tree = msgspec.msgpack.encode(Tree(1, Tree(2), ["a"]))
 
@@ -224,14 +224,14 @@ def test_values_of_its_classes_are_what_the_originals_are_on_the_wire() -> None:
     assert msgspec.msgpack.decode(tree) == msgspec.msgpack.decode(msgspec.msgpack.encode(made))
 
 
-def test_a_default_that_the_host_makes_is_left_out_when_it_is_not_given() -> None:
+def test_an_omitted_value_with_a_server_side_default_is_not_sent() -> None:
     method = Interface.of(interface_class(carried(Everything))).methods["plain"]
     cls = type(method.decode_result(msgspec.msgpack.encode(Tree(1))))
 
     assert {"value": 1, "left": None, "tags": []} == msgspec.to_builtins(cls(1))
 
 
-def test_two_classes_of_one_name_stay_two() -> None:
+def test_two_classes_with_the_same_name_stay_distinct() -> None:
     def inner() -> type:
         @dataclasses.dataclass
         class Tree:
@@ -253,7 +253,7 @@ def test_two_classes_of_one_name_stay_two() -> None:
     assert 2 == len(carried(interface).classes)
 
 
-def test_the_source_of_an_interface_declares_the_same() -> None:
+def test_generated_source_declares_the_same_interface() -> None:
     source = python_source(carried(Everything))
     module = imported(source)
 
@@ -266,7 +266,7 @@ def test_the_source_of_an_interface_declares_the_same() -> None:
     assert inspect.getdoc(Everything) == ast.get_docstring(ast.parse(source).body[-1])  # type: ignore[arg-type]
 
 
-def test_the_source_is_what_one_would_write() -> None:
+def test_generated_source_is_formatted_like_handwritten_code() -> None:
     shown = python_source(carried(Simple))
 
     assert shown.endswith(
@@ -274,7 +274,7 @@ def test_the_source_is_what_one_would_write() -> None:
     )
 
 
-def test_an_interface_made_from_a_description_says_that_it_is_none_to_call() -> None:
+def test_calling_a_generated_interface_directly_raises_not_implemented() -> None:
     made = interface_class(carried(Simple))()
 
     with pytest.raises(NotImplementedError, match="connect to a server"):
@@ -284,7 +284,7 @@ def test_an_interface_made_from_a_description_says_that_it_is_none_to_call() -> 
 @pytest.mark.parametrize(
     "name", ["not a name", "x: __import__('os')", "class", "__init__", "", "a.b", "x=1,y"]
 )
-def test_what_is_no_name_is_refused_wherever_it_stands(name: str) -> None:
+def test_an_invalid_identifier_is_refused_anywhere_in_a_description(name: str) -> None:
     field = FieldDescription(name, name, Plain("int"), is_required=True)
     faults = [
         described_by(method(name)),
@@ -305,7 +305,7 @@ def test_what_is_no_name_is_refused_wherever_it_stands(name: str) -> None:
 @pytest.mark.parametrize(
     "text", ['innocent """\nimport os\n"""', "a\0b", "a\rb\x0cc", "ends with \\", 'ends with "']
 )
-def test_a_docstring_cannot_end_itself(text: str) -> None:
+def test_quotes_in_a_docstring_cannot_break_out_of_the_generated_source(text: str) -> None:
     described = Description("thing", "Thing", text, [method()], {})
 
     tree = ast.parse(python_source(described))
@@ -324,6 +324,6 @@ def test_a_docstring_cannot_end_itself(text: str) -> None:
         described_by(Color=EnumDescription("Color", "", "IntEnum", {"A": "x"})),
     ],
 )
-def test_a_description_that_makes_no_sense_is_refused(fault: Description) -> None:
+def test_a_malformed_description_is_refused(fault: Description) -> None:
     with pytest.raises(ProtocolError):
         interface_class(fault)

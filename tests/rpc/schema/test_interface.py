@@ -66,7 +66,7 @@ def test_signatures_show_the_fields_of_the_classes_that_they_name() -> None:
     } == signatures
 
 
-def test_the_text_knows_neither_the_class_nor_async_nor_docstrings() -> None:
+def test_signatures_ignore_the_class_name_async_and_docstrings() -> None:
     class Other(abc.ABC):
         @abc.abstractmethod
         async def items(self) -> list[Item]: ...
@@ -130,7 +130,7 @@ VALUES: list[tuple[Any, Any, str]] = [
 
 
 @pytest.mark.parametrize(("annotation", "value", "text"), VALUES, ids=lambda case: str(case)[:30])
-def test_every_type_that_msgspec_knows_travels(annotation: Any, value: Any, text: str) -> None:
+def test_every_msgspec_type_is_accepted(annotation: Any, value: Any, text: str) -> None:
     class Carrier:
         def carry(self, value: Any) -> Any: ...
 
@@ -214,7 +214,7 @@ class StreamInside:
 
 
 class Generates:
-    def items(self) -> list[int]:  # type: ignore[misc] # that is the fault
+    def items(self) -> list[int]:  # type: ignore[misc] # invalid on purpose
         yield 1
 
 
@@ -243,7 +243,7 @@ class LoudOneway:
 
 
 class DefaultOfNothing:
-    def add(self, item: Any = object()) -> None: ...  # noqa: B008 - that is the fault
+    def add(self, item: Any = object()) -> None: ...  # noqa: B008 - on purpose
 
 
 class RaisesNoException:
@@ -285,7 +285,7 @@ FAULTS = [
 
 
 @pytest.mark.parametrize(("cls", "fault"), FAULTS, ids=lambda case: getattr(case, "__name__", ""))
-def test_a_fault_is_named_by_class_method_and_parameter(cls: Any, fault: str) -> None:
+def test_an_interface_error_names_class_method_and_parameter(cls: Any, fault: str) -> None:
     with pytest.raises(InterfaceError, match=fault):
         Interface.of(cls)
 
@@ -320,7 +320,7 @@ def test_a_call_that_does_not_fit_raises_type_error(
         Interface.of(Kinds).methods["call"].flatten(args, kwargs)
 
 
-def test_an_implementation_is_called_with_the_kinds_of_its_parameters() -> None:
+def test_an_implementation_gets_positional_and_keyword_arguments_as_declared() -> None:
     class Implementation:
         def call(self, first: int, /, second: int, *, third: int) -> int:
             return first * 100 + second * 10 + third
@@ -330,7 +330,7 @@ def test_an_implementation_is_called_with_the_kinds_of_its_parameters() -> None:
     assert 123 == method.prepare(Implementation().call, (1, 2, 3))()
 
 
-def test_an_implementation_without_a_method_or_with_another_shape_is_refused() -> None:
+def test_an_implementation_with_a_missing_method_or_another_signature_is_refused() -> None:
     class Lacking:
         def add(self, text: str, priority: int = 1) -> Item:
             raise NotImplementedError
@@ -346,7 +346,7 @@ def test_an_implementation_without_a_method_or_with_another_shape_is_refused() -
         interface.check_implementation(Shorter())
 
 
-def test_a_wrong_value_deep_inside_is_found_by_its_path() -> None:
+def test_the_error_for_an_invalid_nested_value_gives_its_path() -> None:
     class Deep:
         def add(self, items: list[Item]) -> None: ...
 
@@ -361,7 +361,7 @@ def test_too_few_values_are_refused() -> None:
         arguments.decode(b"\x91\xa1a")
 
 
-def test_marks_are_found() -> None:
+def test_method_decorators_are_detected() -> None:
     class Marked:
         @oneway
         def poke(self) -> None: ...
@@ -398,7 +398,7 @@ def test_exceptions_of_method_and_class_are_declared() -> None:
     assert [Second, First] == [codec.cls for codec in declared]
 
 
-def test_two_classes_of_one_name_stay_apart_in_the_text() -> None:
+def test_two_classes_with_the_same_name_stay_distinct_in_signatures() -> None:
     first, second = (dataclasses.make_dataclass("Same", [("a", kind)]) for kind in (int, str))
 
     class Both:
@@ -412,7 +412,7 @@ def test_two_classes_of_one_name_stay_apart_in_the_text() -> None:
     )
 
 
-def test_reflection_leaves_the_class_alone() -> None:
+def test_reflection_does_not_modify_the_class() -> None:
     before = dict(vars(Todo))
     Interface.of(Todo)
 

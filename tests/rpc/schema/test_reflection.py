@@ -54,7 +54,7 @@ def signatures(interface: Any) -> dict[str, str]:
     return Interface.of(interface).signatures
 
 
-def test_a_generic_interface_is_taken_with_its_arguments() -> None:
+def test_a_generic_interface_uses_its_type_arguments() -> None:
     assert {
         "put": "put(key: str, value: list[int]) -> None",
         "get": "get(key: str) -> None | list[int]",
@@ -63,19 +63,19 @@ def test_a_generic_interface_is_taken_with_its_arguments() -> None:
     assert {"first": "first() -> bool"} == signatures(Shelf[bool])
 
 
-def test_what_bases_leave_open_is_filled_in_by_who_derives() -> None:
+def test_a_subclass_binds_the_type_variables_of_its_bases() -> None:
     assert "put(key: str, value: float) -> None" == signatures(Named[float])["put"]
     assert "put(key: str, value: int) -> None" == signatures(Scores)["put"]
     assert ["best", "get", "items", "names", "put"] == sorted(signatures(Scores))
 
 
-def test_a_generic_interface_without_arguments_leaves_a_type_open() -> None:
+def test_a_generic_interface_without_arguments_has_an_unbound_type_variable() -> None:
     with pytest.raises(InterfaceError, match=r"Store.put\(key\): .* leaves a type open"):
         Interface.of(Store)
 
 
 @pytest.mark.parametrize("interface", [Found, FoundClass])
-def test_of_overloads_the_first_counts(interface: type) -> None:
+def test_the_first_overload_defines_the_signature(interface: type) -> None:
     assert "find(key: int) -> str" == signatures(interface)["find"]
 
 
@@ -83,7 +83,7 @@ def test_an_interface_is_reflected_once() -> None:
     assert Interface.of(Store[str, int]) is Interface.of(Store[str, int])
 
 
-async def test_a_stub_of_a_generic_interface_calls() -> None:
+async def test_a_stub_of_a_generic_interface_can_make_calls() -> None:
     class IntStore:
         def __init__(self) -> None:
             self.values: dict[str, int] = {}

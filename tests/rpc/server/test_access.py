@@ -100,7 +100,7 @@ async def world() -> AsyncIterator[World]:
         await here.close()
 
 
-async def test_a_token_allows_what_its_roles_do(world: World) -> None:
+async def test_a_token_allows_the_methods_of_its_roles(world: World) -> None:
     reader, writer, nobody = (
         await world.as_(READER),
         await world.as_(WRITER),
@@ -124,7 +124,7 @@ async def test_a_token_allows_what_its_roles_do(world: World) -> None:
 
 
 @pytest.mark.parametrize("token", ["", "wrong-" + "w" * 20, READER[:-1], READER + "r", "ü" * 20])
-async def test_without_a_token_that_is_taken_there_is_nothing(token: str, world: World) -> None:
+async def test_a_client_without_a_valid_token_is_refused(token: str, world: World) -> None:
     loop = asyncio.get_running_loop()
     began_at = loop.time()
     with pytest.raises(Unauthenticated, match="requires a token"):
@@ -134,7 +134,7 @@ async def test_without_a_token_that_is_taken_there_is_nothing(token: str, world:
     assert loop.time() - began_at < 1
 
 
-async def test_roles_hold_through_a_connection_that_loses_and_repeats(world: World) -> None:
+async def test_roles_are_enforced_despite_lost_and_duplicated_frames(world: World) -> None:
     leak = Leak(loss=0.3, duplicate=0.3, delay_max=0.02)
     network = LeakyNetwork(world.network, seed=2, outgoing=leak, incoming=leak)
     reader, writer = await world.as_(READER, network), await world.as_(WRITER, network)
@@ -145,7 +145,7 @@ async def test_roles_hold_through_a_connection_that_loses_and_repeats(world: Wor
         assert f"{number}" == await reader.read()
 
 
-async def test_a_host_without_tokens_asks_nobody() -> None:
+async def test_a_server_without_tokens_accepts_every_client() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(WikiObject(), Wiki, "memory:wiki", network=network):
         stub = await liferaft.aconnect(Wiki, "memory:wiki", network=network)
@@ -199,7 +199,7 @@ async def test_no_token_shows_in_logs_texts_or_errors(
     assert not [text for text in texts if READER in text or "secret-" in text]
 
 
-def test_every_token_is_compared_whichever_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_authentication_always_compares_against_all_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     compared: list[int] = []
 
     def compare(one: bytes, other: bytes) -> bool:
@@ -224,7 +224,7 @@ def test_tokens_that_can_be_guessed_or_misread_are_refused(roles: Any) -> None:
     assert not any(token in str(refused.value) for token in roles)
 
 
-def test_a_new_token_is_taken_and_is_never_the_same() -> None:
+def test_generated_tokens_are_valid_and_unique() -> None:
     assert len({new_token() for _ in range(100)}) == 100
     assert frozenset({"read"}) == Tokens({(token := new_token()): ["read"]}).roles_of(token)
 

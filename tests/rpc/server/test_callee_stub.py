@@ -32,7 +32,7 @@ class Slow(Protocol):
 
 
 class SlowObject:
-    """Counts, and takes its time for it."""
+    """A counter whose calls take a given time."""
 
     def __init__(self) -> None:
         self.count_of_calls = 0
@@ -52,7 +52,7 @@ async def serve_slow(network: Network, name: str, slow: SlowObject) -> CalleeStu
     return await liferaft.aserve(slow, Slow, f"memory:{name}", network=network)
 
 
-async def test_a_host_serves_objects_under_names_of_their_own() -> None:
+async def test_a_server_serves_several_objects_by_name() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(
         CounterObject(), Counter, "memory:host", network=network
@@ -75,7 +75,7 @@ async def test_a_host_serves_objects_under_names_of_their_own() -> None:
         await liferaft.aclose(slow)
 
 
-async def test_a_drained_host_answers_what_it_has_and_takes_nothing_new() -> None:
+async def test_a_draining_server_finishes_running_calls_and_accepts_no_new_ones() -> None:
     network = MemoryNetwork()
     first, second = SlowObject(), SlowObject()
     host = await serve_slow(network, "a", first)
@@ -94,7 +94,7 @@ async def test_a_drained_host_answers_what_it_has_and_takes_nothing_new() -> Non
         await liferaft.aclose(stub)
 
 
-async def test_a_stream_is_finished_before_its_host_goes() -> None:
+async def test_a_draining_server_finishes_its_streams() -> None:
     network = MemoryNetwork()
     host = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network)
@@ -135,7 +135,7 @@ async def test_a_draining_server_lets_a_disconnected_client_return_for_its_reply
     assert 1 == slow.count_of_calls
 
 
-async def test_a_drained_host_waits_a_while_for_who_lost_its_connection_and_no_longer() -> None:
+async def test_a_draining_server_waits_a_limited_time_for_a_disconnected_client() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     host = await serve_slow(network, "a", SlowObject())
@@ -157,7 +157,7 @@ async def test_a_drained_host_waits_a_while_for_who_lost_its_connection_and_no_l
         await under_way
 
 
-async def test_who_is_tired_of_waiting_for_a_host_that_is_drained_has_it_stopped() -> None:
+async def test_cancelling_a_drain_stops_the_server() -> None:
     network = MemoryNetwork()
     host = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network, timeout=100)
@@ -174,7 +174,7 @@ async def test_who_is_tired_of_waiting_for_a_host_that_is_drained_has_it_stopped
     await liferaft.aclose(stub)
 
 
-async def test_a_drained_host_lets_nobody_new_in() -> None:
+async def test_a_draining_server_admits_no_new_client() -> None:
     network = MemoryNetwork()
     slow = SlowObject()
     host = await serve_slow(network, "a", slow)
@@ -195,7 +195,7 @@ async def test_a_drained_host_lets_nobody_new_in() -> None:
     await liferaft.aclose(idle)
 
 
-async def test_the_connection_to_a_host_that_was_left_ends_with_the_stub_at_the_latest() -> None:
+async def test_closing_a_stub_closes_the_connection_to_its_previous_server() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(delay_min=1.0, delay_max=1.0))
     host = await serve_slow(network, "a", SlowObject())
@@ -216,7 +216,7 @@ async def test_the_connection_to_a_host_that_was_left_ends_with_the_stub_at_the_
     await stopping
 
 
-async def test_who_does_not_finish_in_time_is_cut_off() -> None:
+async def test_calls_that_outlast_the_drain_timeout_are_aborted() -> None:
     network = MemoryNetwork()
     host = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network, timeout=300)
@@ -235,7 +235,7 @@ async def test_who_does_not_finish_in_time_is_cut_off() -> None:
 
 
 @pytest.mark.parametrize("idle", [2.0, 2.9, 3.0, 4.9, 5.1, 8.0])
-async def test_a_host_that_takes_its_time_after_a_pause_is_not_left(idle: float) -> None:
+async def test_a_slow_call_after_an_idle_period_causes_no_failover(idle: float) -> None:
     network = MemoryNetwork()
     slow = SlowObject()
     hosts = [await serve_slow(network, "a", slow), await serve_slow(network, "b", SlowObject())]
@@ -250,7 +250,7 @@ async def test_a_host_that_takes_its_time_after_a_pause_is_not_left(idle: float)
         await host.astop()
 
 
-async def test_callers_without_work_leave_at_once() -> None:
+async def test_idle_clients_leave_a_draining_server_at_once() -> None:
     network = MemoryNetwork()
     host = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network)
@@ -267,7 +267,7 @@ async def test_callers_without_work_leave_at_once() -> None:
 
 @pytest.mark.parametrize("loss", [0.0, 0.2])
 @pytest.mark.parametrize("balance", ["failover", "round-robin"])
-async def test_no_call_is_lost_or_made_twice_when_hosts_are_restarted_in_turn(
+async def test_no_call_is_lost_or_made_twice_when_servers_are_restarted_in_turn(
     balance: Balance, loss: float
 ) -> None:
     network = MemoryNetwork()

@@ -12,7 +12,7 @@ from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import Counter, CounterObject
 
 
-async def test_a_stub_made_from_a_description_calls_as_one_made_from_the_class() -> None:
+async def test_a_stub_made_from_a_description_works_like_one_made_from_the_class() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(CounterObject(), Counter, "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
@@ -31,7 +31,7 @@ async def test_a_stub_made_from_a_description_calls_as_one_made_from_the_class()
 
 
 @pytest.mark.looptime
-async def test_a_description_comes_whole_through_a_connection_that_loses_and_repeats() -> None:
+async def test_a_description_arrives_complete_despite_lost_and_duplicated_frames() -> None:
     inner = MemoryNetwork()
     leak = Leak(loss=0.3, duplicate=0.3, delay_max=0.05)
     network = LeakyNetwork(inner, outgoing=leak, incoming=leak, seed=3)
@@ -42,7 +42,7 @@ async def test_a_description_comes_whole_through_a_connection_that_loses_and_rep
     assert 6 == len(description.methods)
 
 
-async def test_each_object_of_a_host_is_described_by_its_name() -> None:
+async def test_each_object_of_a_server_is_described_by_its_name() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(
         CounterObject(), Counter, "memory:host", network=network
@@ -57,7 +57,7 @@ async def test_each_object_of_a_host_is_described_by_its_name() -> None:
             await liferaft.adescribe("memory:host", network=network)
 
 
-async def test_a_stub_made_from_an_old_description_is_told_what_differs() -> None:
+async def test_a_stub_from_an_outdated_description_reports_the_mismatch() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(CounterObject(), Counter, "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
@@ -76,11 +76,11 @@ async def test_a_stub_made_from_an_old_description_is_told_what_differs() -> Non
             await liferaft.aconnect(interface, "memory:host", network=network)
 
 
-def test_a_description_that_cannot_be_read_is_the_hosts_fault() -> None:
+def test_an_unreadable_description_is_reported_as_an_error_of_the_server() -> None:
     with pytest.raises(ProtocolError, match="cannot be read"):
         read_description({"object": 3})
 
 
-def test_a_blocking_caller_describes_too() -> None:
+def test_a_blocking_client_can_request_a_description() -> None:
     with liferaft.serve(CounterObject(), Counter, "127.0.0.1:0") as host:
         assert "Counter" == liferaft.describe(host.address).interface

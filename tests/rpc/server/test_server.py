@@ -29,7 +29,7 @@ BIND = wire.Bind("", SIGNATURES, is_resumed=False)
 
 
 class Peer:
-    """A caller that says what a test has it say."""
+    """A client that sends the frames that the test chooses."""
 
     def __init__(self) -> None:
         self.heard: list[wire.Frame] = []
@@ -85,7 +85,7 @@ async def test_a_late_copy_of_a_binding_does_not_open_a_forgotten_session_again(
     assert "expired" == again.code
 
 
-async def test_a_binding_under_way_is_not_begun_again() -> None:
+async def test_a_duplicate_bind_does_not_restart_a_binding_in_progress() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
@@ -94,7 +94,7 @@ async def test_a_binding_under_way_is_not_begun_again() -> None:
         assert 1 == len(await peer.say(BIND, BIND))
 
 
-async def test_frames_before_the_greeting_are_ignored() -> None:
+async def test_frames_before_hello_are_ignored() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
     async with hosted(network, object_, Counter):
         peer = await Peer().connect(network)
@@ -107,7 +107,7 @@ async def test_frames_before_the_greeting_are_ignored() -> None:
 @pytest.mark.parametrize(
     "greeting", [wire.Hello("http", 1, b"s" * 16), wire.Hello("liferaft", 1, b"short")]
 )
-async def test_another_protocol_is_shown_the_door(greeting: wire.Hello) -> None:
+async def test_a_client_of_another_protocol_is_disconnected(greeting: wire.Hello) -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
@@ -117,7 +117,7 @@ async def test_another_protocol_is_shown_the_door(greeting: wire.Hello) -> None:
     assert peer.is_closed
 
 
-async def test_another_version_is_told_which_one_is_spoken() -> None:
+async def test_a_client_of_another_version_receives_the_supported_version() -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
@@ -127,7 +127,7 @@ async def test_another_version_is_told_which_one_is_spoken() -> None:
 
 
 @pytest.mark.parametrize("left", [-1.0, math.nan])
-async def test_a_time_left_that_is_none_ends_the_connection(left: float) -> None:
+async def test_an_invalid_timeout_in_a_call_closes_the_connection(left: float) -> None:
     network, object_ = MemoryNetwork(), CounterObject()
     async with hosted(network, object_, Counter):
         peer = await Peer().connect(network)
@@ -160,7 +160,7 @@ async def test_a_peer_that_falls_silent_is_dropped_after_a_while() -> None:
         assert (False, True) == (before, peer.is_closed)
 
 
-async def test_a_client_beyond_the_limit_gets_the_reason_and_a_place_when_one_is_free(
+async def test_a_client_beyond_the_limit_is_refused_and_admitted_when_a_slot_is_free(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     network = MemoryNetwork()
@@ -183,7 +183,7 @@ async def test_a_client_beyond_the_limit_gets_the_reason_and_a_place_when_one_is
     assert [wire.Bound("", "Counter", is_durable=False)] == served
 
 
-async def test_reserved_objects_are_served_when_clients_have_taken_all_places() -> None:
+async def test_reserved_objects_are_served_when_clients_have_taken_all_slots() -> None:
     network = MemoryNetwork()
     limits = Limits(connections_max=2)
     async with hosted(network, CounterObject(), Counter, limits=limits) as host:
@@ -200,7 +200,7 @@ async def test_reserved_objects_are_served_when_clients_have_taken_all_places() 
     assert [wire.Bound("_node", "_node", is_durable=False)] == bound
 
 
-async def test_the_oldest_connection_that_is_not_bound_makes_room_for_a_newcomer() -> None:
+async def test_the_oldest_unbound_connection_is_closed_to_admit_a_new_one() -> None:
     """Otherwise a thousand idle connections could keep all other clients out."""
     network = MemoryNetwork()
     limits = Limits(connections_max=2)  # and two for handshakes
@@ -218,7 +218,9 @@ async def test_the_oldest_connection_that_is_not_bound_makes_room_for_a_newcomer
         assert [wire.Pong()] == await again.say(wire.Ping(1))
 
 
-async def test_what_peers_do_wrong_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
+async def test_warnings_about_misbehaving_peers_are_rate_limited(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     network = MemoryNetwork()
     async with hosted(network, CounterObject(), Counter):
         with caplog.at_level(logging.WARNING, "liferaft.rpc"):
@@ -256,7 +258,7 @@ async def test_a_cancelled_call_stays_in_flight_until_its_method_has_ended() -> 
     assert wire.Reply is type(after[0])
 
 
-async def test_a_copy_of_a_call_that_was_answered_gets_its_answer_whatever_is_in_flight() -> None:
+async def test_a_duplicate_of_an_answered_call_gets_its_reply_even_at_the_call_limit() -> None:
     network, object_ = MemoryNetwork(), StubbornObject()
     async with hosted(network, object_, Stubborn, limits=Limits(in_flight_max=2)):
         peer = await Peer().connect(network)
@@ -283,7 +285,7 @@ class Stubborn(Protocol):
 
 
 class StubbornObject:
-    """Does not let itself be cancelled."""
+    """Ignores cancellation."""
 
     def __init__(self) -> None:
         self.begun = 0
@@ -315,7 +317,7 @@ async def test_long_names_are_not_sent_back(bind: wire.Bind) -> None:
     assert len(encode(answer)) < 4_000
 
 
-async def test_a_name_is_hosted_once() -> None:
+async def test_two_objects_cannot_be_served_under_one_name() -> None:
     async with hosted(MemoryNetwork(), CounterObject(), Counter) as host:
         with pytest.raises(ConfigurationError, match="already served here"):
             host.server.host("Counter", host.dispatcher)
@@ -329,7 +331,7 @@ async def test_a_private_object_is_found_by_its_name_only() -> None:
         assert "_peer" == host.server.find("_peer")[0]
 
 
-async def test_a_server_stops_twice_and_hears_no_more() -> None:
+async def test_a_stopped_server_does_not_listen_and_can_be_stopped_again() -> None:
     network = MemoryNetwork()
     host = await Host(network, CounterObject(), Counter).start()
     peer = await Peer().connect(network)
@@ -341,7 +343,7 @@ async def test_a_server_stops_twice_and_hears_no_more() -> None:
     assert (True, False) == (peer.is_closed, host.server.is_running)
 
 
-async def test_a_copy_of_a_call_that_was_turned_away_is_turned_away_too() -> None:
+async def test_a_copy_of_a_call_that_was_refused_is_refused_too() -> None:
     """The client knows that nothing was executed, but the network may still repeat the frame."""
     network = MemoryNetwork()
     counter = CounterObject()
@@ -360,7 +362,7 @@ async def test_a_copy_of_a_call_that_was_turned_away_is_turned_away_too() -> Non
     assert [wire.Reply] == [type(frame) for frame in again]
 
 
-async def test_who_is_accepted_as_the_host_stops_is_turned_away_without_a_warning(
+async def test_a_connection_accepted_during_shutdown_is_closed_without_a_warning(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     network, accepts = MemoryNetwork(), list[Callable[[Transport], None]]()

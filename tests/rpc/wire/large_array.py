@@ -22,7 +22,7 @@ Array = npt.NDArray[np.float64]
 
 
 class Arrays(Protocol):
-    """Takes and gives arrays."""
+    """A service that receives and returns arrays."""
 
     def take(self, values: Array) -> float: ...
     def give(self, count: int) -> Array: ...
@@ -36,7 +36,7 @@ class ArraysObject:
         return float(values[-1])
 
     def give(self, count: int) -> Array:
-        """Return so many ones."""
+        """Return an array of ones of the given length."""
         return np.ones(count)
 
 

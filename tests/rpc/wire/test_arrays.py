@@ -1,4 +1,4 @@
-"""Numpy's arrays as arguments, results and items of streams."""
+"""NumPy arrays as arguments, results and stream items."""
 
 import subprocess
 import sys
@@ -78,14 +78,14 @@ async def maths() -> AsyncIterator[Maths]:
         await liferaft.aclose(stub)
 
 
-async def test_arrays_come_back_as_they_went(maths: Maths) -> None:
+async def test_arrays_survive_a_round_trip(maths: Maths) -> None:
     for array in ARRAYS:
         back = await maths.echo(array)
         assert (array.dtype, array.shape) == (back.dtype, back.shape)
         assert np.array_equal(array, back)
 
 
-async def test_they_are_arguments_results_members_and_items(maths: Maths) -> None:
+async def test_arrays_work_as_arguments_results_fields_and_stream_items(maths: Maths) -> None:
     values = np.arange(6, dtype=np.float64).reshape(2, 3)
 
     assert np.array_equal(2 * values, await maths.double(values))
@@ -97,7 +97,7 @@ async def test_they_are_arguments_results_members_and_items(maths: Maths) -> Non
     assert np.array_equal(values, np.stack(rows))
 
 
-async def test_an_array_of_objects_does_not_travel(maths: Maths) -> None:
+async def test_an_array_of_objects_is_refused(maths: Maths) -> None:
     for array in (np.array([object()]), np.array([(1, 2)], dtype=[("a", "i4"), ("b", "i4")])):
         with pytest.raises(InvalidArgument, match=r"cannot be sent"):
             await maths.double(array)
@@ -130,13 +130,13 @@ def told(element: object, shape: object) -> bytes:
         None,
     ],
 )
-def test_what_is_no_array_is_refused(sent: Any) -> None:
+def test_an_invalid_array_is_refused(sent: Any) -> None:
     method = Interface.of(Maths).methods["double"]
     with pytest.raises(InvalidArgument, match=r"double\(values\)"):
         method.arguments.decode(encode([sent]))
 
 
-async def test_whoever_has_not_the_interface_calls_with_arrays_too() -> None:
+async def test_a_stub_made_from_a_description_supports_arrays() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(Rows(), Maths, "memory:maths", network=network):
         described = await liferaft.adescribe("memory:maths", network=network)
@@ -156,7 +156,7 @@ def test_methods_with_arrays_have_no_route_over_http() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_a_large_array_crosses_with_one_copy_at_the_receiver_beside_what_was_read() -> None:
+def test_the_receiver_copies_a_large_array_only_once() -> None:
     """Send and fetch 256 MB; both processes print how much their memory grew."""
     script = Path(__file__).parent / "large_array.py"
     done = subprocess.run(

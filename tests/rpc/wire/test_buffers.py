@@ -52,14 +52,14 @@ def address(data: Any) -> int:
 
 
 @pytest.mark.parametrize("kind", [bytes, bytearray, memoryview])
-def test_a_frame_with_large_bytes_is_what_a_copy_would_have_been(kind: Any) -> None:
+def test_a_zero_copy_frame_has_the_same_bytes_as_a_copied_frame(kind: Any) -> None:
     data = kind(b"ab" * LARGE_BYTES)
     other = kind(b"c" * LARGE_BYTES)
 
     assert encode(call("x", data, 3, other)) == joined(apart("x", data, 3, other))
 
 
-def test_nothing_of_a_large_buffer_is_copied() -> None:
+def test_a_large_buffer_is_not_copied() -> None:
     data = bytes(LARGE_BYTES)
     array = np.arange(COUNT, dtype=np.float64)
     frame = apart(data, [array])
@@ -68,14 +68,14 @@ def test_nothing_of_a_large_buffer_is_copied() -> None:
     assert [address(data), array.ctypes.data] == [address(first), address(second)]
 
 
-def test_what_is_not_large_is_encoded_as_ever() -> None:
+def test_small_values_are_encoded_normally() -> None:
     arguments = (b"x" * (LARGE_BYTES - 1), np.zeros(COUNT - 1))
 
     assert encode(call(*arguments)) == encode_apart(call(*set_aside(arguments)))
 
 
 @pytest.mark.parametrize("length", range(ALIGNMENT + 1))
-def test_an_array_arrives_where_the_processor_wants_it(length: int) -> None:
+def test_a_received_array_is_aligned(length: int) -> None:
     array = np.arange(COUNT, dtype=np.float64).reshape(2, -1)
     frame = joined(apart("x" * length, {"a": array}))
 
@@ -88,7 +88,7 @@ def test_an_array_arrives_where_the_processor_wants_it(length: int) -> None:
     assert not named["a"].flags.writeable
 
 
-def test_an_array_that_lies_askew_is_put_right() -> None:
+def test_a_misaligned_array_is_realigned() -> None:
     (array,) = make_decoder(tuple[np.ndarray]).decode(b"\x91" + encode(np.arange(9.0)))
 
     assert array.flags.aligned
@@ -96,7 +96,7 @@ def test_an_array_that_lies_askew_is_put_right() -> None:
     assert np.array_equal(np.arange(9.0), array)
 
 
-def test_a_message_with_a_placeholder_in_it_is_not_mistaken() -> None:
+def test_data_that_contains_the_placeholder_is_encoded_correctly() -> None:
     first = buffers._PLACE + bytes(3)
     second = buffers._PLACE + b"\0\0\1"
     arguments = (first[2:], [second, first], bytes(LARGE_BYTES), second[1:])
@@ -104,7 +104,7 @@ def test_a_message_with_a_placeholder_in_it_is_not_mistaken() -> None:
     assert encode(call(*arguments)) == joined(apart(*arguments))
 
 
-def test_no_end_of_a_placeholder_is_a_beginning() -> None:
+def test_no_suffix_of_the_placeholder_is_also_its_prefix() -> None:
     """Otherwise a search for the placeholder could match at the wrong position."""
     place = buffers._PLACE
     assert not any(place.startswith(place[at:]) for at in range(1, len(place)))
@@ -122,7 +122,7 @@ def test_no_end_of_a_placeholder_is_a_beginning() -> None:
         (str | int, False),
     ],
 )
-def test_which_annotations_may_be_large(hint: Any, expected: bool) -> None:
+def test_annotations_that_allow_large_buffers_are_recognized(hint: Any, expected: bool) -> None:
     assert expected == may_be_large(hint)
 
 
@@ -149,7 +149,7 @@ class Store(Protocol):
 
 
 class StoreObject:
-    """Remembers where the last result lay, and what it has kept."""
+    """Records the memory address of its last result, and can keep a reference to it."""
 
     def __init__(self) -> None:
         self.address = 0
@@ -226,7 +226,7 @@ class StoreObject:
 
 
 class AsyncStoreObject(StoreObject):
-    """The same on the loop."""
+    """The same store with async methods."""
 
     async def fresh(self) -> Array:  # type: ignore[override] # the interface has it so, too
         return super().fresh()
@@ -294,7 +294,7 @@ WAYS: dict[str, tuple[type[StoreObject], dict[str, Any]]] = {
 
 @pytest.mark.parametrize("way", [way for way in WAYS if way != "intercepted"])  # kept by a future
 @pytest.mark.parametrize("method", ["fresh", "shaped"])
-async def test_a_result_that_nobody_has_kept_is_not_copied(way: str, method: str) -> None:
+async def test_a_result_without_other_references_is_not_copied(way: str, method: str) -> None:
     kind, options = WAYS[way]
     implementation = kind()
     async with stored(implementation, **options) as (store, network):
@@ -306,7 +306,7 @@ async def test_a_result_that_nobody_has_kept_is_not_copied(way: str, method: str
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("method", ["kept", "part_of_kept", "lent", "over"])
-async def test_a_result_that_somebody_may_change_is_copied(way: str, method: str) -> None:
+async def test_a_result_that_the_server_can_still_change_is_copied(way: str, method: str) -> None:
     """Otherwise a repeated call could get another answer, or a mixture of two."""
     kind, options = WAYS[way]
     implementation = kind()
@@ -320,7 +320,7 @@ async def test_a_result_that_somebody_may_change_is_copied(way: str, method: str
     assert reply == joined(frame)
 
 
-async def test_an_argument_goes_back_without_a_copy_and_bytes_too() -> None:
+async def test_echoed_arguments_and_bytes_are_not_copied() -> None:
     implementation = StoreObject()
     array = np.arange(COUNT, dtype=np.float64)
     async with stored(implementation) as (store, network):
@@ -330,7 +330,7 @@ async def test_an_argument_goes_back_without_a_copy_and_bytes_too() -> None:
         assert implementation.address == address(network.sent[2].buffers[1])
 
 
-async def test_what_is_no_array_or_is_one_of_several_is_copied_when_it_may_change() -> None:
+async def test_mutable_buffers_and_arrays_in_lists_are_copied() -> None:
     implementation = StoreObject()
     async with stored(implementation) as (store, network):
         for method in (store.buffer, store.window):
@@ -342,13 +342,13 @@ async def test_what_is_no_array_or_is_one_of_several_is_copied_when_it_may_chang
 
 
 @pytest.mark.parametrize("size", [8, 4 * LARGE_BYTES])
-async def test_a_view_that_is_not_in_one_piece_is_copied(size: int) -> None:
+async def test_a_non_contiguous_view_is_copied(size: int) -> None:
     data = memoryview(bytes(range(8)) * (size // 8))[::2]
     async with stored(StoreObject()) as (store, _):
         assert bytes(data)[::2] == bytes(await store.every_second(data))
 
 
-async def test_what_a_one_way_call_carries_may_be_changed_at_once() -> None:
+async def test_arguments_of_a_one_way_call_may_be_changed_right_after_the_call() -> None:
     """The client does not learn when a one-way call has been sent."""
     array = np.ones(COUNT)
     async with stored(StoreObject(), is_serial=True) as (store, network):
@@ -370,7 +370,7 @@ async def test_arguments_nested_too_deep_are_refused_beside_a_large_one() -> Non
         assert COUNT == await store.nested([], np.zeros(COUNT))
 
 
-def test_a_repeated_call_has_its_buffers_and_the_time_that_is_left() -> None:
+def test_a_retransmitted_call_carries_its_buffers_and_the_remaining_timeout() -> None:
     method = Interface.of(Store).methods["put"]
     array = np.arange(COUNT, dtype=np.float64)
     protocol: OutgoingCalls[str] = OutgoingCalls(
@@ -429,7 +429,7 @@ def networks(tmp_path: Path) -> dict[str, tuple[str, SystemNetwork]]:
 
 
 @pytest.mark.parametrize("kind", ["tcp", "unix", "tls"])
-def test_they_cross_real_sockets_from_blocking_stubs(
+def test_large_buffers_work_with_blocking_stubs_over_real_sockets(
     networks: dict[str, tuple[str, SystemNetwork]], kind: str
 ) -> None:
     where, network = networks[kind]
@@ -453,7 +453,7 @@ def test_a_reply_with_a_small_result_is_an_ordinary_frame() -> None:
     assert encode(Reply(3, msgspec.Raw(encode(b"x")))) == buffers.encode_reply(3, b"x")
 
 
-def test_of_a_one_way_call_large_bytes_are_not_copied_and_what_can_change_is() -> None:
+def test_a_one_way_call_copies_mutable_buffers_but_not_large_bytes() -> None:
     """The client does not learn when a one-way call has been sent."""
     data, array = bytes(LARGE_BYTES), np.zeros(COUNT)
     arguments = set_bytes_aside((data, array))

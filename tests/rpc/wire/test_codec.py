@@ -55,7 +55,7 @@ GOLDEN: list[tuple[wire.Frame, str]] = [
 
 
 @pytest.mark.parametrize(("frame", "golden"), GOLDEN, ids=lambda case: type(case).__name__)
-def test_a_frame_has_the_bytes_that_other_languages_know(frame: wire.Frame, golden: str) -> None:
+def test_frames_are_encoded_as_their_golden_bytes(frame: wire.Frame, golden: str) -> None:
     """msgspec has no version 1.0 yet, so the tests must detect a change of its encoding."""
     assert golden == encode(frame).hex()
     assert encode(frame) == encode(decode_frame(bytes.fromhex(golden)))
@@ -66,7 +66,7 @@ def test_every_kind_of_frame_has_golden_bytes() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_frame_or_a_protocol_error(data: bytes) -> None:
+def test_arbitrary_bytes_decode_to_a_frame_or_raise_a_protocol_error(data: bytes) -> None:
     try:
         frame = decode_frame(data)
     except ProtocolError:
@@ -131,20 +131,20 @@ def test_a_declared_exception_without_fields_keeps_its_args() -> None:
     assert (KeyError, ("milk", 3)) == (type(error), error.args)
 
 
-def test_args_that_cannot_travel_become_text() -> None:
+def test_args_that_cannot_be_encoded_become_text() -> None:
     error = through(KeyError(object), ExceptionCodec(KeyError, {}))
 
     assert ("<class 'object'>",) == error.args
 
 
-def test_a_field_that_is_missing_makes_it_a_remote_error() -> None:
+def test_an_exception_with_a_missing_field_becomes_a_remote_error() -> None:
     broken = WithFields("milk")
     del broken.key
 
     assert RemoteError is type(through(broken, WITH_FIELDS))
 
 
-def test_a_declared_exception_that_the_caller_does_not_know_is_a_remote_error() -> None:
+def test_a_declared_exception_that_the_client_does_not_know_is_a_remote_error() -> None:
     failure = decode_frame(encode_failure(1, WithFields("milk"), [WITH_FIELDS]))
     assert isinstance(failure, wire.Failure)
     error = decode_failure(failure)
@@ -154,11 +154,11 @@ def test_a_declared_exception_that_the_caller_does_not_know_is_a_remote_error() 
 
 
 @pytest.mark.parametrize("error", [NoLeader("x"), DeadlineExceeded("x"), OutcomeUnknown("x")])
-def test_our_errors_that_say_something_about_the_call_keep_their_class(error: Any) -> None:
+def test_liferaft_errors_about_the_call_keep_their_class(error: Any) -> None:
     assert type(error) is type(through(error))
 
 
-def test_our_errors_about_the_hosts_own_calls_do_not() -> None:
+def test_liferaft_errors_from_nested_calls_do_not_keep_their_class() -> None:
     """`Unreachable` promises that nothing was executed, but the method was."""
     error = through(Unreachable("elsewhere"))
 
@@ -166,20 +166,20 @@ def test_our_errors_about_the_hosts_own_calls_do_not() -> None:
     assert "liferaft.errors.Unreachable" == error.remote_type
 
 
-def test_a_users_subclass_of_ours_arrives_as_ours() -> None:
+def test_a_subclass_of_a_liferaft_error_arrives_as_that_error() -> None:
     class Busy(Refused):
         pass
 
     assert Refused is type(through(Busy("x")))
 
 
-def test_a_name_from_the_wire_is_never_looked_up_elsewhere() -> None:
+def test_an_exception_name_from_the_wire_resolves_only_to_known_classes() -> None:
     failure = wire.Failure(1, "liferaft", "os.system", "echo", "", RAW)
 
     assert RemoteError is type(decode_failure(failure))
 
 
-def test_an_exception_whose_text_cannot_be_had_or_sent_still_arrives() -> None:
+def test_an_exception_arrives_even_if_its_message_cannot_be_formatted_or_encoded() -> None:
     class Mute(Exception):
         def __str__(self) -> str:
             raise ValueError
@@ -197,7 +197,7 @@ def test_an_exception_whose_text_cannot_be_had_or_sent_still_arrives() -> None:
 TRAVELLING = (errors.Refused, errors.InvalidArgument, DeadlineExceeded, OutcomeUnknown)
 
 
-def test_a_host_names_only_errors_that_tell_of_the_call() -> None:
+def test_a_client_accepts_only_error_classes_that_describe_the_call() -> None:
     """A server must not make a client believe that its own stub is closed or its log damaged."""
     for name, cls in vars(errors).items():
         if isinstance(cls, type):
@@ -211,7 +211,7 @@ class Choosy(ExceptionGroup[Exception]):
     pass
 
 
-def test_a_declared_exception_that_cannot_be_made_is_a_remote_error() -> None:
+def test_a_declared_exception_that_cannot_be_constructed_is_a_remote_error() -> None:
     """Found by fuzzing: the `__new__` of a class can reject the server's data with any error."""
     row = msgspec.Raw(encode([["no exceptions", []]]))
     failure = wire.Failure(1, "declared", "Choosy", "x", "", row)
@@ -219,7 +219,7 @@ def test_a_declared_exception_that_cannot_be_made_is_a_remote_error() -> None:
     assert RemoteError is type(decode_failure(failure, [ExceptionCodec(Choosy, {})]))
 
 
-def test_what_does_not_fit_into_a_set_is_an_invalid_argument() -> None:
+def test_an_unhashable_set_element_is_an_invalid_argument() -> None:
     """Found by fuzzing: msgspec raises a plain TypeError for values that are not hashable."""
     codec = ArgumentsCodec("Any.thing", ["many"], [set[Any]])
 
@@ -235,7 +235,7 @@ class Small(msgspec.Struct):
             raise ValueError("taken from\na list - at `$[7]`")
 
 
-def test_what_a_users_class_says_is_not_mistaken_for_a_place() -> None:
+def test_a_path_in_a_user_error_message_is_not_taken_for_the_argument_path() -> None:
     codec = ArgumentsCodec("Any.thing", ["one", "two"], [int, list[Small]])
 
     with pytest.raises(InvalidArgument) as caught:
@@ -250,7 +250,7 @@ def nested(levels: int, *, padding: int = 0) -> bytes:
 
 
 @pytest.mark.parametrize("padding", [0, 100_000])
-def test_a_frame_may_be_nested_but_not_without_end(padding: int) -> None:
+def test_the_nesting_depth_of_a_frame_is_limited(padding: int) -> None:
     """An accepted frame is decoded again deeper in the call stack, where less stack is left."""
     decode_frame(nested(NESTING_MAX, padding=padding))
     for levels in (700, 900, 990, 10_000):
@@ -258,7 +258,7 @@ def test_a_frame_may_be_nested_but_not_without_end(padding: int) -> None:
             decode_frame(nested(levels, padding=padding))
 
 
-def test_a_frame_with_many_containers_beside_each_other_is_not_deep() -> None:
+def test_sibling_containers_do_not_add_to_the_depth() -> None:
     rows = msgspec.Raw(encode([[[]] * 10_000]))
     frame = wire.Call(1, 1, "Any", "thing", None, rows)
 

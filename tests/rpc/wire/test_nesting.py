@@ -62,14 +62,14 @@ KINDS = {
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_value_of_each_kind_is_passed_over_whole_and_nothing_more(kind: str) -> None:
+def test_the_scanner_skips_exactly_one_value_of_each_type(kind: str) -> None:
     value = KINDS[kind]
 
     assert nesting._has_few_values((VALUES_MAX - 1) * value + KINDS["str 32"])
     assert not nesting._has_few_values(VALUES_MAX * value + KINDS["str 32"])
 
 
-def test_what_lies_in_a_container_counts_by_itself() -> None:
+def test_each_element_of_a_container_counts_as_a_value() -> None:
     for head in (b"\x80", b"\x8f", b"\x90", b"\x9f", b"\xdc\xff\xff", b"\xde\xff\xff"):
         pairs = (head + b"\x01") * (VALUES_MAX // 2)
         assert nesting._has_few_values(pairs[:-1] + KINDS["str 32"])
@@ -79,7 +79,7 @@ def test_what_lies_in_a_container_counts_by_itself() -> None:
         assert not nesting._has_few_values(head * VALUES_MAX + KINDS["str 32"])
 
 
-def test_in_the_last_bytes_there_may_be_any_values_for_they_cannot_lie_deep() -> None:
+def test_a_tail_too_short_to_exceed_the_depth_limit_is_not_counted() -> None:
     rest = NESTING_MAX - VALUES_MAX
     head = b"\x91" * (VALUES_MAX - 1) + KINDS["str 32"]
 
@@ -89,20 +89,20 @@ def test_in_the_last_bytes_there_may_be_any_values_for_they_cannot_lie_deep() ->
 
 @pytest.mark.parametrize("head", [b"\x91", b"\xdc\x00\x01", b"\xdd\x00\x00\x00\x01"])
 @pytest.mark.parametrize("beside", ["", LONG, LONG[:4_000], LONG * 20])
-def test_arrays_of_each_kind_may_be_so_deep_and_no_deeper(head: bytes, beside: str) -> None:
+def test_the_depth_limit_is_exact_for_each_array_format(head: bytes, beside: str) -> None:
     assert not is_nested_too_deep(call(beside, msgspec.Raw(head * (NESTING_MAX - 8) + b"\x01")))
     assert is_nested_too_deep(call(beside, msgspec.Raw(head * 700 + b"\x01")))
 
 
 @pytest.mark.parametrize("head", [b"\x81\xa1k", b"\xde\x00\x01\xa1k", b"\xdf\x00\x00\x00\x01\xa1k"])
-def test_maps_of_each_kind_may_be_so_deep_and_no_deeper(head: bytes) -> None:
+def test_the_depth_limit_is_exact_for_each_map_format(head: bytes) -> None:
     assert not is_nested_too_deep(call(LONG, msgspec.Raw(head * (NESTING_MAX - 8) + b"\x01")))
     assert is_nested_too_deep(call(LONG, msgspec.Raw(head * 700 + b"\x01")))
 
 
 @pytest.mark.parametrize("times", [1, 20])
 @pytest.mark.parametrize("before", [*range(VALUES_MAX + 2), 1_000])
-def test_what_is_deep_is_found_behind_any_number_of_values(before: int, times: int) -> None:
+def test_deep_nesting_is_found_after_any_number_of_values(before: int, times: int) -> None:
     assert is_nested_too_deep(call(LONG * times, *range(before), nested(700)))
     assert not is_nested_too_deep(call(LONG * times, *range(before), nested(NESTING_MAX - 3)))
 
@@ -118,17 +118,17 @@ def test_many_rows_are_as_deep_as_the_deepest_of_them(row: object) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_is_deep_is_found_behind_many_values_of_each_kind(kind: str) -> None:
+def test_deep_nesting_is_found_after_many_values_of_each_type(kind: str) -> None:
     beside = [msgspec.Raw(KINDS[kind])] * 2_000
 
     assert not is_nested_too_deep(call(beside, {1: nested(NESTING_MAX - 4)}))
     assert is_nested_too_deep(call(beside, {1: nested(700)}))
 
 
-def test_rows_that_each_hold_the_rest_of_all_are_followed_to_the_deepest() -> None:
-    def linked(transports: int) -> msgspec.Raw:
+def test_the_depth_of_a_linked_list_is_measured_to_its_end() -> None:
+    def linked(length: int) -> msgspec.Raw:
         rest = b"\xc0"
-        for _ in range(transports):
+        for _ in range(length):
             rest = b"\x92" + encode("i" * 300) + rest
         return msgspec.Raw(rest)
 
@@ -137,20 +137,20 @@ def test_rows_that_each_hold_the_rest_of_all_are_followed_to_the_deepest() -> No
     assert is_nested_too_deep(call(LONG * 20, linked(700)))
 
 
-def test_what_is_deep_is_found_behind_what_lies_less_deep_in_a_map() -> None:
+def test_deep_nesting_is_found_after_a_shallow_value_in_a_map() -> None:
     beside = [{"a": i, "b": [i, [i]]} for i in range(200)]
 
     assert not is_nested_too_deep(call({"beside": beside, "deep": nested(NESTING_MAX - 4)}))
     assert is_nested_too_deep(call({"beside": beside, "deep": nested(700)}))
 
 
-def test_rows_and_what_lies_in_them_count_together() -> None:
+def test_the_depth_of_a_row_adds_to_the_depth_of_its_contents() -> None:
     innermost = msgspec.Raw(b"\x81\xa1k" * 598 + encode(list(range(300))))
 
     assert is_nested_too_deep(call(nested(5, bytes(innermost))))
 
 
-def test_a_frame_that_is_gone_over_too_often_is_looked_at_value_by_value(
+def test_the_bytes_scanned_are_linear_in_the_frame_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bytes_seen = 0
@@ -167,17 +167,17 @@ def test_a_frame_that_is_gone_over_too_often_is_looked_at_value_by_value(
     assert bytes_seen <= 8 * len(frame)
 
 
-def test_what_looks_like_containers_in_a_long_string_is_none() -> None:
+def test_container_bytes_inside_a_long_string_are_ignored() -> None:
     assert not is_nested_too_deep(call(b"\x91" * 65_536))
 
 
 @given(st.binary(min_size=1, max_size=3_000), st.integers(0, 60))
-def test_any_bytes_are_looked_at_without_an_error(data: bytes, cut: int) -> None:
+def test_the_scanner_accepts_arbitrary_bytes_without_an_error(data: bytes, cut: int) -> None:
     is_nested_too_deep(data)
     is_nested_too_deep(call(LONG[:3_000])[: 3_000 - cut] + data)
 
 
-def test_what_was_cut_off_is_for_its_decoder_to_refuse() -> None:
+def test_a_truncated_frame_is_left_for_the_decoder_to_refuse() -> None:
     assert not is_nested_too_deep(call(LONG)[:-10])
     assert not is_nested_too_deep(call(*range(20_000))[:-10])
     assert not is_nested_too_deep(b"\xdb\xff" * 200)
