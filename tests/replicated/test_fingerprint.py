@@ -4,12 +4,19 @@ import subprocess
 import sys
 import textwrap
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 import liferaft
 from liferaft.recipes.lock import LeaseLock
-from liferaft.replicated.fingerprint import class_fingerprint, fingerprint_of
+from liferaft.replicated.fingerprint import (
+    _definitions,
+    _statements,
+    _tree_of,
+    class_fingerprint,
+    fingerprint_of,
+)
 
 SHOP = '''
 import os
@@ -147,6 +154,42 @@ def test_a_change_in_another_module_of_the_application_counts(
     assert before in RULES
 
     assert fingerprint(tmp_path, SHOP, RULES.replace(before, after)) != original
+
+
+@pytest.mark.parametrize(
+    ("statements", "body"),
+    [
+        ("RATES = {}\nRATES.update(a=$)", "return RATES"),
+        ("RATES = []\ndef add(rate): RATES.append(rate)\nadd($)", "return RATES"),
+        ("RATES = {}\nfor rate in [$]: RATES[0] = rate", "return RATES"),
+        ("FEE = 1\nif $: FEE = 2", "return FEE"),
+        ("from math import pi\npi += $", "return pi"),
+        ("try: from nowhere import FEE\nexcept ImportError: FEE = $", "return FEE"),
+        ("fee = functools.partial(max, $)", "return fee(0)"),
+        ("FEE = $\nfee = lambda: FEE", "return fee()"),
+        ("RULES = []\n@RULES.append\ndef fee(): return $", "return RULES[0]()"),
+        ("@functools.singledispatch\ndef f(x): ...\n@f.register\ndef _(x: int): return $", "f(0)"),
+        ("", "import late_rules; return late_rules.FEE"),
+        ("", "from late_rules import FEE; return FEE"),
+    ],
+)
+def test_an_indirect_change_counts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statements: str, body: str
+) -> None:
+    source = f"import functools\n{statements}\nclass Shop:\n    def buy(self): {body}"
+    found: list[str] = []
+    for start, number in enumerate("001"):
+        folder = tmp_path / str(start)
+        folder.mkdir()
+        (folder / "indirect.py").write_text(source.replace("$", number))
+        (folder / "late_rules.py").write_text(f"FEE = {number}")
+        monkeypatch.syspath_prepend(folder)
+        for cached in (_tree_of, _definitions, _statements):
+            cached.cache_clear()
+        with mock.patch.dict(sys.modules):
+            found.append(class_fingerprint(importlib.import_module("indirect").Shop))
+
+    assert found[0] == found[1] != found[2]
 
 
 def test_names_and_classes_of_hosted_objects_count() -> None:

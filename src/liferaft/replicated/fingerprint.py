@@ -9,6 +9,9 @@ modules outside of the standard library and site-packages. Of a constant, the co
 counts and not its value: that may differ between nodes (`HOST = os.environ["HOSTNAME"]`) or between
 starts (`STARTED = time.time()`). Docstrings, comments and formatting do not count.
 
+In case of doubt a statement counts. A fingerprint that changes without need costs a pause during an
+upgrade; one that misses a change alters acknowledged results.
+
 Of liferaft only `liferaft.recipes` counts, and only for the classes in there. Otherwise each new
 release of liferaft would change the fingerprint of every class.
 """
@@ -22,7 +25,9 @@ import enum
 import fractions
 import functools
 import hashlib
+import importlib.util
 import inspect
+import logging
 import re
 import sys
 import sysconfig
@@ -34,6 +39,8 @@ from typing import Final, NamedTuple
 
 FINGERPRINT_BYTES: Final = 8
 """64 bits: a change of the code goes unnoticed once in 2^64 times."""
+
+_log: Final = logging.getLogger("liferaft.replicated")
 
 _RECIPES: Final = "liferaft.recipes"
 _LIBRARIES: Final = tuple(
@@ -97,7 +104,21 @@ class _Walk:
         if module_name.partition(".")[0] == self._package:
             return True
         file = getattr(sys.modules.get(module_name), "__file__", None)
-        return file is not None and not str(Path(file).absolute()).startswith(_LIBRARIES)
+        return file is not None and not _is_library(file)
+
+    def _load(self, module_name: str) -> None:
+        """Import a module of the application that a function imports only when it is called."""
+        package = module_name.partition(".")[0]
+        if module_name in sys.modules or package == "liferaft":
+            return
+        try:
+            spec = importlib.util.find_spec(package)
+            places = [] if spec is None else [*(spec.submodule_search_locations or ())]
+            places += [spec.origin] if spec and spec.origin and spec.has_location else []
+            if package == self._package or not all(map(_is_library, places)):
+                importlib.import_module(module_name)
+        except Exception as error:  # noqa: BLE001 - the function gets the same error from its import
+            _log.debug("%s is not part of the fingerprint: %r", module_name, error)
 
     def _find(self, found: type | types.FunctionType) -> None:
         """Put a class or a function on the list, if it is covered and new."""
@@ -119,39 +140,48 @@ class _Walk:
                 self._find(base)
         scope = _Scope(found.__module__, found)
         for node in nodes:
+            for each in ast.walk(node):
+                if isinstance(each, ast.ImportFrom | ast.Import):
+                    for module_name in scope.modules_of(each):
+                        self._load(module_name)
+                    scope.add_import(each)
             self._follow(node, scope)
+        # `Shop.FEE = 10` changes the class after its definition.
+        self._describe_variable(_Used(found.__module__, found.__qualname__, found))
 
     def _follow(self, tree: ast.AST, scope: "_Scope") -> None:
-        """Find what the names in `tree` stand for."""
-        for node in ast.walk(tree):
-            if isinstance(node, ast.ImportFrom | ast.Import):
-                scope.add_import(node)
+        """Find the classes, functions and variables that the names in `tree` refer to."""
         for node in ast.walk(tree):
             path = _dotted(node)
             for used in () if path is None else scope.resolve(path):
-                definition = _definition_of(used.value)
-                if definition is not None:
-                    self._find(definition)
-                elif not isinstance(used.value, types.ModuleType):
-                    self._find(type(used.value))
-                    self._describe_constant(used)
+                self._describe_variable(used)
 
-    def _describe_constant(self, used: "_Used") -> None:
-        """Describe a constant by the statements that assign it, and find what they use."""
-        name = f"{used.module}.{used.name}"
+    def _describe_variable(self, used: "_Used") -> None:
+        """Describe a variable by the statements that bind or change it, and follow their names."""
+        name = f"{used.module}.{used.name} ="
+        definition = _definition_of(used.value)
+        self._find(definition or type(used.value))
         if name in self._described or not self._is_covered(used.module):
             return
-        nodes = _nodes_of(used.module, used.name)
-        for imported in [node for node in nodes if isinstance(node, ast.ImportFrom)]:
-            [origin] = _Scope(used.module).imported(imported, used.name)
-            self._describe_constant(origin)
-            return
-        if nodes:
-            self._described[name] = " ".join(_text_of(node) for node in nodes)
-            for node in nodes:
-                self._follow(node, _Scope(used.module))
-        else:  # a variable of the function that made the class
-            self._described[name] = _constant(used.value) or type(used.value).__qualname__
+        self._described[name] = ""  # the statements use the variable, too
+        for registered in _registered(used.value):
+            self._find(registered)
+        scope, texts = _Scope(used.module), list[str]()
+        statements = _statements(used.module).get(used.name, [])
+        for statement in statements:
+            for node in _executed_nodes(statement):
+                if isinstance(node, ast.ImportFrom):
+                    for origin in scope.imported(node, used.name):
+                        texts.append(f"{origin.module}.{origin.name}")
+                        self._describe_variable(origin)
+            # The other names of an import statement do not count.
+            if not isinstance(statement, ast.ImportFrom):
+                texts.append(_text_of(statement))
+                self._follow(statement, scope)
+        if not statements and definition is None:
+            # A variable of the function that made the class, or one from `import *`.
+            texts.append(_constant(used.value) or type(used.value).__qualname__)
+        self._described[name] = " ".join(texts)
 
 
 class _Used(NamedTuple):
@@ -192,14 +222,24 @@ class _Scope:
             for used in self.imported(node, alias.asname or alias.name):
                 self._names.setdefault(alias.asname or alias.name, used)
 
-    def imported(self, node: ast.ImportFrom, name: str) -> list[_Used]:
-        """Return what `from ... import` brings under this name, if the module is loaded."""
+    def modules_of(self, node: ast.ImportFrom | ast.Import) -> list[str]:
+        """Return the names of the modules that an import statement may load."""
+        if isinstance(node, ast.Import):
+            return [alias.name for alias in node.names]
+        source = self._source_of(node)
+        return [source, *(f"{source}.{alias.name}" for alias in node.names)]
+
+    def _source_of(self, node: ast.ImportFrom) -> str:
         package = ""
         if node.level:
             is_package = hasattr(sys.modules.get(self._module), "__path__")
             parts = self._module.split(".")
             package = ".".join(parts[: len(parts) - node.level + is_package])
-        source = ".".join(filter(None, (package, node.module)))
+        return ".".join(filter(None, (package, node.module)))
+
+    def imported(self, node: ast.ImportFrom, name: str) -> list[_Used]:
+        """Return the value that `from ... import` binds to a name, if the module is loaded."""
+        source = self._source_of(node)
         originals = [alias.name for alias in node.names if name == (alias.asname or alias.name)]
         return [
             _Used(source, original, getattr(sys.modules[source], original))
@@ -223,6 +263,29 @@ class _Scope:
 
 def _is_inside(module_name: str, package: str) -> bool:
     return module_name == package or module_name.startswith(f"{package}.")
+
+
+def _is_library(file: str) -> bool:
+    path = Path(file).absolute()
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
+    return is_installed or str(path).startswith(_LIBRARIES)
+
+
+def _registered(value: object) -> Iterator[type | types.FunctionType]:
+    """Yield the classes and functions in a container; a decorator may have put them there."""
+    waiting, seen = [value], set[int]()
+    while waiting:
+        value = waiting.pop()
+        if type(value) in _PLAIN or id(value) in seen:
+            continue
+        seen.add(id(value))
+        if isinstance(value, dict | types.MappingProxyType):
+            waiting += value.values()
+        elif isinstance(value, list | tuple | set | frozenset):
+            waiting += value
+        elif (definition := _definition_of(value)) is not None:
+            yield definition
+            waiting.append(getattr(value, "registry", None))  # of functools.singledispatch
 
 
 def _definition_of(value: object) -> type | types.FunctionType | None:
@@ -260,22 +323,19 @@ def _dotted(node: ast.AST) -> list[str] | None:
 
 
 @functools.cache
-def _definitions(module_name: str) -> dict[str, list[ast.AST]]:
-    """Return the classes, functions and global variables in a module's source, by their names.
-
-    A variable has the statements that assign it, or the import that brings it.
-    """
-    module = sys.modules.get(module_name)
-    found: dict[str, list[ast.AST]] = {}
+def _tree_of(module_name: str) -> ast.Module:
+    """Return the syntax tree of a module, an empty one if it has no source."""
     try:
-        tree = ast.parse(inspect.getsource(module)) if module is not None else None
-    except (OSError, TypeError, SyntaxError):
-        tree = None
-    if tree is not None:
-        _enter_definitions(tree, "", found)
-        for node in _module_statements(tree):
-            for name in _assigned_names(node):
-                found.setdefault(name, []).append(node)
+        return ast.parse(inspect.getsource(sys.modules[module_name]))
+    except (KeyError, OSError, TypeError, SyntaxError):
+        return ast.Module([], [])
+
+
+@functools.cache
+def _definitions(module_name: str) -> dict[str, list[ast.AST]]:
+    """Return the classes and functions in a module's source, by their qualified names."""
+    found: dict[str, list[ast.AST]] = {}
+    _enter_definitions(_tree_of(module_name), "", found)
     return found
 
 
@@ -287,27 +347,57 @@ def _enter_definitions(node: ast.AST, prefix: str, found: dict[str, list[ast.AST
             is_class = isinstance(child, ast.ClassDef)
             _enter_definitions(child, f"{name}." if is_class else f"{name}.<locals>.", found)
         else:
+            if isinstance(child, ast.Lambda):
+                found.setdefault(f"{prefix}<lambda>", []).append(child)
             _enter_definitions(child, prefix, found)
 
 
-def _assigned_names(node: ast.AST) -> list[str]:
-    """Return the names to which a statement gives a value."""
-    if isinstance(node, ast.ImportFrom):
-        return [alias.asname or alias.name for alias in node.names]
-    targets: list[ast.expr] = []
-    if isinstance(node, ast.Assign):
-        targets = node.targets
-    elif isinstance(node, ast.AnnAssign | ast.AugAssign):
-        targets = [node.target]
-    return [name.id for each in targets for name in ast.walk(each) if isinstance(name, ast.Name)]
+@functools.cache
+def _statements(module_name: str) -> dict[str, list[ast.stmt]]:
+    """Return the top-level statements of a module that may bind or change each variable.
+
+    A compound statement counts as a whole, because its condition or its loop decides the value.
+    """
+    found: dict[str, list[ast.stmt]] = {}
+    for statement in _tree_of(module_name).body:
+        if isinstance(statement, ast.If) and "__name__" in _names_in(statement.test):
+            continue  # the main program
+        names: set[str] = set()
+        for node in _executed_nodes(statement):
+            if isinstance(node, ast.ImportFrom):
+                names |= {alias.asname or alias.name for alias in node.names}
+            elif isinstance(getattr(node, "ctx", None), ast.Store | ast.Del):
+                names |= _names_in(node)
+            elif isinstance(node, ast.Expr):
+                # `RATES.update(...)` and `add_rate(...)` are only executed for their effects.
+                names |= _reachable_names(node, module_name)
+            elif isinstance(node, ast.FunctionDef | ast.ClassDef) and node is not statement:
+                names.add(node.name)
+        for name in names:
+            found.setdefault(name, []).append(statement)
+    return found
 
 
-def _module_statements(tree: ast.AST) -> Iterator[ast.AST]:
-    """Yield the statements that run when the module is imported, those in branches included."""
-    for child in ast.iter_child_nodes(tree):
-        if not isinstance(child, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
-            yield child
-            yield from _module_statements(child)
+def _executed_nodes(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield a statement and its parts, without the bodies of classes and functions."""
+    yield node
+    if not isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+        for child in ast.iter_child_nodes(node):
+            yield from _executed_nodes(child)
+
+
+def _names_in(tree: ast.AST) -> set[str]:
+    return {node.id for node in ast.walk(tree) if isinstance(node, ast.Name)}
+
+
+def _reachable_names(tree: ast.AST, module_name: str) -> set[str]:
+    """Return the names in `tree`, and those in the module's functions that it may call."""
+    waiting, names = [tree], set[str]()
+    while waiting:
+        for name in _names_in(waiting.pop()) - names:
+            names.add(name)
+            waiting += _nodes_of(module_name, name)
+    return names
 
 
 def _nodes_of(module_name: str, qualname: str) -> list[ast.AST]:
