@@ -33,7 +33,7 @@ ATTACKS = 9
 MACHINES = (
     "tests/transport/test_transport_machine.py",
     "tests/rpc/protocol/test_session_machine.py",
-    "tests/storage/test_wal_machine.py",
+    "tests/storage/wal/test_log_random_operations.py",
     "tests/check/test_twin.py",
 )
 

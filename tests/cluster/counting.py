@@ -13,8 +13,8 @@ from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import DamagedSnapshot, NoSuchObject
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Entry, NodeId
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
-from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.transport.memory import MemoryNetwork
 
 

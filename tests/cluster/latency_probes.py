@@ -23,7 +23,7 @@ from tempfile import NamedTemporaryFile
 import uvloop
 
 import liferaft
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 
 NAP_SECONDS = 0.001
 LATE_SECONDS = 0.003

@@ -22,7 +22,7 @@ from pathlib import Path
 import uvloop
 
 import liferaft
-from liferaft.cluster.admin import NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.ops.processes import LocalCluster, free_addresses
 from tests.cluster.latency_probes import Interval, merged, onlooker
 from tools.bench.raft import AsyncKeyValue

@@ -16,7 +16,7 @@ from liferaft.cluster.addresses import (
 )
 from liferaft.cluster.envelope import Delivery, NodeInfo
 from liferaft.raft.messages import RequestVote
-from liferaft.storage.faulty_disk import FaultyDisk
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.counting import Counting
 
 pytestmark = pytest.mark.looptime

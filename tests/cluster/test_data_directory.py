@@ -11,7 +11,7 @@ from liferaft.cluster.node import WATCH_INTERVAL
 from liferaft.errors import DataDirectoryError
 from liferaft.raft.messages import AppendEntriesReply, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId
-from liferaft.storage.faulty_disk import FaultyDisk
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.counting import Counting
 
 pytestmark = pytest.mark.looptime

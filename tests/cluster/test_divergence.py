@@ -24,9 +24,9 @@ from liferaft.cluster.node import Node
 from liferaft.errors import ConfigurationError, InvariantViolated, ReplicaDiverged, Unreachable
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import query
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings
-from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.counting import Counting, Waiting
 

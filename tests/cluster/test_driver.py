@@ -29,9 +29,9 @@ from liferaft.raft.messages import (
     RequestVoteReply,
 )
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState, NodeId
-from liferaft.storage.faulty_disk import FaultyDisk
-from liferaft.storage.snapshots import SnapshotStore
-from liferaft.storage.wal import WriteAheadLog
+from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.snapshots.store import SnapshotStore
+from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.transport.memory import MemoryNetwork
 from tests.cluster.counting import Appended
 

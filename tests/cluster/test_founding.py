@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.administration import Admin
+from liferaft.cluster.admin.service import Admin
 from liferaft.cluster.founding import (
     INVITATIONS_MAX,
     SAY_AGAIN_AFTER,
@@ -22,11 +22,11 @@ from liferaft.cluster.node import Node
 from liferaft.errors import DataDirectoryError, LiferaftError, Removed, Unreachable
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.recipes.todo import TodoList
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings, World
-from liferaft.storage.backup import restore_backup
 from liferaft.storage.directory import Directory, Founding, Identity, open_directory
-from liferaft.storage.faulty_disk import FaultyDisk
+from liferaft.storage.snapshots.backup import restore_backup
 from tests.cluster.counting import Counting
 
 pytestmark = pytest.mark.looptime

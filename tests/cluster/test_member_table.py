@@ -12,7 +12,7 @@ from liferaft.cluster.member_table import COMPLETE_WITHIN, MemberTable
 from liferaft.errors import ConfigurationError, DataDirectoryError, Removed
 from liferaft.raft.messages import RequestVote
 from liferaft.raft.types import Configuration
-from liferaft.storage.faulty_disk import FaultyDisk
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.counting import Counting
 
 pytestmark = pytest.mark.looptime

@@ -9,8 +9,8 @@ from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.node import Node
 from liferaft.errors import DiskFailed, DiskFull, InvariantViolated
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
-from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.transport.memory import MemoryNetwork
 
 

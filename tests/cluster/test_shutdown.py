@@ -2,8 +2,11 @@
 
 import asyncio
 
+import pytest
+
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.simulated import SimulatedCluster
+from tests.cluster.counting import Counting
 
 
 def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_later() -> None:
@@ -23,3 +26,67 @@ def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_lat
 
         cluster.run(start_over)
         cluster.run(cluster.stub(KeyValue).put(b"k", b"v"))
+
+
+@pytest.mark.looptime
+@pytest.mark.parametrize("others", [2, 1])
+async def test_a_leader_hands_over_at_once_and_stays_until_another_leads(others: int) -> None:
+    """If there is only one other node, that node needs the vote of the old leader."""
+    cluster = Counting()
+    await cluster.start()
+    leader = await cluster.leader()
+    await cluster.write(3)
+    for name in [each for each in cluster.peers if each != leader.config.node_id][others:]:
+        await cluster.stop(name)
+    loop = asyncio.get_running_loop()
+    began = loop.time()
+    await leader.prepare_stop()
+    passed, follows = loop.time() - began, leader.driver.core.leader
+    await cluster.stop(leader.config.node_id)
+    leads = [name for name, node in cluster.nodes.items() if node.status().role == "leader"]
+    await cluster.stop()
+
+    assert passed < leader.config.raft.election_timeout
+    assert [follows] == leads
+
+
+@pytest.mark.looptime
+async def test_a_follower_or_a_single_node_stops_without_delay() -> None:
+    cluster = Counting()
+    await cluster.start()
+    leader = await cluster.leader()
+    others = [node for node in cluster.nodes.values() if node is not leader]
+    loop = asyncio.get_running_loop()
+    times = [loop.time()]
+    for node in others:
+        await node.prepare_stop()
+    times.append(loop.time())
+    assert leader is await cluster.leader()
+    await cluster.stop(*(node.config.node_id for node in others))
+    times.append(loop.time())
+    await leader.prepare_stop()
+    times.append(loop.time())
+    await cluster.stop()
+
+    assert times[1] - times[0] < leader.config.raft.election_timeout
+    assert times[3] - times[2] <= 3 * leader.config.raft.election_timeout
+
+
+@pytest.mark.looptime
+async def test_a_stopping_node_stops_its_driver_first() -> None:
+    """The node leads, and is about to write information about the members to the log."""
+    cluster = Counting()
+    await cluster.start()
+    leader = await cluster.leader()
+    driver, member_table = leader.driver, leader.member_table
+    while member_table._writing is None:  # noqa: ASYNC110 - virtual time
+        await asyncio.sleep(0.001)
+    stopping = asyncio.get_running_loop().create_task(leader.stop())
+    await asyncio.sleep(0)
+    is_stopped = driver.is_stopped
+    await stopping
+    is_writing = member_table._writing is not None
+    await cluster.stop()
+
+    assert is_stopped
+    assert not is_writing

@@ -23,9 +23,9 @@ from liferaft.cluster.snapshots import (
 from liferaft.errors import ConfigurationError, DamagedLog
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, Snapshot
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
-from liferaft.storage.faulty_disk import FaultyDisk
-from liferaft.storage.snapshots import newest_valid, open_snapshots, snapshot_directory
+from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory
 from liferaft.transport.memory import MemoryNetwork
 from tests.cluster.counting import Appended, Counting
 

@@ -5,7 +5,7 @@ import io
 import pytest
 from rich.console import Console
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.demo.clients import Tally
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, State
 

@@ -43,10 +43,10 @@ NODE = (
 DISK = (
     Guard(
         18,
-        "storage.wal:first_that_fit",
+        "storage.wal.log:first_that_fit",
         "if total > bytes_max and count > 0:",
         "if total > bytes_max:",
-        "tests/storage/test_wal.py::test_read_limits_the_size_but_returns_at_least_one_entry",
+        "tests/storage/wal/test_log.py::test_read_limits_the_size_but_returns_at_least_one_entry",
     ),
     Guard(
         28,
@@ -102,7 +102,7 @@ DISK = (
         "storage.disk:sync_directory",
         "        disk.sync_directory(directory)\n",
         "        pass\n",
-        "tests/storage/test_recovery.py::test_stored_appends_survive_every_crash",
+        "tests/storage/wal/test_recovery.py::test_stored_appends_survive_every_crash",
     ),
     Guard(
         36,
@@ -113,31 +113,31 @@ DISK = (
     ),
     Guard(
         37,
-        "storage.recovery:_Reader._check_tail",
+        "storage.wal.recovery:_Reader._check_tail",
         "        if found is not None:\n            what",
         "        if False:\n            what",
-        "tests/storage/test_recovery.py::test_a_damaged_last_entry_is_not_cut_off_after_a_seal",
+        "tests/storage/wal/test_recovery.py::test_a_damaged_last_entry_is_not_cut_off_after_a_seal",
     ),
     Guard(
         37,
-        "storage.wal:WriteAheadLog._next_batch",
+        "storage.wal.log:WriteAheadLog._next_batch",
         "None if self._stored.is_sealed else SEAL_AFTER",
         "None",
-        "tests/storage/test_wal.py::test_an_idle_log_seals_its_last_record_once",
+        "tests/storage/wal/test_log.py::test_an_idle_log_seals_its_last_record_once",
     ),
     Guard(
         38,
-        "storage.recovery:_Reader.read_all",
+        "storage.wal.recovery:_Reader.read_all",
         "            raise damage\n",
         "            pass\n",
-        "tests/storage/test_recovery.py::test_the_error_for_damage_has_the_place_and_the_remedy",
+        "tests/storage/wal/test_recovery.py::test_the_error_for_damage_has_the_place_and_the_remedy",
     ),
     Guard(
         39,
-        "storage.wal:WriteAheadLog._check",
+        "storage.wal.log:WriteAheadLog._check",
         "if term > self._hard_state.current_term:",
         "if False:",
-        "tests/storage/test_wal.py::test_invalid_appends_are_refused",
+        "tests/storage/wal/test_log.py::test_invalid_appends_are_refused",
     ),
     Guard(
         39,
@@ -224,10 +224,10 @@ CLIENTS = (
     ),
     Guard(
         46,
-        "replicated.digest:_ordered",
+        "replicated.state.digest:_ordered",
         "return sorted(_encode(_ordered(each)) for each in value)",
         "return [_encode(_ordered(each)) for each in value]",
-        "tests/replicated/test_digest.py::test_the_order_of_a_set_does_not_change_the_bytes",
+        "tests/replicated/state/test_digest.py::test_the_order_of_a_set_does_not_change_the_bytes",
     ),
     Guard(
         46,
@@ -248,7 +248,7 @@ CLIENTS = (
         "cluster.divergence:ComparisonPoints.begin",
         "        self._begin(index, log_time)\n        self._is_whole = index == 0\n",
         "        self._begin(index, log_time)\n",
-        "tests/cluster/test_divergence_points.py::test_a_replica_that_starts_with_a_snapshot_finds_the_same_points",
+        "tests/cluster/test_divergence_schedule.py::test_a_replica_that_starts_with_a_snapshot_finds_the_same_points",
     ),
     Guard(
         47,
@@ -290,10 +290,10 @@ SNAPSHOTS = (
     ),
     Guard(
         31,
-        "storage.recovery:_Reader.read_all",
+        "storage.wal.recovery:_Reader.read_all",
         "        if not self._holds(self._base):\n",
         "        if False:\n",
-        "tests/storage/test_wal_compaction.py::test_a_crash_before_the_reset_was_written_has_no_effect",
+        "tests/storage/wal/test_log_compaction.py::test_a_crash_before_the_reset_was_written_has_no_effect",
     ),
     Guard(
         31,
@@ -311,24 +311,24 @@ SNAPSHOTS = (
     ),
     Guard(
         32,
-        "storage.snapshots:SnapshotStore._check_fetched",
+        "storage.snapshots.store:SnapshotStore._check_fetched",
         "if content.snapshot != snapshot or content.head.cluster_id != self._cluster_id:",
         "if False:",
-        "tests/storage/test_snapshots.py::test_a_fetched_file_that_is_not_the_offered_snapshot_is_removed",
+        "tests/storage/snapshots/test_store.py::test_a_fetched_file_that_is_not_the_offered_snapshot_is_removed",
     ),
     Guard(
         32,
-        "storage.snapshots:_write_at",
+        "storage.snapshots.store:_write_at",
         "        file.truncate(offset)\n        file.write(offset, data)\n",
         "        file.write(file.size(), data)\n",
-        "tests/storage/test_snapshots.py::test_a_repeated_piece_is_written_once",
+        "tests/storage/snapshots/test_store.py::test_a_repeated_piece_is_written_once",
     ),
     Guard(
         33,
-        "storage.snapshots:SnapshotStore._is_read",
+        "storage.snapshots.store:SnapshotStore._is_read",
         "return read_at is not None and now - read_at < KEPT_AFTER_READ",
         "return False",
-        "tests/storage/test_snapshots.py::test_a_snapshot_that_is_read_is_kept_for_a_while",
+        "tests/storage/snapshots/test_store.py::test_a_snapshot_that_is_read_is_kept_for_a_while",
     ),
     Guard(
         34,
@@ -339,10 +339,10 @@ SNAPSHOTS = (
     ),
     Guard(
         36,
-        "storage.snapshots:SnapshotStore._name",
+        "storage.snapshots.store:SnapshotStore._name",
         "        sync_directory(self._disk, self._directory)\n        for name",
         "        for name",
-        "tests/storage/test_snapshots.py::test_trap_36_the_name_of_a_snapshot_survives_a_power_failure",
+        "tests/storage/snapshots/test_store.py::test_trap_36_the_name_of_a_snapshot_survives_a_power_failure",
     ),
     Guard(
         41,

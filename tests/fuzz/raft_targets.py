@@ -22,7 +22,7 @@ from liferaft.raft.messages import (
     RequestVoteReply,
 )
 from liferaft.raft.types import Configuration, Entry, HardState, TermRun
-from liferaft.storage.records import encode_entries, encode_hard_state
+from liferaft.storage.wal.records import encode_entries, encode_hard_state
 from tests.fuzz.target import Broken, Target
 
 CLUSTER = "blue"

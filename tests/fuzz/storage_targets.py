@@ -7,19 +7,19 @@ from random import Random
 from liferaft.errors import DamagedLog, DataDirectoryError, InvariantViolated
 from liferaft.raft.log import LogSummary, RaftLog
 from liferaft.raft.types import Configuration, Entry, HardState
+from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import Identity, open_directory, segment_path
-from liferaft.storage.faulty_disk import FaultyDisk
-from liferaft.storage.log_index import EMPTY
-from liferaft.storage.records import (
+from liferaft.storage.wal.index import EMPTY
+from liferaft.storage.wal.records import (
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
-    checksum,
     encode_entries,
     encode_hard_state,
     encode_record,
     encode_segment_header,
 )
-from liferaft.storage.recovery import Recovery, recover
+from liferaft.storage.wal.recovery import Recovery, recover
 from tests.fuzz.rpc_targets import run_on_loop
 from tests.fuzz.target import Broken, Target, join, pieces
 

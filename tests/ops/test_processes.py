@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.ops.processes import LocalCluster, NodeDidNotStart, agreed_leader
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.ops.certificates import issue_certificate, make_authority

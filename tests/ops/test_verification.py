@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.ops.verification import (
     PROBLEMS_MAX,
     NodeView,
@@ -16,7 +16,7 @@ from liferaft.ops.verification import (
     longest_gap,
 )
 from liferaft.recipes.todo import Item, TodoList
-from liferaft.replicated.digest import encoded_state
+from liferaft.replicated.state.digest import encoded_state
 
 NODES = ("n1", "n2", "n3")
 MILK = Item(id=1, text="client 1, item 1", added_by="client 1", added_wall=1.0, done_by="client 2")

@@ -35,10 +35,11 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.sessions import Session
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Call, Reply
-from liferaft.storage import recovery, segment, wal
 from liferaft.storage.disk import Disk, File, sync
-from liferaft.storage.records import SEGMENT_HEADER_BYTES, Body, encode_record
-from liferaft.storage.segment import Position
+from liferaft.storage.wal import log as wal
+from liferaft.storage.wal import recovery, segment
+from liferaft.storage.wal.records import SEGMENT_HEADER_BYTES, Body, encode_record
+from liferaft.storage.wal.segment import Position
 from tests.sim.snapshot_breakers import SNAPSHOT_BREAKERS
 
 Breaker = Callable[[pytest.MonkeyPatch], None]

@@ -8,8 +8,8 @@ import pytest
 from liferaft.cluster.driver import Driver
 from liferaft.raft.effects import RestoreSnapshot
 from liferaft.replicated.machine import Prepared, ReplicatedMachine
-from liferaft.storage import snapshots
 from liferaft.storage.disk import Disk
+from liferaft.storage.snapshots import store
 
 
 def restore_without_the_sessions(patch: pytest.MonkeyPatch) -> None:
@@ -40,7 +40,7 @@ def name_a_snapshot_before_its_directory_is_synced(patch: pytest.MonkeyPatch) ->
     def broken(disk: Disk, directory: str) -> None:
         """Trust the system."""
 
-    patch.setattr(snapshots, "sync_directory", broken)
+    patch.setattr(store, "sync_directory", broken)
 
 
 def start_without_the_newest_entries_of_the_state(patch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,8 @@ each test run. Each flip must have one of these results:
 - refused: the start fails, and the error names the file.
 - harmless: the start finds exactly what was stored.
 - window: the flip was in the last record, before a seal was written. The record is cut off as an
-  interrupted write, and nothing else is missing. storage/recovery.py explains why this case cannot
-  be detected.
+  interrupted write, and nothing else is missing. storage/wal/recovery.py explains why this case
+  cannot be detected.
 
 Any other result raises `Lost`.
 """
@@ -22,11 +22,11 @@ import msgspec
 
 from liferaft.errors import DamagedLog, DataDirectoryError
 from liferaft.raft.types import Entry, HardState
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.storage.directory import Identity, open_directory, segment_path
-from liferaft.storage.faulty_disk import FaultyDisk
-from liferaft.storage.log_index import EMPTY
-from liferaft.storage.recovery import Recovered, recover
+from liferaft.storage.wal.index import EMPTY
+from liferaft.storage.wal.recovery import Recovered, recover
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries, open_log
 
 ALL_MASKS = (0x01, 0xFF, 0x80, 0x10, 0x02, 0x7F, 0x40, 0x20, 0x08, 0x04)

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from liferaft.errors import StorageError
 from liferaft.raft.types import Entry, EntryKind, HardState
 from liferaft.storage.disk import Disk
-from liferaft.storage.recovery import Recovered
-from liferaft.storage.wal import WriteAheadLog
+from liferaft.storage.wal.log import WriteAheadLog
+from liferaft.storage.wal.recovery import Recovered
 
 DIRECTORY = "/data"
 

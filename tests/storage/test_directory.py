@@ -12,6 +12,8 @@ import pytest
 
 from liferaft.errors import DataDirectoryError, DiskFailed
 from liferaft.raft.types import Configuration
+from liferaft.sim.environment.faulty_disk import FaultyDisk, Operation
+from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Founding,
     Identity,
@@ -23,8 +25,6 @@ from liferaft.storage.directory import (
     read_identity,
 )
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.faulty_disk import FaultyDisk, Operation
-from liferaft.storage.records import checksum
 
 pytestmark = pytest.mark.looptime
 

@@ -15,8 +15,8 @@ from random import Random
 import pytest
 
 from liferaft.errors import DataDirectoryError
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import LOCK_RELEASE_TIMEOUT, Disk, SystemDisk, is_locked
-from liferaft.storage.faulty_disk import FaultyDisk
 
 
 @pytest.fixture(params=["system", "faulty"])

@@ -9,6 +9,8 @@ import pytest
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState, TermRun
+from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Founding,
     Identity,
@@ -16,7 +18,6 @@ from liferaft.storage.directory import (
     open_directory,
     segment_path,
 )
-from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.storage.inspection import (
     Inspection,
     Owner,
@@ -28,19 +29,18 @@ from liferaft.storage.inspection import (
     read_entries,
     records_after_damage,
 )
-from liferaft.storage.records import (
+from liferaft.storage.wal.log import SEAL_AFTER
+from liferaft.storage.wal.records import (
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
-    checksum,
     decode_segment_header,
     encode_entries,
     encode_hard_state,
     encode_record,
     encode_segment_header,
 )
-from liferaft.storage.recovery import Damage, TornTail
-from liferaft.storage.wal import SEAL_AFTER
+from liferaft.storage.wal.recovery import Damage, TornTail
 from tests.storage.logs import DIRECTORY, make_entries, open_log, read_log
 
 pytestmark = pytest.mark.looptime

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from liferaft import api
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
 from liferaft.ops.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap

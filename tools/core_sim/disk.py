@@ -1,4 +1,4 @@
-"""A model of one node's disk, with the guarantees of storage/wal.py and its failures.
+"""A model of one node's disk, with the guarantees of storage/wal/log.py and its failures.
 
 Writes take time. Everything that waits when a write begins is written together, as in the real log.
 After a crash, any prefix of the unreported writes can be left. After a failed sync, no write is

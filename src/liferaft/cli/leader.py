@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from liferaft.api import aclose, aconnect
 from liferaft.cli.access import Access
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin, NodeStatus
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.errors import ConnectionLost, DeadlineExceeded, NoLeader
 
 ResultT = TypeVar("ResultT")

@@ -12,7 +12,7 @@ from cyclopts import App
 from liferaft.cli.access import Access
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.leader import ask_leader
-from liferaft.cluster.admin import Member, Membership, NodeAdmin
+from liferaft.cluster.admin.interface import Member, Membership, NodeAdmin
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 

@@ -27,7 +27,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.ops.node import Hosting, host_node, new_event_loop
 from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.replicated.loader import load_objects
-from liferaft.storage.wal import SEGMENT_BYTES
+from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.descriptors import raise_limit
 from liferaft.transport.leaky import Leak
 

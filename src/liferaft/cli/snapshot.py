@@ -12,14 +12,14 @@ from cyclopts import App
 from liferaft.cli.access import Access
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.leader import ask_leader
-from liferaft.cluster.admin import NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.config import parse_peers
 from liferaft.errors import ConfigurationError, DamagedSnapshot, Unreachable
 from liferaft.raft.types import Configuration
-from liferaft.storage.backup import restore_backup
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.snapshot_file import SnapshotContent, verify_snapshot
+from liferaft.storage.snapshots.backup import restore_backup
+from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
 from liferaft.transport.address import parse_address
 
 PIECE_BYTES: Final = 512 * 1024

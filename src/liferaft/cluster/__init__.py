@@ -8,7 +8,7 @@ A command takes this way through the package:
 1. A dispatcher (`replicated.dispatcher`) passes the command to `Driver.propose`.
 2. `pending.Proposals` keeps it until the next turn of the driver. The driver then passes all
    waiting commands to the core as one event, and carries out the resulting effects.
-3. The log writes the entries on another thread (`storage.wal`). `peers.Peers` sends them to the
+3. The log writes the entries on another thread (`storage.wal.log`). `peers.Peers` sends them to the
    other nodes, where `peers.Mailbox` receives them and `Node.receive` passes them to the driver.
 4. When a majority has stored the entries, the core emits `Apply`. `driver.ApplyQueue` executes them
    on the state machine, and `Proposals` finds the client that waits for the result.

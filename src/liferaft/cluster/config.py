@@ -10,7 +10,7 @@ from liferaft.cluster.snapshots import SnapshotPolicy, checked_policy
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Configuration, NodeId
-from liferaft.storage.wal import SEGMENT_BYTES
+from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.address import parse_address
 from liferaft.transport.tls import Tls
 

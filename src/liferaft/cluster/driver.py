@@ -176,7 +176,7 @@ READ_FIRST_SECONDS: Final = 0.005
 
 
 class Log(Protocol):
-    """The durable log of entries and hard state; see `storage.wal.WriteAheadLog`."""
+    """The durable log of entries and hard state; see `storage.wal.log.WriteAheadLog`."""
 
     def start(
         self, *, on_stored: Callable[[int], None], on_failure: Callable[[StorageError], None]

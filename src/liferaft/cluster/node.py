@@ -21,8 +21,14 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from liferaft.cluster.addresses import Addresses, is_usable, read_given, write_given
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin, NodeStatistics, NodeStatus, StateDigest
-from liferaft.cluster.administration import Admin
+from liferaft.cluster.admin.interface import (
+    ADMIN_OBJECT,
+    NodeAdmin,
+    NodeStatistics,
+    NodeStatus,
+    StateDigest,
+)
+from liferaft.cluster.admin.service import Admin
 from liferaft.cluster.code_versions import CodeVersions
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.divergence import (
@@ -43,7 +49,7 @@ from liferaft.cluster.founding import (
 )
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, Peers, RaftPeer
-from liferaft.cluster.peers_check import PeersCheck
+from liferaft.cluster.peers_option import PeersCheck
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.snapshots import (
     SNAPSHOT_OBJECT,
@@ -84,9 +90,9 @@ from liferaft.storage.directory import (
     open_directory,
 )
 from liferaft.storage.disk import Disk
-from liferaft.storage.recovery import Recovered
-from liferaft.storage.snapshots import SnapshotStore, open_snapshots
-from liferaft.storage.wal import WriteAheadLog
+from liferaft.storage.snapshots.store import SnapshotStore, open_snapshots
+from liferaft.storage.wal.log import WriteAheadLog
+from liferaft.storage.wal.recovery import Recovered
 from liferaft.transport.address import parse_address
 from liferaft.transport.base import Network
 

@@ -21,7 +21,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
 from liferaft.cluster.divergence import Reach as ReachReplica
 from liferaft.cluster.envelope import Delivery, NodeInfo, apart, opened, sealed

@@ -15,9 +15,9 @@ from liferaft.raft.configuration import decoded, encoded, members
 from liferaft.raft.types import CONFIGURATION, Configuration, Entry, EntryId, HardState
 from liferaft.storage.directory import Identity, found_alone, lock_directory, read_identity
 from liferaft.storage.disk import Disk
-from liferaft.storage.log_index import EMPTY
-from liferaft.storage.snapshots import change_cluster, newest_valid
-from liferaft.storage.wal import WriteAheadLog
+from liferaft.storage.snapshots.store import change_cluster, newest_valid
+from liferaft.storage.wal.index import EMPTY
+from liferaft.storage.wal.log import WriteAheadLog
 
 
 class Survivor(msgspec.Struct, frozen=True):

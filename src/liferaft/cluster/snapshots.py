@@ -7,7 +7,7 @@ continues where its file ends.
 
 The Raft core decides what a snapshot means for the log. It learns about a snapshot when the file is
 complete and on stable storage. At most one snapshot is taken and one fetched at a time.
-`storage.snapshots` has the files, and `replicated.snapshot` their contents.
+`storage.snapshots.store` has the files, and `replicated.snapshot` their contents.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from liferaft.raft.types import Configuration, NodeId, Snapshot
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.schema.interface import role
 from liferaft.storage.disk import Disk
-from liferaft.storage.snapshots import SnapshotStore
+from liferaft.storage.snapshots.store import SnapshotStore
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):

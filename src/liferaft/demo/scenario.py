@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.demo.clients import Clients
 from liferaft.demo.display import Display, State
 from liferaft.errors import ConfigurationError

@@ -20,14 +20,14 @@ from types import TracebackType
 from typing import Final, Self
 
 from liferaft import api
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin, NodeStatus
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl
 from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
-from liferaft.storage.wal import SEGMENT_BYTES
+from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.leaky import Leak
 
 START_TIMEOUT: Final = 30.0

@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import POLL_INTERVAL, LocalCluster
 from liferaft.raft.types import NodeId

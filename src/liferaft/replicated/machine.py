@@ -32,18 +32,18 @@ from liferaft.errors import (
 from liferaft.raft.types import Entry
 from liferaft.replicated.command import Command, CommandKind, unpack
 from liferaft.replicated.determinism import CommandContext, QueryContext
-from liferaft.replicated.digest import (
+from liferaft.replicated.fingerprint import fingerprint_of
+from liferaft.replicated.log_time import LogTime
+from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
+from liferaft.replicated.snapshot import Contents, MachineHead, read_snapshot, write_snapshot
+from liferaft.replicated.state.digest import (
     CUSTOM_STATE_METHODS,
     digest_of,
     encoded_pieces,
     encoded_sessions,
     encoded_state,
 )
-from liferaft.replicated.fingerprint import fingerprint_of
-from liferaft.replicated.log_time import LogTime
-from liferaft.replicated.object_state import state_of
-from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
-from liferaft.replicated.snapshot import Contents, MachineHead, read_snapshot, write_snapshot
+from liferaft.replicated.state.encoding import state_of
 from liferaft.rpc.protocol.reads import VIEW_MARK
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply

@@ -33,10 +33,10 @@ import msgspec
 
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.log_time import LogTime
-from liferaft.replicated.object_state import ObjectState, Pieces
-from liferaft.replicated.round_trip import RoundTrip
 from liferaft.replicated.sessions import Session
-from liferaft.storage.records import checksum
+from liferaft.replicated.state.encoding import ObjectState, Pieces
+from liferaft.replicated.state.round_trip import RoundTrip
+from liferaft.storage.checksum import checksum
 
 FORMAT_VERSION: Final = 1
 _MAGIC: Final = b"LIFESNAP"

@@ -47,11 +47,11 @@ from liferaft.sim.checks.membership import MembershipTracker, Programs
 from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.fault_log import FaultLog, note
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import Clock, SimulatedHost, running_loop
 from liferaft.sim.environment.network import SimulatedNetwork
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.triggers import Trigger, Triggers
-from liferaft.storage.faulty_disk import FaultyDisk
 from liferaft.transport.address import Address
 
 SEGMENT_BYTES: Final = 32 * 1024

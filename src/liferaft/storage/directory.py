@@ -24,8 +24,8 @@ from msgspec.structs import replace
 
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration, NodeId
+from liferaft.storage.checksum import checksum
 from liferaft.storage.disk import Disk, sync
-from liferaft.storage.records import checksum
 
 _VERSION: Final = 3
 _IDENTITY: Final = "identity"

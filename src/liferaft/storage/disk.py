@@ -1,7 +1,7 @@
 """The file system as the log needs it: the protocols `Disk` and `File`, and the real disk.
 
-`SystemDisk` uses the operating system's files. `liferaft.storage.faulty_disk.FaultyDisk` keeps the
-same contract in memory, with faults and power failures, for tests and for the simulator.
+`SystemDisk` uses the operating system's files. `liferaft.sim.environment.faulty_disk.FaultyDisk`
+keeps the same contract in memory, with faults and power failures, for tests and for the simulator.
 
 File operations block. They are called only from a function that is given to `Disk.run`, which
 calls it on another thread and in the order of the `run` calls. So the event loop never waits for

@@ -15,6 +15,7 @@ import msgspec
 
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration, Entry, EntryId, HardState, Snapshot, TermRun
+from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import (
     Identity,
     read_identity,
@@ -23,22 +24,21 @@ from liferaft.storage.directory import (
     unreadable_directory,
 )
 from liferaft.storage.disk import Disk
-from liferaft.storage.log_index import EMPTY
-from liferaft.storage.records import (
+from liferaft.storage.snapshots.store import newest_valid, snapshot_directory
+from liferaft.storage.wal.index import EMPTY
+from liferaft.storage.wal.records import (
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
     Body,
     FormatError,
     RecordHeader,
-    checksum,
     decode_body,
     decode_entries,
     decode_record_header,
     decode_segment_header,
 )
-from liferaft.storage.recovery import Damage, Examined, TornTail, examine, find_record
-from liferaft.storage.segment import Position, read_places
-from liferaft.storage.snapshots import newest_valid, snapshot_directory
+from liferaft.storage.wal.recovery import Damage, Examined, TornTail, examine, find_record
+from liferaft.storage.wal.segment import Position, read_places
 
 ATTEMPTS_MAX: Final = 10
 """How often `inspect_running` reads a directory that changes or seems to be damaged."""

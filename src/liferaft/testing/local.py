@@ -13,7 +13,7 @@ from typing import Any, Final, Self, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft import api
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.errors import ConfigurationError
 from liferaft.ops.processes import LocalCluster
 from liferaft.raft.types import NodeId

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from liferaft.sim.environment.disk import Mount
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
-from liferaft.storage.faulty_disk import FaultyDisk
 
 
 def test_a_life_that_has_ended_changes_nothing_any_more() -> None:

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from liferaft.cluster.admin import NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.environment.loop import run_simulated

@@ -2,9 +2,9 @@
 
 import pytest
 
+from liferaft.sim.environment.faulty_disk import Volume
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import simulate
-from liferaft.storage.faulty_disk import Volume
 
 
 def test_many_power_cuts_strike_a_node_that_writes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from tests.running import children_of, output_of, running
 from tools.chaos.faults.schedule import FAULTS, chosen, skipped
 from tools.chaos.progress import LiveNarrator, Scene

@@ -2,7 +2,7 @@
 
 The tasks of a crashed node still run to their end in the simulation. Those of a real process could
 not write any more, so `Mount` rejects their operations. The disk itself, with its faults, is
-`storage.faulty_disk.FaultyDisk`.
+`sim.environment.faulty_disk.FaultyDisk`.
 """
 
 import errno
@@ -11,8 +11,8 @@ from functools import partial
 
 from typing_extensions import override
 
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk, File, ResultT
-from liferaft.storage.faulty_disk import FaultyDisk
 
 
 class Mount(Disk):

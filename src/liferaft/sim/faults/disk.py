@@ -3,7 +3,7 @@
 Only damage that a cluster must survive is injected. At any time, only a minority of the disks is
 damaged, and only data that is known to be synced: closed log segments, whose end the next segment
 confirms, and the identity file. (Damage to the last record before a segment is closed cannot be
-told from a torn write; see storage/recovery.py.) A node must refuse to start with such a disk,
+told from a torn write; see storage/wal/recovery.py.) A node must refuse to start with such a disk,
 unless it does not need the damaged part. Then the operator repairs the disk.
 
 A voter whose disk is lost or replaced by an old copy forgets its votes and entries. It notices
@@ -25,7 +25,7 @@ from liferaft.sim.environment.fault_log import note
 from liferaft.sim.faults.process import await_power_cut, restart
 from liferaft.sim.triggers import Trigger
 from liferaft.sim.world import DATA, World
-from liferaft.storage.records import SEGMENT_HEADER_BYTES
+from liferaft.storage.wal.records import SEGMENT_HEADER_BYTES
 
 BLOCK_BYTES: Final = 512
 """The size of a sector, which a disk writes either completely or not at all."""

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from random import Random
 from typing import Final
 
-from liferaft.cluster.admin import ADMIN_OBJECT, Membership, NodeAdmin
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, Membership, NodeAdmin
 from liferaft.errors import ChangeRefused, DeadlineExceeded, LiferaftError, OutcomeUnknown
 from liferaft.raft.effects import ConfigurationChanged, Effect
 from liferaft.raft.events import Event

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from typing_extensions import override
 
-from liferaft.cluster.admin import NodeStatus
+from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.ops.processes import LocalCluster, NodeDidNotStart
 from liferaft.raft.types import NodeId
 from tools.chaos.client_pool import Crew

@@ -1,0 +1,402 @@
+"""Carries out the requests of an operator on one node: see `admin.NodeAdmin`.
+
+A change of the members is checked here before the Raft core is asked for it: whether a new node can
+be reached, and whether enough voters are left that could replace one that fails.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from liferaft.cluster.admin.interface import (
+    Member,
+    Membership,
+    MemberState,
+    NodeAdmin,
+    NodeStatistics,
+    NodeStatus,
+    StateDigest,
+    TakenSnapshot,
+)
+from liferaft.cluster.driver import Driver
+from liferaft.cluster.pending import Barrier
+from liferaft.cluster.snapshots import SnapshotProvider
+from liferaft.errors import AddressError, ChangeRefused, LiferaftError
+from liferaft.raft.configuration import members
+from liferaft.raft.core import RaftCore
+from liferaft.raft.state import FollowerStatistics
+from liferaft.raft.types import Configuration, NodeId, Promotion
+from liferaft.rpc.protocol.deadline import deadline
+from liferaft.transport.address import parse_address
+
+NEW_NODE_SECONDS: Final = 3.0
+"""How long a new node may take to answer before it is added."""
+
+STATUS_SECONDS: Final = 1.0
+"""How long a member may take to tell how far it is."""
+
+UP_TO_DATE_ENTRIES: Final = 1000
+"""Entries that a member may be behind the commit index while the leader streams the log to it.
+
+Under full load that is a fraction of a second."""
+
+Reach = Callable[[str], AbstractAsyncContextManager[NodeAdmin]]
+"""Connects to the `NodeAdmin` of the node at an address."""
+
+
+class AdministeredNode(Protocol):
+    """The parts of a node that `Admin` uses."""
+
+    @property
+    def driver(self) -> Driver:
+        """The running driver."""
+
+    @property
+    def addresses(self) -> Mapping[NodeId, str]:
+        """The addresses of all known nodes."""
+
+    @property
+    def snapshot_provider(self) -> SnapshotProvider:
+        """The node's snapshots, for reading."""
+
+    def status(self) -> NodeStatus:
+        """Return the node's own view of itself and the cluster."""
+
+    def statistics(self) -> NodeStatistics:
+        """Return the node's counters."""
+
+    def digest(self) -> StateDigest:
+        """Return the digest of its state."""
+
+    def encoded_state(self, name: str) -> bytes:
+        """Return the state of one object."""
+
+
+class Admin:
+    """Answers `NodeAdmin` for one node."""
+
+    def __init__(self, node: AdministeredNode, *, reach: Reach) -> None:
+        self._node = node
+        self._reach = reach
+
+    async def status(self) -> NodeStatus:
+        """Return the node's own view of itself and the cluster."""
+        return self._node.status()
+
+    async def statistics(self) -> NodeStatistics:
+        """Return the node's counters."""
+        return self._node.statistics()
+
+    async def digest(self) -> StateDigest:
+        """Return the digest of its state."""
+        return self._node.digest()
+
+    async def state(self, name: str) -> bytes:
+        """Return the state of one object."""
+        return self._node.encoded_state(name)
+
+    async def take_snapshot(self) -> TakenSnapshot:
+        """Store the state as it is after all that was acknowledged by now."""
+        driver = self._node.driver
+        barrier = Barrier(_does_not_lead)
+        driver.read(barrier)
+        await barrier.reached
+        taken = await driver.take_snapshot()
+        return TakenSnapshot(taken.index, taken.term, taken.size_bytes, taken.checksum)
+
+    async def read_snapshot(self, index: int, term: int, offset: int, length: int) -> bytes | None:
+        """Return a piece of the file of a snapshot."""
+        return await self._node.snapshot_provider.read_own(index, term, offset, length)
+
+    async def members(self) -> Membership:
+        """Return the members, and their states if this node leads."""
+        problems = await self._problems()
+        core, now = self._node.driver.core, asyncio.get_running_loop().time()
+        configuration = core.configuration
+        states = member_states(core, now)
+        for node in problems:
+            if states.get(node) == "up to date":
+                states[node] = "stopped applying"
+        followers = {each.node_id: each for each in core.statistics().followers}
+        listed = tuple(
+            replace(
+                self._member(node, states[node], followers.get(node), now),
+                problem=problems.get(node, ""),
+            )
+            for node in members(configuration)
+        )
+        is_leader = core.role == "leader"
+        spare = _spare(configuration, _up_to_date(states)) if is_leader else None
+        return Membership(listed, core.leader, spare, core.commit_index)
+
+    async def add(
+        self, node_id: NodeId, address: str, *, is_learner: bool, replaces: NodeId
+    ) -> None:
+        """Add a learner, with the promise of a vote or without."""
+        try:
+            at = str(parse_address(address))
+        except AddressError as error:
+            raise ChangeRefused(f"{node_id} cannot be reached there: {error}") from error
+        self._check_addition(node_id, replaces)
+        await self._check_new_node(node_id, at)
+        # The members may have changed while the new node was asked.
+        now = self._check_addition(node_id, replaces)
+        added = () if is_learner else (Promotion(node_id, replaces),)
+        await self._node.driver.change(
+            replace(
+                now,
+                learners=_sorted((*now.learners, node_id)),
+                promotions=tuple(sorted((*now.promotions, *added), key=lambda each: each.node)),
+                addresses=_pairs({**dict(now.addresses), node_id: at}),
+            )
+        )
+
+    async def remove(self, node_id: NodeId, *, is_forced: bool) -> None:
+        """Remove a member."""
+        now = self._configuration()
+        if node_id not in members(now):
+            raise ChangeRefused(f"{node_id} is no member: there are {', '.join(members(now))}")
+        target = _without(now, node_id)
+        if not target.voters:
+            raise ChangeRefused(f"{node_id} is the only voter, and a cluster needs one")
+        if not is_forced:
+            self._check_spare(now, target)
+        await self._node.driver.change(target)
+
+    async def promote(self, node_id: NodeId) -> None:
+        """Promise a learner a vote."""
+        now = self._configuration()
+        if node_id not in now.learners:
+            raise ChangeRefused(f"{node_id} cannot be promoted: it is no learner")
+        if any(each.node == node_id for each in now.promotions):
+            raise ChangeRefused(f"{node_id} becomes a voter by itself, once it has caught up")
+        promotions = sorted((*now.promotions, Promotion(node_id)), key=lambda each: each.node)
+        await self._node.driver.change(replace(now, promotions=tuple(promotions)))
+
+    async def prioritize(self, node_id: NodeId, priority: int) -> None:
+        """Say how much a voter should lead."""
+        now = self._configuration()
+        if node_id not in now.voters:
+            raise ChangeRefused(f"{node_id} cannot lead: it is no voter")
+        priorities = {**dict(now.priorities), node_id: priority}
+        kept = tuple(sorted((n, p) for n, p in priorities.items() if p))
+        await self._node.driver.change(replace(now, priorities=kept))
+
+    async def transfer(self, target: NodeId) -> None:
+        """Hand over leadership, to the best voter if `target` is empty."""
+        await self._node.driver.transfer(target or None)
+
+    def _configuration(self) -> Configuration:
+        """Return the configuration that counts, with the addresses of all members."""
+        core = self._node.driver.core
+        if core.role != "leader":
+            raise _does_not_lead(core.leader)
+        now = core.configuration
+        if now.voters_outgoing:
+            raise ChangeRefused(
+                "another change of the members is under way: try again when it is done"
+            )
+        known = {**dict(now.addresses), **self._node.addresses}
+        return replace(now, addresses=_pairs({n: known[n] for n in members(now) if n in known}))
+
+    def _check_addition(self, node_id: NodeId, replaces: NodeId) -> Configuration:
+        """Return the present configuration; raises `ChangeRefused` if the node cannot be added."""
+        now = self._configuration()
+        if node_id in members(now):
+            raise ChangeRefused(f"{node_id} is a member already")
+        if node_id in now.retired:
+            raise ChangeRefused(
+                f"{node_id} was removed before, and its name cannot be used again: start the new"
+                " node under another name, with a new --data"
+            )
+        if replaces and replaces not in now.voters:
+            raise ChangeRefused(f"{replaces} cannot be replaced: it is no voter")
+        return now
+
+    # New nodes.
+
+    async def _check_new_node(self, node_id: NodeId, at: str) -> None:
+        """Ask the node at an address whether it is the one that is to be added, and can be.
+
+        Without this, a wrong address would use up the name: the node would be a member that no node
+        reaches, and could only be removed. Raises `ChangeRefused`.
+        """
+        start = f"`liferaft node --join --id {node_id} --peers {node_id}={at},...`"
+        try:
+            said = await self._status_of(at, NEW_NODE_SECONDS)
+        except (LiferaftError, OSError) as error:
+            raise ChangeRefused(
+                f"{node_id} was not added: the leader reaches no node at {at} ({error}). Start the"
+                f" node first, with {start}, or correct the address"
+            ) from error
+        problem = self._problem_of(said, node_id)
+        if problem is not None:
+            raise ChangeRefused(f"{node_id} was not added: the node at {at} {problem}")
+        announced = str(parse_address(said.address))
+        if announced != at and not await self._is_at(node_id, announced):
+            raise ChangeRefused(
+                f"{node_id} was not added: it answers at {at}, but it tells the other nodes to use"
+                f" {announced}, where the leader does not reach it. Start it again with {start}"
+            )
+
+    def _problem_of(self, said: NodeStatus, node_id: NodeId) -> str | None:
+        """Return why the node with this status cannot be added under this name."""
+        if said.node_id != node_id:
+            return f"is {said.node_id}. Correct the name or the address"
+        own = self._node.status()
+        if said.cluster_id != own.cluster_id:
+            return (
+                f"belongs to cluster {said.cluster_id}, and this is cluster {own.cluster_id}."
+                " Correct the address, or start a new node with this --cluster and a new --data"
+            )
+        if said.cluster and said.cluster != own.cluster:
+            return (
+                f"is a member of another cluster ({', '.join(said.members)}), which needs its data."
+                " Start a new node with --join and a new --data"
+            )
+        return None
+
+    async def _is_at(self, node_id: NodeId, address: str) -> bool:
+        try:
+            return (await self._status_of(address, NEW_NODE_SECONDS)).node_id == node_id
+        except (LiferaftError, OSError):
+            return False
+
+    async def _status_of(self, address: str, seconds: float) -> NodeStatus:
+        with deadline(seconds):
+            async with self._reach(address) as admin:
+                return await admin.status()
+
+    # The states of the members.
+
+    def _member(
+        self,
+        node_id: NodeId,
+        state: MemberState,
+        follower: FollowerStatistics | None,
+        now: float,
+    ) -> Member:
+        core = self._node.driver.core
+        configuration = core.configuration
+        is_self = node_id == core.state.node_id
+        return Member(
+            node_id=node_id,
+            address=self._node.addresses.get(node_id, ""),
+            kind=_kind(configuration, node_id),
+            is_leader=node_id == core.leader,
+            match_index=core.last_index if is_self else follower.match_index if follower else 0,
+            silence=0.0 if is_self else now - follower.contact if follower else None,
+            state=state,
+        )
+
+    async def _problems(self) -> dict[NodeId, str]:
+        """Return why members that answer heartbeats apply no entries; leave out those that do."""
+        core, now = self._node.driver.core, asyncio.get_running_loop().time()
+
+        async def ask(node: NodeId) -> tuple[NodeId, str]:
+            if node == core.state.node_id:
+                return node, self._node.status().problem
+            try:
+                return node, (
+                    await self._status_of(self._node.addresses[node], STATUS_SECONDS)
+                ).problem
+            except (LiferaftError, OSError, KeyError):
+                return node, ""  # Its heartbeats tell whether it is reachable.
+
+        asked = [node for node, state in member_states(core, now).items() if state == "up to date"]
+        answers = await asyncio.gather(*map(ask, asked))
+        return {node: problem for node, problem in answers if problem}
+
+    def _check_spare(self, now: Configuration, target: Configuration) -> None:
+        """Refuse a removal that stops the cluster, or lets one more failure stop it."""
+        states = member_states(self._node.driver.core, asyncio.get_running_loop().time())
+        up_to_date = _up_to_date(states)
+        before, after = _spare(now, up_to_date), _spare(target, up_to_date)
+        if after < 0:
+            left = ", ".join(f"{node} ({states[node]})" for node in target.voters)
+            raise ChangeRefused(
+                f"the voters that would be left are {left}: fewer than a majority are up to date,"
+                " and nothing could be written. Replace those that are down first, or use --force"
+            )
+        if after == 0 < before:
+            raise ChangeRefused(
+                f"after this no voter may fail, and now {before} may: add one first, or use --force"
+            )
+
+
+def member_states(core: RaftCore, now: float) -> dict[NodeId, MemberState]:
+    """Return the state of each member as far as its log goes; only a leader knows the others'."""
+    configuration = core.configuration
+    states: dict[NodeId, MemberState] = dict.fromkeys(members(configuration), "unknown")
+    if core.role != "leader":
+        return states
+    states[core.state.node_id] = "up to date"
+    for follower in core.statistics().followers:
+        if follower.node_id in states:
+            states[follower.node_id] = _follower_state(core, follower, now)
+    return states
+
+
+def _follower_state(core: RaftCore, follower: FollowerStatistics, now: float) -> MemberState:
+    is_silent = now - follower.contact > core.state.config.election_timeout
+    if not follower.has_answered:
+        if not is_silent:
+            return "unknown"
+        # The leader writes down the disk of each member with the first message from it.
+        was_seen = follower.node_id in dict(core.configuration.disks)
+        return "unreachable" if was_seen else "never answered"
+    if is_silent:
+        return "unreachable"
+    behind = core.commit_index - follower.match_index
+    is_streaming = follower.state == "replicate" and behind <= UP_TO_DATE_ENTRIES
+    return "up to date" if behind <= 0 or is_streaming else "behind"
+
+
+def _up_to_date(states: Mapping[NodeId, MemberState]) -> set[NodeId]:
+    return {node for node, state in states.items() if state == "up to date"}
+
+
+def _does_not_lead(leader: NodeId | None) -> ChangeRefused:
+    where = f": {leader} does" if leader else ", and knows no leader"
+    return ChangeRefused(f"this node does not lead{where}")
+
+
+def _without(now: Configuration, node_id: NodeId) -> Configuration:
+    return replace(
+        now,
+        voters=tuple(each for each in now.voters if each != node_id),
+        learners=tuple(each for each in now.learners if each != node_id),
+        promotions=tuple(
+            Promotion(each.node) if each.replaces == node_id else each
+            for each in now.promotions
+            if each.node != node_id
+        ),
+        priorities=tuple(pair for pair in now.priorities if pair[0] != node_id),
+        addresses=tuple(pair for pair in now.addresses if pair[0] != node_id),
+        disks=tuple(pair for pair in now.disks if pair[0] != node_id),
+    )
+
+
+def _spare(configuration: Configuration, up_to_date: set[NodeId]) -> int:
+    """Return how many more voters may fail; below 0, how many are missing."""
+    halves = [configuration.voters, *filter(None, (configuration.voters_outgoing,))]
+    return min(len(up_to_date & set(half)) - (len(half) // 2 + 1) for half in halves)
+
+
+def _kind(configuration: Configuration, node_id: NodeId) -> str:
+    if node_id in configuration.voters:
+        return "voter"
+    if node_id in configuration.voters_outgoing:
+        return "leaving"
+    return "joining" if any(e.node == node_id for e in configuration.promotions) else "learner"
+
+
+def _sorted(nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
+    return tuple(sorted(nodes))
+
+
+def _pairs(addresses: dict[NodeId, str]) -> tuple[tuple[NodeId, str], ...]:
+    return tuple(sorted(addresses.items()))

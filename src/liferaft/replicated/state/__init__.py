@@ -1,0 +1,11 @@
+"""The state of one replicated object as bytes, for snapshots and for comparing replicas.
+
+The state is the attributes of the object, unless its class defines `snapshot` and `restore`.
+
+Modules:
+
+- `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
+- `attribute_types`: finds the declared type of each attribute, which decoding needs
+- `round_trip`: checks that encoding and decoding do not change a value
+- `digest`: an encoding that is equal for equal states in all processes, and its hash
+"""

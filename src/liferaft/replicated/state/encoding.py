@@ -1,0 +1,298 @@
+"""The state of one object in a snapshot: encoded, decoded, and put back into the object.
+
+The state consists of pieces. For a plain object these are its attributes, each with its declared
+type (`PlainState`). A class with `snapshot()` and `restore(state)` has one piece, with the type of
+the parameter of `restore` (`CustomState`). Both are tested on the first state of the object. So a
+state that could not be restored is refused before the node starts.
+
+Invariant: a restored object has the same pieces in the same order as the original.
+"""
+
+import inspect
+import zlib
+from collections.abc import Iterator
+from typing import Any, Final, TypeAlias, get_type_hints
+
+import msgspec
+
+from liferaft.errors import ConfigurationError, InvariantViolated
+from liferaft.replicated.state.attribute_types import (
+    WHAT_TO_DO,
+    declared_types,
+    refuse_unfaithful,
+    shared_by_all,
+)
+from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
+from liferaft.rpc.schema.interface import TypeWriter, UnsupportedType
+
+Pieces: TypeAlias = dict[str, object]
+"""The decoded pieces of one object, by name, in their order."""
+
+CUSTOM_STATE: Final = "snapshot()"
+"""The name of the only piece of a class with `snapshot()` and `restore()`."""
+
+_Decoder: TypeAlias = msgspec.msgpack.Decoder[tuple[Any, dict[int, int]]]
+"""Decodes a piece: a value, and the ints in it that were encoded as floats; see `round_trip`."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+_NUMBER: Final = bool | int | float
+_TYPE_OF_FIRST_VALUE: Final[dict[type, object]] = {
+    bool: _NUMBER,
+    int: _NUMBER,
+    float: _NUMBER,
+    str: str,
+    bytes: bytes,
+}
+"""The type of an attribute without annotation, from its first value. Numbers are not distinguished:
+a counter that begins with 0 may become 0.5."""
+
+_HEAP_TYPE: Final = 1 << 9
+"""The flag of classes that were made by a class statement (Py_TPFLAGS_HEAPTYPE)."""
+
+
+class PlainState:
+    """The attributes of an object without `snapshot()` and `restore()`."""
+
+    def __init__(self, instance: object) -> None:
+        self._instance: Final = instance
+        self.class_name: Final = type(instance).__qualname__
+        _refuse_what_vars_does_not_show(instance)
+        self._hints: Final = declared_types(type(instance))
+        self._decoders: Final[dict[str, _Decoder]] = {}
+        for name, value in vars(instance).items():
+            self._add_type(name, value)
+        for name in self._hints.keys() - self._decoders.keys():
+            # An attribute that does not exist yet. Its type is needed when it is assigned.
+            self._decoders[name] = self._decoder(name)
+        self.shapes: Final = {name: _shape(self._hints[name]) for name in self._decoders}
+        """A short text for the type of each possible piece, equal for equal types."""
+        self.first: Final = _first_of(self)
+
+    def names(self) -> tuple[str, ...]:
+        """Return the names of the pieces, in their order."""
+        return tuple(vars(self._instance))
+
+    def absent(self) -> tuple[str, ...]:
+        """Return the names of the declared attributes that do not exist at present."""
+        return tuple(sorted(self._decoders.keys() - vars(self._instance).keys()))
+
+    def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
+        """Yield the encoded pieces in the order of `names`.
+
+        Raises `ConfigurationError` if a piece could not be restored.
+        """
+        round_trip.note(self._instance, self.class_name)
+        for name, value in vars(self._instance).items():
+            where = f"{self.class_name}.{name}"
+            decoder = self._decoders.get(name)
+            if decoder is None:
+                raise ConfigurationError(
+                    f"{where} was added after the object was made, and has no declared type: "
+                    f"{WHAT_TO_DO}"
+                )
+            yield _proven(value, decoder, where, round_trip)
+
+    def decode(self, name: str, body: bytes) -> object:
+        """Return a decoded piece; raises `ConfigurationError` if the class has no such piece."""
+        decoder = self._decoders.get(name)
+        if decoder is None:
+            raise ConfigurationError(
+                f"the snapshot has {self.class_name}.{name}, and the class has no such attribute "
+                "here: start the node with the class that the snapshot was made with"
+            )
+        return _decode(decoder, body, f"{self.class_name}.{name}")
+
+    def install(self, pieces: Pieces) -> None:
+        """Replace the attributes. The object itself stays the same."""
+        attributes = vars(self._instance)
+        attributes.clear()
+        attributes.update(pieces)
+
+    def _add_type(self, name: str, value: object) -> None:
+        if name not in self._hints and type(value) in _TYPE_OF_FIRST_VALUE:
+            self._hints[name] = _TYPE_OF_FIRST_VALUE[type(value)]
+        if name not in self._hints:
+            raise ConfigurationError(
+                f"{self.class_name}.{name} could not be restored from a snapshot, because it is a "
+                f"{type(value).__qualname__} without annotation: {WHAT_TO_DO}"
+            )
+        self._decoders[name] = self._decoder(name)
+
+    def _decoder(self, name: str) -> _Decoder:
+        return _decoder_for(f"{self.class_name}.{name}", self._hints[name])
+
+
+class CustomState:
+    """The state that a class with `snapshot()` and `restore(state)` defines."""
+
+    def __init__(self, instance: Any) -> None:
+        self._instance: Final = instance
+        self.class_name: Final = type(instance).__qualname__
+        self._where: Final = f"{self.class_name}.{CUSTOM_STATE}"
+        restored = _restored_type(type(instance))
+        self._decoder: Final = _decoder_for(self._where, restored)
+        self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
+        self.first: Final = _first_of(self)
+        self._try_to_restore()
+
+    def names(self) -> tuple[str, ...]:
+        """Return the name of the only piece."""
+        return (CUSTOM_STATE,)
+
+    def absent(self) -> tuple[str, ...]:
+        """Return nothing: the piece always exists."""
+        return ()
+
+    def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
+        """Yield the encoded result of `snapshot()`.
+
+        Raises `ConfigurationError` if it could not be restored.
+        """
+        round_trip.note(self._instance, self.class_name)
+        try:
+            state = self._instance.snapshot()
+        except Exception as error:
+            raise ConfigurationError(f"{self._where} failed: {error!r}") from error
+        # Parts of this state may share values: `restore` connects them again.
+        yield _proven(state, self._decoder, self._where, RoundTrip(may_share=True))
+
+    def decode(self, name: str, body: bytes) -> object:
+        """Return the decoded piece; raises `ConfigurationError` if the snapshot has another."""
+        if name != CUSTOM_STATE:
+            raise ConfigurationError(
+                f"the snapshot has {self.class_name}.{name}, and the class has {CUSTOM_STATE} "
+                "here: start the node with the class that the snapshot was made with"
+            )
+        return _decode(self._decoder, body, self._where)
+
+    def install(self, pieces: Pieces) -> None:
+        """Call `restore(state)`.
+
+        Raises `InvariantViolated` if it fails, because the state of the object is then unknown.
+        """
+        try:
+            self._instance.restore(pieces[CUSTOM_STATE])
+        except Exception as error:
+            raise InvariantViolated(
+                f"{self.class_name}.restore() failed on what {CUSTOM_STATE} gave: {error!r}"
+            ) from error
+
+    def _try_to_restore(self) -> None:
+        before = encoded_state(self.class_name, self._instance)
+        try:
+            self.install({CUSTOM_STATE: self.decode(CUSTOM_STATE, self.first[CUSTOM_STATE])})
+        except InvariantViolated as error:
+            raise ConfigurationError(str(error)) from error
+        if encoded_state(self.class_name, self._instance) != before:
+            raise ConfigurationError(
+                f"{self.class_name}.restore() does not restore the result of {CUSTOM_STATE}: "
+                "afterwards the first state is different"
+            )
+
+
+ObjectState: TypeAlias = PlainState | CustomState
+
+
+def state_of(instance: object) -> ObjectState:
+    """Return the encoder and decoder for an object's state.
+
+    Raises `ConfigurationError` if the first state of the object could not be restored.
+    """
+    return CustomState(instance) if has_custom_state(instance) else PlainState(instance)
+
+
+def _first_of(state: ObjectState) -> dict[str, bytes]:
+    return dict(zip(state.names(), state.pieces(RoundTrip()), strict=True))
+
+
+def _decoder_for(where: str, hint: Any) -> _Decoder:
+    refuse_unfaithful(where, hint)
+    return msgspec.msgpack.Decoder(tuple[hint, dict[int, int]])
+
+
+def _shape(hint: object) -> str:
+    """Return a short text that is equal for equal types, their fields included, in all processes.
+
+    Returns an empty text for a type that has no description as text.
+    """
+    writer = TypeWriter(_no_reference)
+    try:
+        text = writer.write(hint) + writer.definitions()
+    except UnsupportedType:
+        return ""
+    return f"{zlib.crc32(text.encode()):08x}"
+
+
+def _no_reference(_writer: TypeWriter, _target: object) -> str:
+    raise UnsupportedType("a state has no references")
+
+
+def _proven(value: object, decoder: _Decoder, where: str, round_trip: RoundTrip) -> bytes:
+    """Return the encoded value, after checking that decoding gives an equal value."""
+    try:
+        body = _encode((value, {}))
+        after, _ = decoder.decode(body)
+        ints = round_trip.compare(value, after, where)
+        return _encode((value, ints)) if ints else body
+    except ConfigurationError:
+        raise
+    except (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise ConfigurationError(
+            f"{where} could not be restored from a snapshot: {error}; {WHAT_TO_DO}"
+        ) from error
+
+
+def _decode(decoder: _Decoder, body: bytes, where: str) -> object:
+    try:
+        return restore_ints(*decoder.decode(body))
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise ConfigurationError(
+            f"the snapshot's {where} does not fit the class: {error}; start the node with the "
+            "class that the snapshot was made with"
+        ) from error
+
+
+def _restored_type(cls: type) -> object:
+    """Return the annotation of the parameter of `restore`."""
+    where = f"{cls.__qualname__}.restore"
+    restore = inspect.getattr_static(cls, "restore")
+    try:
+        _, parameter = inspect.signature(restore).parameters.values()
+        return get_type_hints(restore, include_extras=True)[parameter.name]
+    except (TypeError, ValueError, KeyError, NameError) as error:
+        raise ConfigurationError(
+            f"{where} must be a method restore(self, state: ...) whose parameter is annotated "
+            f"with the type of what snapshot() returns: {error!r}"
+        ) from error
+
+
+def _refuse_what_vars_does_not_show(instance: object) -> None:
+    """Raise `ConfigurationError` if part of the object's state is outside of `vars`."""
+    cls = type(instance)
+    hidden = ""
+    if any(map(_is_container, cls.__mro__)):
+        hidden = "in a built-in type that it derives from: hold one in an attribute instead"
+    elif any(map(_slots_of, cls.__mro__)) or not hasattr(instance, "__dict__"):
+        hidden = "in __slots__: take them out"
+    else:
+        for name in shared_by_all(cls) - vars(instance).keys():
+            hidden = f"in {name}, which all of its objects share: make it in __init__"
+    if hidden:
+        raise ConfigurationError(
+            f"{cls.__qualname__} keeps state {hidden}, or give the class snapshot() and "
+            "restore(state)"
+        )
+
+
+def _slots_of(cls: type) -> set[str]:
+    slots = vars(cls).get("__slots__", ())
+    names = (slots,) if isinstance(slots, str) else slots
+    return set(names) - {"__dict__", "__weakref__"}
+
+
+def _is_container(cls: type) -> bool:
+    """Return whether the class is built in and stores more than attributes."""
+    is_built_in = not cls.__flags__ & _HEAP_TYPE
+    return cls is msgspec.Struct or (is_built_in and cls.__basicsize__ > object.__basicsize__)

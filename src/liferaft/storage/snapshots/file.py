@@ -1,0 +1,183 @@
+r"""The format of snapshot files, and functions that write, verify and read them.
+
+    magic "LIFESNAP", version u32, length u32 of the head
+    head      JSON: the cluster, the last entry covered, and the membership at that entry
+    state     a zstd stream (RFC 8878) of the bytes that the state machine produced
+    checksum  u32: CRC32C of everything before it
+
+All integers are little-endian. A backup has the same format, and nodes send each other the same
+bytes, so the checksum protects a snapshot wherever it is stored. The format of the state itself is
+defined in `liferaft.replicated`.
+"""
+
+import struct
+from collections.abc import Iterable, Iterator
+
+import msgspec
+import zstandard
+
+from liferaft.errors import DamagedSnapshot, DataDirectoryError
+from liferaft.raft.types import Configuration, Snapshot
+from liferaft.storage.checksum import checksum
+from liferaft.storage.disk import Disk, File, sync
+
+MAGIC = b"LIFESNAP"
+VERSION = 1
+
+_PRELUDE = struct.Struct("<8sII")
+_CHECKSUM = struct.Struct("<I")
+_HEAD_BYTES_MAX = 1024 * 1024
+_ZSTD_LEVEL = 3
+_SLICE_BYTES = 1024 * 1024
+SYNC_BYTES = 16 * 1024 * 1024
+"""Bytes between two syncs of a snapshot.
+
+A sync of the log can have to wait until the data of other files is written. So a snapshot never has
+much more unwritten data than this.
+"""
+
+
+class SnapshotHead(msgspec.Struct, frozen=True):
+    """The head of a snapshot file. The state is that after the entry `index` of `term`."""
+
+    cluster_id: str
+    index: int
+    term: int
+    configuration: Configuration
+
+
+class SnapshotContent(msgspec.Struct, frozen=True):
+    """The head of a verified file, with its size and its checksum."""
+
+    head: SnapshotHead
+    size_bytes: int
+    checksum: int
+
+    @property
+    def snapshot(self) -> Snapshot:
+        """The snapshot as the Raft core describes it."""
+        head = self.head
+        return Snapshot(head.index, head.term, head.configuration, self.size_bytes, self.checksum)
+
+
+class _Writer:
+    """Writes a file from start to end and computes its checksum."""
+
+    def __init__(self, file: File, path: str) -> None:
+        self._file = file
+        self._path = path
+        self.size_bytes = 0
+        self.checksum = 0
+        self._synced_bytes = 0
+
+    def write(self, data: bytes) -> None:
+        self._file.write(self.size_bytes, data)
+        self.checksum = checksum(data, seed=self.checksum)
+        self.size_bytes += len(data)
+        if self.size_bytes - self._synced_bytes >= SYNC_BYTES:
+            self.sync()
+
+    def sync(self) -> None:
+        sync(self._file, self._path)
+        self._synced_bytes = self.size_bytes
+
+
+def write_snapshot(
+    disk: Disk, path: str, head: SnapshotHead, state: Iterable[bytes]
+) -> SnapshotContent:
+    """Write a snapshot file and sync it, but not its directory; blocking. Raises `OSError`."""
+    file = disk.open(path, create=True)
+    try:
+        file.truncate(0)
+        writer = _Writer(file, path)
+        encoded = msgspec.json.encode(head)
+        writer.write(_PRELUDE.pack(MAGIC, VERSION, len(encoded)) + encoded)
+        compressor = zstandard.ZstdCompressor(level=_ZSTD_LEVEL).compressobj()
+        for chunk in _slices(state):
+            if data := compressor.compress(chunk):
+                writer.write(data)
+        writer.write(compressor.flush())
+        found = writer.checksum
+        writer.write(_CHECKSUM.pack(found))
+        writer.sync()
+        return SnapshotContent(head, writer.size_bytes, found)
+    finally:
+        file.close()
+
+
+def _slices(chunks: Iterable[bytes]) -> Iterator[memoryview]:
+    for chunk in chunks:
+        view = memoryview(chunk)
+        for start in range(0, len(view), _SLICE_BYTES):
+            yield view[start : start + _SLICE_BYTES]
+
+
+def _read_head(file: File, path: str) -> tuple[SnapshotHead, int]:
+    """Return the head and the offset of the state, without checking the checksum; blocking.
+
+    Raises `DamagedSnapshot`, `DataDirectoryError` for an unknown format version, and `OSError`.
+    """
+    prelude = file.read(0, _PRELUDE.size)
+    if len(prelude) < _PRELUDE.size:
+        raise _damaged(path, "it is too short")
+    magic, version, length = _PRELUDE.unpack(prelude)
+    if magic != MAGIC:
+        raise DamagedSnapshot(f"{path} is not a snapshot of liferaft")
+    if version != VERSION:
+        raise DataDirectoryError(
+            f"{path} has format version {version}, and this version of liferaft reads only version"
+            f" {VERSION}: use the version that wrote it"
+        )
+    if length > _HEAD_BYTES_MAX:
+        raise _damaged(path, "its head is too long")
+    try:
+        head = msgspec.json.decode(file.read(_PRELUDE.size, length), type=SnapshotHead)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise _damaged(path, f"its head cannot be read ({error})") from error
+    return head, _PRELUDE.size + length
+
+
+def verify_snapshot(disk: Disk, path: str) -> SnapshotContent:
+    """Check the checksum of a snapshot file and return its content; blocking.
+
+    Raises `DamagedSnapshot`, `DataDirectoryError` for an unknown format version, and `OSError`.
+    """
+    file = disk.open(path)
+    try:
+        head, _ = _read_head(file, path)
+        size = file.size()
+        end = size - _CHECKSUM.size
+        found = 0
+        for offset in range(0, end, _SLICE_BYTES):
+            found = checksum(file.read(offset, min(_SLICE_BYTES, end - offset)), seed=found)
+        if file.read(end, _CHECKSUM.size) != _CHECKSUM.pack(found):
+            raise _damaged(path, "its checksum is wrong")
+        return SnapshotContent(head, size, found)
+    finally:
+        file.close()
+
+
+def read_state(disk: Disk, path: str) -> Iterator[bytes]:
+    """Yield the state from a file that was verified before, in pieces; blocking.
+
+    Raises `DamagedSnapshot` and `OSError`.
+    """
+    file = disk.open(path)
+    try:
+        _, start = _read_head(file, path)
+        end = file.size() - _CHECKSUM.size
+        decompressor = zstandard.ZstdDecompressor().decompressobj()
+        for offset in range(start, end, _SLICE_BYTES):
+            piece = decompressor.decompress(file.read(offset, min(_SLICE_BYTES, end - offset)))
+            if piece:
+                yield piece
+        if not decompressor.eof:
+            raise _damaged(path, "its state is incomplete")
+    except zstandard.ZstdError as error:
+        raise _damaged(path, f"its state cannot be decompressed ({error})") from error
+    finally:
+        file.close()
+
+
+def _damaged(path: str, what: str) -> DamagedSnapshot:
+    return DamagedSnapshot(f"{path} is damaged: {what}. Use another copy of it")

@@ -1,0 +1,435 @@
+"""The snapshots in a node's data directory: taking, keeping, sending and fetching them.
+
+`SnapshotStore` keeps the newest two snapshots, and the log keeps the entries after the older one.
+So if the newest is damaged, the node starts from the older one and the log, and nothing is lost. If
+the log lacks entries that the damaged snapshot covered, the node does not start. That can happen
+after the snapshot was fetched from another node.
+
+A snapshot is written under another name, synced and renamed, and its directory is synced, before
+the Raft core learns of it. After that the core drops log entries that the snapshot covers.
+
+A snapshot that is fetched from another node is collected in a separate file, which survives lost
+connections and restarts. It is used only when it is complete and verified.
+
+Each coroutine may be cancelled. A snapshot that was being written is then discarded; a fetch can be
+continued later.
+"""
+
+import asyncio
+import contextlib
+import errno
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+
+import msgspec
+
+from liferaft.errors import (
+    DamagedLog,
+    DamagedSnapshot,
+    DataDirectoryError,
+    DiskFailed,
+    DiskFull,
+    StorageError,
+)
+from liferaft.raft.types import Configuration, EntryId, Snapshot
+from liferaft.storage.directory import rejoin_advice
+from liferaft.storage.disk import Disk, File, is_full, size_text, sync, sync_directory
+from liferaft.storage.snapshots.file import (
+    SYNC_BYTES,
+    SnapshotContent,
+    SnapshotHead,
+    read_state,
+    verify_snapshot,
+    write_snapshot,
+)
+from liferaft.storage.wal.index import EMPTY
+
+KEPT = 2
+
+KEPT_AFTER_READ = 30.0
+"""Seconds that a snapshot is kept after another node has read a part of it.
+
+Otherwise a node that fetches slowly would never get a complete snapshot, because newer ones would
+replace each one that it has begun to fetch.
+"""
+
+_DIRECTORY = "snapshots"
+_SUFFIX = ".snapshot"
+_NEW_SUFFIX = ".new"
+_FETCHED_SUFFIX = ".fetched"
+_DAMAGED_SUFFIX = ".damaged"
+_DIGITS = 20
+
+_log = logging.getLogger("liferaft.storage")
+
+
+def snapshot_directory(directory: str) -> str:
+    """Return the directory of the snapshots in a data directory."""
+    return f"{directory}/{_DIRECTORY}"
+
+
+def snapshot_name(snapshot: Snapshot | SnapshotHead) -> str:
+    """Return the file name of a snapshot. Sorted names are in the order of the entries covered."""
+    return f"{snapshot.index:0{_DIGITS}d}-{snapshot.term:0{_DIGITS}d}{_SUFFIX}"
+
+
+async def open_snapshots(disk: Disk, directory: str, cluster_id: str) -> "SnapshotStore":
+    """Return the snapshots in a data directory, after verifying each of them.
+
+    A damaged one is logged and renamed, because an older one and the log may have everything that
+    it covered; see `SnapshotStore.check_reached`. Raises `DataDirectoryError` if one belongs to
+    another cluster or has an unknown format version, and `DiskFailed`.
+    """
+    store = SnapshotStore(disk, directory, cluster_id)
+    try:
+        await disk.run(store.load)
+    except StorageError:
+        raise
+    except OSError as error:
+        raise DiskFailed(f"the snapshots in {directory} could not be read: {error}") from error
+    return store
+
+
+class SnapshotStore:
+    """The snapshots in a data directory, for use from one event loop. See `open_snapshots`.
+
+    `on_damaged` is called when a snapshot turns out to be damaged after the start.
+    """
+
+    def __init__(self, disk: Disk, directory: str, cluster_id: str) -> None:
+        self._disk = disk
+        self._data = directory
+        self._directory = snapshot_directory(directory)
+        self._cluster_id = cluster_id
+        self._kept: list[Snapshot] = []
+        self._read_at: dict[str, float] = {}
+        # The highest entry that a damaged snapshot covered.
+        self._damaged = EMPTY
+        self.on_damaged: Callable[[], object] = lambda: None
+
+    def load(self) -> None:
+        """Verify all snapshots and remove interrupted ones; blocking. Call it once."""
+        if not self._disk.exists(self._directory):
+            return  # it is created with the first snapshot
+        for name in self._disk.names(self._directory):
+            path = f"{self._directory}/{name}"
+            if name.endswith(_NEW_SUFFIX):
+                self._disk.remove(path)
+            elif name.endswith(_DAMAGED_SUFFIX):
+                self._note_damaged(name)
+            elif name.endswith(_SUFFIX):
+                try:
+                    content = verify_snapshot(self._disk, path)
+                except DamagedSnapshot as error:
+                    _log.error("a snapshot is not used: %s", error)
+                    self._disk.rename(path, path + _DAMAGED_SUFFIX)
+                    self._note_damaged(name)
+                else:
+                    self._check_cluster(path, content.head)
+                    self._kept.append(content.snapshot)
+        # If the process that renamed a file was killed before its sync, the name may be in the
+        # cache only.
+        sync_directory(self._disk, self._directory)
+
+    def _note_damaged(self, name: str) -> None:
+        index, _, term = name.partition(_SUFFIX)[0].partition("-")
+        covered = EntryId(int(term), int(index))
+        if covered.index > self._damaged.index:
+            self._damaged = covered
+
+    def check_reached(self, log_has: Callable[[int, int], bool]) -> None:
+        """Check that the other snapshots and the log have all entries of a damaged snapshot.
+
+        The node may have acknowledged all of them when it stored that snapshot. After it was
+        fetched, the log that continues it is begun later, on a full disk much later.
+        `log_has(index, term)` tells whether the log has an entry. Raises `DamagedLog` if entries
+        are missing.
+        """
+        lost = self._damaged
+        if lost.index > self.base.index and not log_has(lost.index, lost.term):
+            raise DamagedLog(
+                f"a damaged snapshot in {self._directory} covered the entries up to {lost.index} of"
+                f" term {lost.term}, and the log does not contain that entry. Acknowledged entries"
+                f" may be lost, so the node does not start. {rejoin_advice(self._data)}"
+            )
+
+    def _check_cluster(self, path: str, head: SnapshotHead) -> None:
+        if head.cluster_id != self._cluster_id:
+            raise DataDirectoryError(
+                f"{path} belongs to cluster {head.cluster_id}, not to {self._cluster_id}: to start"
+                " a new cluster from a snapshot, use `liferaft snapshot restore`"
+            )
+
+    @property
+    def newest(self) -> Snapshot | None:
+        """The newest snapshot, None if there is none."""
+        return self._kept[-1] if self._kept else None
+
+    @property
+    def base(self) -> EntryId:
+        """The last entry that the newest snapshot covers."""
+        newest = self.newest
+        return EMPTY if newest is None else EntryId(newest.term, newest.index)
+
+    @property
+    def covered(self) -> int:
+        """The last entry that the log can drop: it is covered by two snapshots. 0 if there is none.
+
+        Snapshots that are kept longer for a node that reads them do not count. This node never
+        starts from them, so they need no log.
+        """
+        return self._kept[-KEPT].index if len(self._kept) >= KEPT else 0
+
+    def state(self, snapshot: Snapshot) -> Iterator[bytes]:
+        """Yield the state of a snapshot in pieces; blocking."""
+        return read_state(self._disk, self.path(snapshot))
+
+    def path(self, snapshot: Snapshot) -> str:
+        """Return the path of a snapshot's file."""
+        return f"{self._directory}/{snapshot_name(snapshot)}"
+
+    # Taking.
+
+    async def take(
+        self, index: int, term: int, configuration: Configuration, state: Iterable[bytes]
+    ) -> Snapshot:
+        """Store the state after the entry `index`, as it is at the moment of the call.
+
+        Raises `OSError` (`StorageError` is one), and any exception that `state` raises.
+        """
+        head = SnapshotHead(self._cluster_id, index, term, configuration)
+        path = f"{self._directory}/{snapshot_name(head)}"
+        written = self._disk.write_in_background(state, partial(_write, self._disk, path, head))
+        try:
+            content = msgspec.msgpack.decode(await written, type=SnapshotContent)
+        except Exception as error:
+            # On a full disk, the log needs the space of the incomplete file.
+            await self._disk.run_concurrently(partial(_remove, self._disk, path + _NEW_SUFFIX))
+            if isinstance(error, OSError) and is_full(error):
+                # The size is known only when all of it is written, so the last one is an estimate.
+                last = self.newest
+                needed = (
+                    f"the last one has {size_text(last.size_bytes)}" if last else "it is larger"
+                )
+                raise _no_space(path, needed, await self._free_bytes()) from error
+            raise
+        await self._keep(path + _NEW_SUFFIX, content.snapshot)
+        return content.snapshot
+
+    # Sending.
+
+    async def read(self, index: int, term: int, offset: int, length: int) -> bytes | None:
+        """Return a part of a snapshot's file, None if the snapshot is not kept any more.
+
+        The file is verified again when its beginning is read, because it may have been stored for a
+        long time. Raises `OSError`.
+        """
+        kept = {EntryId(each.term, each.index): each for each in self._kept}
+        found = kept.get(EntryId(term, index))
+        if found is None:
+            return None
+        path = self.path(found)
+        self._read_at[path] = asyncio.get_running_loop().time()
+        if offset == 0 and not await self._is_valid(found):
+            return None
+        return await self._disk.run_concurrently(partial(_read, self._disk, path, offset, length))
+
+    async def _is_valid(self, snapshot: Snapshot) -> bool:
+        """Verify a snapshot again; rename it if it is damaged."""
+        path = self.path(snapshot)
+        try:
+            await self._disk.run_concurrently(partial(verify_snapshot, self._disk, path))
+        except DamagedSnapshot as error:
+            _log.error("a snapshot is not used: %s", error)
+            self._kept = [each for each in self._kept if each != snapshot]
+            await self._disk.run(partial(self._disk.rename, path, path + _DAMAGED_SUFFIX))
+            self.on_damaged()
+            return False
+        return True
+
+    # Fetching.
+
+    async def fetched_bytes(self, snapshot: Snapshot) -> int:
+        """Return how many bytes of a snapshot's file were fetched already. Raises `OSError`."""
+        path = self._fetched_path(snapshot)
+        return await self._disk.run_concurrently(partial(_size, self._disk, path))
+
+    async def add_fetched(self, snapshot: Snapshot, offset: int, data: bytes) -> None:
+        """Write a piece of a snapshot's file at `offset`, which is at most `fetched_bytes`.
+
+        Raises `OSError`.
+        """
+        path = self._fetched_path(snapshot)
+        try:
+            await self._disk.run_concurrently(partial(_write_at, self._disk, path, offset, data))
+        except OSError as error:
+            if not is_full(error):
+                raise
+            needed = f"{size_text(snapshot.size_bytes - offset)} of it are missing"
+            raise _no_space(path, needed, await self._free_bytes()) from error
+
+    async def verify_fetched(self, snapshot: Snapshot) -> None:
+        """Check that the fetched file is complete and is this snapshot.
+
+        Removes it and raises `DamagedSnapshot` if not. Raises `OSError`.
+        """
+        path = self._fetched_path(snapshot)
+        try:
+            await self._disk.run_concurrently(partial(self._check_fetched, path, snapshot))
+        except DamagedSnapshot:
+            await self._disk.run_concurrently(partial(self._disk.remove, path))
+            raise
+
+    def fetched_state(self, snapshot: Snapshot) -> Iterator[bytes]:
+        """Yield the state of a fetched and verified snapshot in pieces; blocking."""
+        return read_state(self._disk, self._fetched_path(snapshot))
+
+    async def keep_fetched(self, snapshot: Snapshot) -> None:
+        """Keep a fetched and verified snapshot as one of this node."""
+        await self._keep(self._fetched_path(snapshot), snapshot)
+
+    def _check_fetched(self, path: str, snapshot: Snapshot) -> None:
+        content = verify_snapshot(self._disk, path)
+        if content.snapshot != snapshot or content.head.cluster_id != self._cluster_id:
+            raise DamagedSnapshot(f"{path} is another snapshot than {snapshot}")
+
+    async def _free_bytes(self) -> int:
+        return await self._disk.run_concurrently(partial(self._disk.free_bytes, self._directory))
+
+    def _fetched_path(self, snapshot: Snapshot) -> str:
+        name = f"{snapshot_name(snapshot)}-{snapshot.checksum:08x}{_FETCHED_SUFFIX}"
+        return f"{self._directory}/{name}"
+
+    # Keeping.
+
+    async def _keep(self, path: str, snapshot: Snapshot) -> None:
+        """Give a file its final name, and remove old snapshots, but never this one.
+
+        There can be newer snapshots of which the core does not know, because the task that stored
+        them was cancelled at the end.
+        """
+        await self._disk.run(partial(self._name, path, snapshot))
+        others = [each for each in self._kept if self.path(each) != self.path(snapshot)]
+        kept = sorted([*others, snapshot], key=lambda each: (each.index, each.term))
+        old = [each for each in kept[:-KEPT] if each is not snapshot and not self._is_read(each)]
+        self._kept = [each for each in kept if each not in old]
+        for each in old:
+            self._read_at.pop(self.path(each), None)
+            await self._disk.run(partial(self._disk.remove, self.path(each)))
+
+    def _is_read(self, snapshot: Snapshot) -> bool:
+        read_at = self._read_at.get(self.path(snapshot))
+        now = asyncio.get_running_loop().time()
+        return read_at is not None and now - read_at < KEPT_AFTER_READ
+
+    def _name(self, path: str, snapshot: Snapshot) -> None:
+        """Rename a file durably, and remove what was fetched of older snapshots."""
+        file = self._disk.open(path)
+        try:
+            _sync_or_remove(self._disk, file, path)
+        finally:
+            file.close()
+        self._disk.rename(path, self.path(snapshot))
+        # Without this sync, a power failure could lose the name after the log was dropped.
+        sync_directory(self._disk, self._directory)
+        for name in self._disk.names(self._directory):
+            if name.endswith(_FETCHED_SUFFIX) and name < snapshot_name(snapshot):
+                self._disk.remove(f"{self._directory}/{name}")
+
+
+def _write(disk: Disk, path: str, head: SnapshotHead, state: Iterable[bytes]) -> bytes:
+    disk.make_directory(path.rpartition("/")[0])
+    return msgspec.msgpack.encode(write_snapshot(disk, path + _NEW_SUFFIX, head, state))
+
+
+def _read(disk: Disk, path: str, offset: int, length: int) -> bytes:
+    file = disk.open(path)
+    try:
+        return file.read(offset, length)
+    finally:
+        file.close()
+
+
+def _remove(disk: Disk, path: str) -> None:
+    if disk.exists(path):
+        disk.remove(path)
+
+
+def _size(disk: Disk, path: str) -> int:
+    if not disk.exists(path):
+        return 0
+    file = disk.open(path)
+    try:
+        return file.size()
+    finally:
+        file.close()
+
+
+def _write_at(disk: Disk, path: str, offset: int, data: bytes) -> None:
+    disk.make_directory(path.rpartition("/")[0])
+    file = disk.open(path, create=True)
+    try:
+        file.truncate(offset)
+        file.write(offset, data)
+        if offset // SYNC_BYTES != (offset + len(data)) // SYNC_BYTES:
+            _sync_or_remove(disk, file, path)
+    finally:
+        file.close()
+
+
+def _sync_or_remove(disk: Disk, file: File, path: str) -> None:
+    """Sync a fetched file, or remove it. Raises `DiskFailed`.
+
+    After other errors a fetch continues with the same file. After a failed sync it must start
+    again, because a later sync would succeed although earlier data is missing on the disk.
+    """
+    try:
+        sync(file, path)
+    except DiskFailed:
+        disk.remove(path)
+        raise
+
+
+def _no_space(path: str, needed: str, free_bytes: int) -> DiskFull:
+    """Return the error for a snapshot that does not fit; `needed` describes its size."""
+    error = DiskFull(
+        f"no space is left for the snapshot {path}: {needed}, and {size_text(free_bytes)} are free"
+    )
+    error.errno = errno.ENOSPC
+    return error
+
+
+def newest_valid(disk: Disk, directory: str) -> SnapshotContent | None:
+    """Return the newest undamaged snapshot in a data directory; blocking, changes nothing.
+
+    Raises `DataDirectoryError` for an unknown format version, and `OSError`.
+    """
+    place = snapshot_directory(directory)
+    names = disk.names(place) if disk.exists(place) else []
+    for name in reversed([each for each in names if each.endswith(_SUFFIX)]):
+        with contextlib.suppress(DamagedSnapshot):
+            return verify_snapshot(disk, f"{place}/{name}")
+    return None
+
+
+def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
+    """Rewrite all snapshots in a data directory for another cluster; blocking, can be repeated.
+
+    For the recovery of a cluster that lost its majority. The caller holds the lock of the
+    directory. Damaged snapshots are removed: the new cluster never had the entries that they
+    covered, but `check_reached` would refuse its first start. Raises `DamagedSnapshot` and
+    `OSError`.
+    """
+    place = snapshot_directory(directory)
+    for name in disk.names(place) if disk.exists(place) else []:
+        path = f"{place}/{name}"
+        if name.endswith(_DAMAGED_SUFFIX):
+            disk.remove(path)
+        elif name.endswith(_SUFFIX):
+            content = verify_snapshot(disk, path)
+            if content.head.cluster_id != cluster_id:
+                head = msgspec.structs.replace(content.head, cluster_id=cluster_id)
+                write_snapshot(disk, path + _NEW_SUFFIX, head, read_state(disk, path))
+                disk.rename(path + _NEW_SUFFIX, path)
+                sync_directory(disk, place)

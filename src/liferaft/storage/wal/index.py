@@ -1,0 +1,238 @@
+"""The in-memory index of the log: terms of the entries, places of their records, and segments.
+
+No I/O. `Terms` follows the appends, `Places` follows the writes, and `Segments` decides which files
+can be dropped once a snapshot covers them.
+"""
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Sequence
+
+import msgspec
+
+from liferaft.errors import InvariantViolated
+from liferaft.raft.types import Entry, EntryId, TermRun
+from liferaft.storage.wal.records import SegmentHeader
+
+EMPTY = EntryId(0, 0)
+"""The end of an empty log, and of what is covered if there is no snapshot."""
+
+
+class Terms:
+    """The terms of the entries from `first` to `last`, as runs of entries of the same term.
+
+    In an empty log, `last` is `first - 1`. `prior_term` is the term of the entry before `first`, 0
+    if there is none.
+    """
+
+    def __init__(self, *, first: int, prior_term: int) -> None:
+        self.first = first
+        self.last = first - 1
+        self._prior_term = prior_term
+        self._runs: list[TermRun] = []
+
+    @property
+    def prior_term(self) -> int:
+        """The term of the entry before `first`."""
+        return self._prior_term
+
+    @property
+    def runs(self) -> tuple[TermRun, ...]:
+        """The runs, in the order of the log."""
+        return tuple(self._runs)
+
+    def term_at(self, index: int) -> int:
+        """Return the term of an entry from `first - 1` to `last`."""
+        assert self.first - 1 <= index <= self.last
+        if self._runs and self._runs[-1].first <= index:
+            return self._runs[-1].term
+        for run in reversed(self._runs):
+            if run.first <= index:
+                return run.term
+        return self._prior_term
+
+    def can_append(self, *, first: int, term: int) -> bool:
+        """Return whether an entry can be appended or can replace others: no gap, no lower term."""
+        return self.first <= first <= self.last + 1 and self.term_at(first - 1) <= term
+
+    def append(self, *, term: int, first: int, last: int) -> None:
+        """Replace everything from `first` on by entries of one term up to `last`."""
+        assert self.can_append(first=first, term=term)
+        assert first <= last
+        while self._runs and self._runs[-1].first >= first:
+            self._runs.pop()
+        if not self._runs or self._runs[-1].term != term:
+            self._runs.append(TermRun(term, first))
+        self.last = last
+
+    def append_entries(self, entries: Sequence[Entry]) -> None:
+        """Replace everything from the first entry's index on by these entries.
+
+        Raises `InvariantViolated` if they leave a gap or their terms decrease.
+        """
+        index = first = entries[0].index
+        term = entries[0].term
+        if not self.can_append(first=first, term=term):
+            raise InvariantViolated(
+                f"entry {first} of term {term} cannot be appended to a log of the entries"
+                f" {self.first} to {self.last}"
+            )
+        for entry in entries:
+            if entry.index != index or entry.term < term:
+                raise InvariantViolated(
+                    f"entry {entry.index} of term {entry.term} follows entry {index - 1} of term"
+                    f" {term}"
+                )
+            if entry.term > term:
+                self.append(term=term, first=first, last=index - 1)
+                first, term = index, entry.term
+            index += 1
+        self.append(term=term, first=first, last=index - 1)
+
+    def drop_before(self, first: int) -> None:
+        """Forget the entries before `first`."""
+        assert self.first <= first <= self.last + 1
+        self._prior_term = self.term_at(first - 1)
+        while len(self._runs) > 1 and self._runs[1].first <= first:
+            self._runs.pop(0)
+        if first > self.last:
+            self._runs.clear()
+        elif self._runs and self._runs[0].first < first:
+            self._runs[0] = TermRun(self._runs[0].term, first)
+        self.first = first
+
+
+class Place(msgspec.Struct, frozen=True):
+    """The place of a record whose entries from `first` to `last` are valid.
+
+    The record may hold more entries, which a later record has replaced. `offset` and `length` are
+    those of the whole record in its segment, with its header, in bytes.
+    """
+
+    first: int
+    last: int
+    segment: int
+    offset: int
+    length: int
+
+
+class Places:
+    """The places of all records with entries. `last` is the highest index written.
+
+    They are kept as columns of integers, 32 bytes per record, because a log of small records has
+    millions of them.
+    """
+
+    def __init__(self, *, first: int) -> None:
+        self.last = first - 1
+        self._firsts = array("Q")
+        self._segments = array("Q")
+        self._offsets = array("Q")
+        self._lengths = array("Q")
+
+    def append(self, place: Place) -> None:
+        """Add a record, whose entries replace everything from its first index on."""
+        position = bisect_right(self._firsts, place.first - 1)
+        for column, value in (
+            (self._firsts, place.first),
+            (self._segments, place.segment),
+            (self._offsets, place.offset),
+            (self._lengths, place.length),
+        ):
+            del column[position:]
+            column.append(value)
+        self.last = place.last
+
+    def drop_before(self, first: int) -> None:
+        """Forget the records before `first`, which is the first entry of a record or `last + 1`."""
+        position = bisect_right(self._firsts, first - 1)
+        for column in (self._firsts, self._segments, self._offsets, self._lengths):
+            del column[:position]
+
+    def first_from(self, segment: int) -> int:
+        """Return the lowest index of the records in `segment` and in the segments after it."""
+        position = bisect_left(self._segments, segment)
+        return self._firsts[position] if position < len(self._firsts) else self.last + 1
+
+    def between(self, first: int, last: int, bytes_max: int) -> list[Place]:
+        """Return the records with the entries from `first` to `last`, at least one.
+
+        Stops early when the records after the first one have more than `bytes_max` bytes together:
+        the rest would not fit into an answer of that size.
+        """
+        position = bisect_right(self._firsts, first) - 1
+        assert position >= 0
+        assert first <= self.last
+        places: list[Place] = []
+        collected_bytes = 0
+        while position < len(self._firsts) and self._firsts[position] <= last:
+            place = self._place(position)
+            places.append(place)
+            collected_bytes += place.length if len(places) > 1 else 0
+            if collected_bytes > bytes_max:
+                break
+            position += 1
+        return places
+
+    def tail(self, bytes_max: int) -> list[Place]:
+        """Return the last records with at least `bytes_max` bytes together, or all."""
+        position = len(self._firsts)
+        collected_bytes = 0
+        while position > 0 and collected_bytes < bytes_max:
+            position -= 1
+            collected_bytes += self._lengths[position]
+        return [self._place(position) for position in range(position, len(self._firsts))]
+
+    def _place(self, position: int) -> Place:
+        is_last = position + 1 == len(self._firsts)
+        return Place(
+            first=self._firsts[position],
+            last=self.last if is_last else self._firsts[position + 1] - 1,
+            segment=self._segments[position],
+            offset=self._offsets[position],
+            length=self._lengths[position],
+        )
+
+
+class Segments:
+    """The segments of a log, the oldest first, and which of them can be dropped.
+
+    A log can begin with any segment, if neither that segment nor a later one replaces entries from
+    before it: the terms of the replaced entries would be unknown. All segments before that one are
+    dropped together.
+    """
+
+    def __init__(self, headers: Sequence[SegmentHeader], strays: Sequence[int] = ()) -> None:
+        """Take the headers, and the numbers of files that an interrupted drop has left."""
+        self._headers = list(headers)
+        self._strays = sorted(strays)
+
+    def add(self, header: SegmentHeader) -> None:
+        """Add the newest segment."""
+        self._headers.append(header)
+
+    def new_beginning(self, covered: int, places: Places) -> SegmentHeader | None:
+        """Return the segment with which the log can begin if a snapshot covers all up to `covered`.
+
+        None if the log already begins there. The newest segment must have a record, because the
+        hard state is read from it.
+        """
+        for header in reversed(self._headers[1:]):
+            if header.resets_log:
+                return header
+            is_covered = covered > 0 and header.first <= covered + 1
+            if is_covered and places.first_from(header.number) >= header.first:
+                return header
+        return None
+
+    def superfluous(self, beginning: SegmentHeader | None) -> list[int]:
+        """Return the numbers of the segments before `beginning`, the newest first."""
+        if beginning is not None:
+            kept = [header for header in self._headers if header.number >= beginning.number]
+            self._strays += [header.number for header in self._headers if header not in kept]
+            self._headers = kept
+        return self._strays[::-1]
+
+    def dropped(self, number: int) -> None:
+        """Note that a superfluous segment was removed durably."""
+        self._strays.remove(number)

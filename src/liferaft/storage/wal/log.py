@@ -1,0 +1,676 @@
+"""The write-ahead log: stores entries and the hard state, with one sync per batch of appends.
+
+`WriteAheadLog.append` only queues. One task, the writer, takes everything that has been queued,
+writes it as one record, syncs the file, reports the appends as stored, and continues with those
+that were queued in the meantime. So the batches grow with the load, and no append waits for a timer
+(group commit). `StoredLog` does the writing.
+
+An append is checked before it is queued. `InvariantViolated` is raised unless marks increase,
+indexes have no gap, terms never decrease, no entry has a higher term than the hard state, and a
+vote is never changed within its term.
+
+Errors of the disk:
+
+- Disk full, or no free file descriptor: writes wait and are repeated. Nothing is lost, and nothing
+  is reported as stored in the meantime. Only a log that has no segment yet ends with `DiskFull`:
+  it has nothing to lose, and the volume may be too small.
+- Any other error, and every failed sync, ends the log (`DiskFailed`), and with it the node. The
+  content of the disk is then unknown, so a node that continued could acknowledge lost entries. The
+  next start reads the disk again. See `liferaft.storage.disk.sync`.
+"""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Protocol, Self
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.errors import DiskFailed, DiskFull, InvariantViolated, StorageError
+from liferaft.raft.types import Entry, EntryId, HardState
+from liferaft.storage.disk import NO_DESCRIPTOR, Disk, File, ResultT, is_full, size_text
+from liferaft.storage.wal.index import EMPTY, Place, Places, Terms
+from liferaft.storage.wal.records import (
+    RECORD_HEADER_BYTES,
+    SEGMENT_HEADER_BYTES,
+    SegmentHeader,
+    encode_hard_state,
+    entry_parts,
+)
+from liferaft.storage.wal.recovery import Recovered, Recovery, hard_state_follows, recover
+from liferaft.storage.wal.segment import (
+    Position,
+    create_segment,
+    drop_segment,
+    finish_segment,
+    read_places,
+    write_record,
+)
+
+SEGMENT_BYTES = 64 * 1024 * 1024
+"""Default size of a segment. Creating one costs two syncs, once in about 200,000 small entries."""
+
+TAIL_BYTES = 4 * 1024 * 1024
+"""Default size of the tail that `open` returns. The Raft core keeps as much in memory anyway."""
+
+BATCH_BYTES_MAX = 1024 * 1024
+"""A batch with this much data is full, and the next append starts another one.
+
+Writing a megabyte takes about as long as a sync, so larger batches are hardly faster. And a reader
+must read a record completely to check it.
+"""
+
+RETRY_INTERVAL = 0.25
+"""Seconds between two attempts to write to a full disk."""
+
+SEAL_AFTER = 0.25
+"""Seconds without a write after which the last record is sealed.
+
+Until then, damage to that record looks like an interrupted write (see recovery.py). With a much
+shorter time, a node under light load would write twice as often.
+"""
+
+
+class LogStatistics(msgspec.Struct, frozen=True):
+    """Counts since the log was opened. Sizes are in bytes, times in seconds.
+
+    `batches` counts the records written for appends; `writes` also counts seals and headers of
+    segments. `queued` is the number of appends that wait. `last_write_seconds` is the duration of
+    the last write and its sync, including the wait for the disk's thread. `blocked_by` is the text
+    of the `DiskFull` that writes wait for, if any.
+    """
+
+    appends: int = 0
+    entries: int = 0
+    batches: int = 0
+    writes: int = 0
+    syncs: int = 0
+    written_bytes: int = 0
+    segments: int = 0
+    queued: int = 0
+    last_write_seconds: float = 0.0
+    blocked_by: str | None = None
+
+
+class Batch:
+    """Appends that are written as one record. Their entries are consecutive.
+
+    With `base`, the log is first reset, to continue after that entry. A batch without appends is a
+    seal.
+    """
+
+    def __init__(self, base: EntryId | None = None) -> None:
+        self.base = base
+        self.mark = 0
+        self.appends = 0
+        self.hard_state: HardState | None = None
+        self.entries: list[Entry] = []
+        self.data_bytes = 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next append must start another batch."""
+        return self.data_bytes >= BATCH_BYTES_MAX
+
+    def add(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+        """Add an append. Its first entry replaces those of the batch from its index on."""
+        self.mark = mark
+        self.appends += 1
+        if hard_state is not None:
+            self.hard_state = hard_state
+        if entries:
+            if self.entries and entries[0].index <= self.entries[-1].index:
+                del self.entries[max(0, entries[0].index - self.entries[0].index) :]
+            self.entries += entries
+            self.data_bytes += sum([len(entry.data) for entry in entries])
+
+
+class _ClosedWhileFull(Exception):
+    """The log was closed while the disk was full. Never leaves this module."""
+
+
+class WriteAheadLog:
+    """The log in a data directory, for use from one event loop.
+
+    The caller holds the lock of the directory (directory.py).
+    """
+
+    def __init__(
+        self, disk: Disk, directory: str, recovery: Recovery, *, segment_bytes: int
+    ) -> None:
+        self._disk = disk
+        self._directory = directory
+        # The log with everything that was appended, written or not.
+        self._mark = 0
+        self._hard_state = recovery.recovered.hard_state
+        self._terms = recovery.terms
+        self._queue: deque[Batch] = deque()
+        self._resets = 0
+        # The log on the disk.
+        self._stored = StoredLog(
+            disk, directory, recovery, segment_bytes=segment_bytes, retry=self._retry
+        )
+        self._covered = 0
+        self._failure: StorageError | None = None
+        self._blocked: DiskFull | None = None
+        # The writer, what wakes it, and the readers that wait for it.
+        self._writer: asyncio.Task[None] | None = None
+        self._wake: asyncio.Future[bool] | None = None
+        self._readers: list[asyncio.Future[None]] = []
+        self._is_closing = False
+        self._on_stored: Callable[[int], None] = _ignore
+        self._on_failure: Callable[[StorageError], None] = _ignore
+        self._on_blocked: Callable[[DiskFull | None], None] = _ignore
+
+    @classmethod
+    async def open(
+        cls,
+        disk: Disk,
+        directory: str,
+        *,
+        base: EntryId = EMPTY,
+        segment_bytes: int = SEGMENT_BYTES,
+        tail_bytes: int = TAIL_BYTES,
+        on_blocked: Callable[[DiskFull | None], None] | None = None,
+    ) -> tuple[Self, Recovered]:
+        """Return the log in a directory and its content; create it if it is missing.
+
+        `base` is the last entry that the newest snapshot covers. A log that does not contain it is
+        void, and continues after it. `on_blocked` is called on the event loop with the reason when
+        writes start to wait for space, and with None when they continue.
+
+        Raises `DamagedLog` when acknowledged entries may be missing, so that the node must not
+        start, and `DiskFailed`. Call `start` next.
+        """
+
+        def work() -> Recovery:
+            disk.make_directory(directory)
+            return recover(disk, directory, base=base, tail_bytes=tail_bytes)
+
+        recovery = await disk.run(work)
+        log = cls(disk, directory, recovery, segment_bytes=segment_bytes)
+        log._on_blocked = on_blocked or _ignore
+        return log, recovery.recovered
+
+    def start(
+        self, *, on_stored: Callable[[int], None], on_failure: Callable[[StorageError], None]
+    ) -> None:
+        """Start the writer. Both callbacks run on the event loop, never inside a method of the log.
+
+        `on_stored(mark)` reports that this append and all earlier ones are on stable storage.
+        `on_failure` is called at most once, when the log has ended and writes nothing any more.
+        """
+        assert self._writer is None
+        self._on_stored = on_stored
+        self._on_failure = on_failure
+        self._writer = asyncio.get_running_loop().create_task(self._write_all())
+
+    def append(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+        """Queue a write; never blocks. The first entry replaces the log from its index on.
+
+        `mark` is reported when the write is stored, and must increase. After a failure or `close`,
+        nothing is written or reported.
+        """
+        self._check(mark, hard_state, entries)
+        if self._failure is not None or self._is_closing:
+            return
+        if not self._queue or self._queue[-1].is_full:
+            self._queue.append(Batch())
+        self._queue[-1].add(mark, hard_state, entries)
+        if self._blocked is None:  # A full disk is tried again after RETRY_INTERVAL.
+            self._wake_writer()
+
+    def reset(self, base: EntryId) -> None:
+        """Discard all entries and continue after `base`; never blocks.
+
+        A snapshot up to `base` must be on stable storage. If the node stops before the reset is
+        written, the next start finds that the log lacks `base`, and does the same.
+        """
+        if base.term > self._hard_state.current_term:
+            raise InvariantViolated(
+                f"the log cannot continue after entry {base.index} of term {base.term}: the hard"
+                f" state is {self._hard_state}"
+            )
+        self._terms = Terms(first=base.index + 1, prior_term=base.term)
+        if self._failure is not None or self._is_closing:
+            return
+        self._queue.append(Batch(base))
+        self._resets += 1
+        if self._blocked is None:
+            self._wake_writer()
+
+    def compact(self, covered: int) -> None:
+        """Drop the segments whose entries are all covered by a stored snapshot; never blocks.
+
+        `covered` is the last entry that may be dropped. The log may keep some entries before it,
+        because only whole segments are dropped.
+        """
+        if covered > self._covered:
+            self._covered = covered
+            self._wake_writer()
+
+    def _check(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+        """Check an append as the module's docstring says, and note its effects."""
+        if mark <= self._mark:
+            raise InvariantViolated(f"mark {mark} was appended after mark {self._mark}")
+        self._mark = mark
+        if hard_state is not None:
+            if not hard_state_follows(self._hard_state, hard_state):
+                raise InvariantViolated(f"{hard_state} was appended after {self._hard_state}")
+            self._hard_state = hard_state
+        if not entries:
+            return
+        self._terms.append_entries(entries)
+        term = entries[-1].term
+        if term > self._hard_state.current_term:
+            raise InvariantViolated(
+                f"entry {entries[-1].index} of term {term} was appended, but the hard state is"
+                f" {self._hard_state}"
+            )
+
+    async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
+        """Return entries from `first` to `last` with at most `bytes_max` bytes, but at least one.
+
+        May return fewer entries than would fit. Waits for entries that are not written yet. Returns
+        nothing if the log does not contain `first`, because it was replaced or dropped. Raises
+        `DamagedLog` if a record is not what was written, and `DiskFailed`.
+        """
+        assert 1 <= first <= last
+        # Until a reset is written, the places lead to void entries with the same indexes.
+        while self._resets or self._stored.places.last < first <= self._terms.last:
+            await self._next_write()
+        if not self._terms.first <= first <= self._stored.places.last:
+            return ()
+        places = self._stored.places.between(first, min(last, self._stored.places.last), bytes_max)
+        try:
+            entries = await self._read(partial(read_places, self._disk, self._directory, places))
+        except StorageError:
+            raise
+        except OSError as error:
+            raise DiskFailed(f"entry {first} could not be read: {error}") from error
+        assert entries[0].index <= first <= entries[-1].index
+        wanted = entries[first - entries[0].index : last + 1 - entries[0].index]
+        return first_that_fit(wanted, bytes_max)
+
+    async def _read(self, read: Callable[[], list[Entry]]) -> list[Entry]:
+        """Read from the disk; wait while there is no free descriptor to open the file."""
+        while True:
+            try:
+                return await self._disk.run(read)
+            except OSError as error:
+                if error.errno not in NO_DESCRIPTOR or self._is_closing:
+                    raise
+                await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _next_write(self) -> None:
+        if self._failure is not None or self._is_closing or self._writer is None:
+            raise DiskFailed("the entry was never written, because the log has ended")
+        written = asyncio.get_running_loop().create_future()
+        self._readers.append(written)
+        await written
+
+    @property
+    def last_written(self) -> int:
+        """The highest index on stable storage. Entries that are queued may replace it."""
+        return self._stored.places.last
+
+    @property
+    def written_bytes(self) -> int:
+        """The number of bytes written since the log was opened."""
+        return self._stored.statistics.written_bytes
+
+    def statistics(self) -> LogStatistics:
+        """Return the counts so far."""
+        return replace(
+            self._stored.statistics,
+            queued=sum(batch.appends for batch in self._queue),
+            blocked_by=None if self._blocked is None else str(self._blocked),
+        )
+
+    async def close(self) -> None:
+        """Write everything that is queued, seal the log and end. May be called again.
+
+        If the disk is full, one more attempt is made. Appends that are still queued then are
+        dropped; they were never reported as stored.
+        """
+        self._is_closing = True
+        self._wake_writer()
+        if self._writer is not None:
+            await self._writer
+
+    def _wake_writer(self) -> None:
+        if self._wake is not None and not self._wake.done():
+            self._wake.set_result(True)
+
+    # The writer: one task, from `start` to `close`.
+
+    async def _write_all(self) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            await self._stored.begin()
+            while batch := await self._next_batch():
+                await self._store(batch)
+                if batch.mark:
+                    loop.call_soon(self._on_stored, batch.mark)
+        except (DiskFailed, DiskFull) as error:
+            self._failure = error
+            loop.call_soon(self._on_failure, error)
+        except _ClosedWhileFull:
+            self._failure = self._blocked
+        except Exception as error:
+            # A bug. The node must still learn that its log has ended.
+            self._failure = DiskFailed(f"the log in {self._directory} has ended: {error!r}")
+            loop.call_soon(self._on_failure, self._failure)
+            raise
+        finally:
+            self._is_closing = True
+            self._queue.clear()
+            self._wake_readers()
+            # Everything that was reported is synced, so an error of close loses nothing.
+            with contextlib.suppress(OSError):
+                await self._stored.close()
+
+    async def _store(self, batch: Batch) -> None:
+        if batch.base is not None:
+            await self._stored.begin_segment(batch.base)
+        await self._stored.write(batch)
+        self._resets -= batch.base is not None
+        self._wake_readers()
+
+    async def _next_batch(self) -> Batch | None:
+        """Wait for the next batch; an empty one is a seal. None when the log is to end."""
+        await self._stored.drop(self._covered, self._terms)
+        while not self._queue:
+            if self._is_closing:
+                return None if self._stored.is_sealed else Batch()
+            if await self._is_idle(None if self._stored.is_sealed else SEAL_AFTER):
+                return Batch()
+            await self._stored.drop(self._covered, self._terms)
+        return self._queue.popleft()
+
+    async def _is_idle(self, seconds: float | None) -> bool:
+        """Wait until the writer is woken, or return True after `seconds`."""
+        loop = asyncio.get_running_loop()
+        wake = self._wake = loop.create_future()
+        timer = None if seconds is None else loop.call_later(seconds, _time_out, wake)
+        try:
+            return not await wake
+        finally:
+            self._wake = None
+            if timer is not None:
+                timer.cancel()
+
+    def _wake_readers(self) -> None:
+        readers, self._readers = self._readers, []
+        for written in readers:
+            if not written.done():
+                written.set_result(None)
+
+    async def _retry(self, work: Callable[[], ResultT], *, needed_bytes: int = 0) -> ResultT:
+        """Call `work` on the disk until it succeeds or fails for another reason than a full disk.
+
+        All work of `StoredLog` can be repeated: it writes the same bytes to the same place, and no
+        sync has failed, because a failed sync raises `DiskFailed`.
+        """
+        while True:
+            try:
+                result = await self._disk.run(work)
+            except DiskFailed:
+                raise
+            except OSError as error:
+                if not (is_full(error) or error.errno in NO_DESCRIPTOR):
+                    raise DiskFailed(f"{self._directory} could not be written: {error}") from error
+                if self._stored.is_new and is_full(error) and not self._is_closing:
+                    free_bytes = await self._free_bytes()
+                    raise _no_space_to_begin(self._directory, needed_bytes, free_bytes) from error
+                if self._blocked is None:
+                    self._set_blocked(await self._why_blocked(error, needed_bytes))
+                if self._is_closing:
+                    raise _ClosedWhileFull from error
+                await self._is_idle(RETRY_INTERVAL)
+            else:
+                if self._blocked is not None:
+                    self._set_blocked(None)
+                return result
+
+    async def _why_blocked(self, error: OSError, needed_bytes: int) -> DiskFull:
+        if not is_full(error):
+            return _no_descriptor(self._directory)
+        return _no_space(self._directory, needed_bytes, await self._free_bytes())
+
+    async def _free_bytes(self) -> int:
+        try:
+            return await self._disk.run(partial(self._disk.free_bytes, self._directory))
+        except OSError as error:
+            raise DiskFailed(f"{self._directory} could not be read: {error}") from error
+
+    def _set_blocked(self, blocked: DiskFull | None) -> None:
+        self._blocked = blocked
+        asyncio.get_running_loop().call_soon(self._on_blocked, blocked)
+
+
+def _time_out(wake: asyncio.Future[bool]) -> None:
+    if not wake.done():
+        wake.set_result(False)
+
+
+def _ignore(_: object) -> None:
+    """Do nothing: the callbacks before `start`."""
+
+
+def first_that_fit(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
+    """Return the first entries with at most `bytes_max` bytes of data, but at least one."""
+    total = 0
+    for count, entry in enumerate(entries):
+        total += len(entry.data)
+        if total > bytes_max and count > 0:
+            return tuple(entries[:count])
+    return tuple(entries)
+
+
+def _no_space(directory: str, needed_bytes: int, free_bytes: int) -> DiskFull:
+    return DiskFull(
+        f"no space is left for the log in {directory}: the next write needs"
+        f" {size_text(needed_bytes)}, and {size_text(free_bytes)} are free. Nothing is lost, and"
+        " writes continue by themselves as soon as there is enough space. Free space on the volume;"
+        " if it is too small for the log, restart the node with a smaller --segment-bytes"
+    )
+
+
+def _no_space_to_begin(directory: str, needed_bytes: int, free_bytes: int) -> DiskFull:
+    return DiskFull(
+        f"the log in {directory} cannot be created: its first file needs {size_text(needed_bytes)},"
+        f" and {size_text(free_bytes)} are free. Nothing was written. Free space on the volume, or"
+        f" start the node with a --segment-bytes smaller than {needed_bytes}; the volume must hold"
+        " several such files, and the snapshots"
+    )
+
+
+def _no_descriptor(directory: str) -> DiskFull:
+    return DiskFull(
+        f"the log in {directory} cannot open its next file, because this process or the system has"
+        " too many open files. Nothing is lost, and writes continue by themselves as soon as some"
+        " are closed. Raise the limit (ulimit -n)"
+    )
+
+
+class Retry(Protocol):
+    """The type of `WriteAheadLog._retry`."""
+
+    def __call__(
+        self, work: Callable[[], ResultT], /, *, needed_bytes: int = 0
+    ) -> Awaitable[ResultT]:
+        """Call `work`, which needs `needed_bytes` of free space, until it succeeds.
+
+        Raises `DiskFailed`, and `DiskFull` if there is no space for the first segment.
+        """
+
+
+class StoredLog:
+    """The durable part of a log: writes batches to the newest segment and drops old segments.
+
+    `places` has the place of each entry, and `position` that of the next record. `is_sealed` tells
+    whether the last record is a seal. `retry` does all work on the disk.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        directory: str,
+        recovery: Recovery,
+        *,
+        segment_bytes: int,
+        retry: Retry,
+    ) -> None:
+        assert segment_bytes > SEGMENT_HEADER_BYTES
+        self.places = recovery.places
+        self.position = recovery.position
+        self.is_sealed = False
+        self.statistics = LogStatistics()
+        self._disk = disk
+        self._directory = directory
+        self._segment_bytes = segment_bytes
+        self._retry = retry
+        self._hard_state = recovery.recovered.hard_state
+        self._last_term = recovery.terms.term_at(recovery.terms.last)
+        self._segments = recovery.segments
+        self._void_before = recovery.void_before
+        self._file: File | None = None
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the log has no segment yet, so nothing of it was ever acknowledged."""
+        return self.position.segment == 0
+
+    async def begin(self) -> None:
+        """Begin a new segment, with a seal for the records that recovery has found and synced."""
+        if not self.is_new:
+            # Segments are preallocated. On a small volume, the new segment may need the space that
+            # the last one does not use.
+            finish = partial(finish_segment, self._disk, self._directory, self.position, None)
+            await self._retry(finish)
+        await self.begin_segment(self._void_before)
+        await self.write(Batch())
+
+    async def write(self, batch: Batch) -> None:
+        """Write a batch as one record and make it durable.
+
+        The data is joined and its checksum computed on the disk's thread. For large values this
+        takes longer than heartbeats may wait for the event loop.
+        """
+        parts = entry_parts(batch.entries)
+        if batch.hard_state is not None:
+            parts.insert(0, encode_hard_state(batch.hard_state))
+        if self._is_full_with(sum(map(len, parts))):
+            await self.begin_segment()
+        if self.position.offset == SEGMENT_HEADER_BYTES and batch.hard_state is None:
+            # The first record of each segment has the hard state. Otherwise it would be lost when
+            # the earlier segments are dropped.
+            parts.insert(0, encode_hard_state(self._hard_state))
+        position = self.position
+        record_bytes = RECORD_HEADER_BYTES + sum(map(len, parts))
+        assert self._file is not None
+        started = asyncio.get_running_loop().time()
+        write = partial(write_record, self._directory, self._file, position, parts)
+        crc = await self._retry(write, needed_bytes=record_bytes)
+        self.position = Position(position.segment, position.offset + record_bytes, crc)
+        self._note_written(
+            batch, position, record_bytes, asyncio.get_running_loop().time() - started
+        )
+
+    def _note_written(
+        self, batch: Batch, position: Position, record_bytes: int, seconds: float
+    ) -> None:
+        self.is_sealed = not batch.mark
+        if batch.hard_state is not None:
+            self._hard_state = batch.hard_state
+        if batch.entries:
+            self._last_term = batch.entries[-1].term
+            place = Place(
+                first=batch.entries[0].index,
+                last=batch.entries[-1].index,
+                segment=position.segment,
+                offset=position.offset,
+                length=record_bytes,
+            )
+            self.places.append(place)
+        counts = self.statistics
+        self.statistics = replace(
+            counts,
+            appends=counts.appends + batch.appends,
+            entries=counts.entries + len(batch.entries),
+            batches=counts.batches + (1 if batch.mark else 0),
+            writes=counts.writes + 1,
+            syncs=counts.syncs + 1,
+            written_bytes=counts.written_bytes + record_bytes,
+            last_write_seconds=seconds,
+        )
+
+    def _is_full_with(self, body_bytes: int) -> bool:
+        """Return whether the segment is too full for a record of this size.
+
+        A record that is larger than a segment is the only one in its segment.
+        """
+        offset = self.position.offset
+        end = offset + RECORD_HEADER_BYTES + body_bytes
+        return offset > SEGMENT_HEADER_BYTES and end > self._segment_bytes
+
+    async def begin_segment(self, base: EntryId | None = None) -> None:
+        """Begin a new segment. Its header proves how far the previous segment was synced.
+
+        With `base`, the segment also resets the log: all entries before it are void, and the next
+        one follows `base`.
+        """
+        position = self.position
+        end = base or EntryId(self._last_term, self.places.last)
+        header = SegmentHeader(
+            number=position.segment + 1,
+            first=end.index + 1,
+            prior_term=end.term,
+            previous_end=position.offset,
+            previous_crc=position.crc,
+            resets_log=base is not None,
+        )
+        create = partial(create_segment, self._disk, self._directory, header, self._segment_bytes)
+        file = await self._retry(create, needed_bytes=self._segment_bytes)
+        old, self._file = self._file, file
+        self._segments.add(header)
+        if header.resets_log:
+            self.places = Places(first=header.first)
+            self._last_term = header.prior_term
+        self.position = Position(header.number, SEGMENT_HEADER_BYTES, position.crc)
+        counts = self.statistics
+        self.statistics = replace(
+            counts,
+            writes=counts.writes + 1,
+            syncs=counts.syncs + 1,
+            written_bytes=counts.written_bytes + SEGMENT_HEADER_BYTES,
+            segments=counts.segments + 1,
+        )
+        if position.segment > 0:
+            await self._retry(partial(finish_segment, self._disk, self._directory, position, old))
+
+    async def drop(self, covered: int, terms: Terms) -> None:
+        """Remove the segments whose entries are covered by a snapshot, the newest of them first.
+
+        Updates `terms` to the new beginning. After an interruption there is a gap in the numbers,
+        and the next start ignores the segments before it. If the oldest segment were removed first,
+        the log could begin with one that replaces entries of a removed segment, and their terms
+        would be unknown.
+        """
+        header = self._segments.new_beginning(covered, self.places)
+        if header is not None:
+            if terms.first < header.first:
+                terms.drop_before(header.first)
+            self.places.drop_before(header.first)
+        for number in self._segments.superfluous(header):
+            await self._retry(partial(drop_segment, self._disk, self._directory, number))
+            self._segments.dropped(number)
+
+    async def close(self) -> None:
+        """Close the newest segment. Raises `OSError`."""
+        if self._file is not None:
+            await self._disk.run(self._file.close)

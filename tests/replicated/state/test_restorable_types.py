@@ -1,0 +1,80 @@
+"""Types are accepted if their values can be restored, and otherwise refused with the reason."""
+
+import collections
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, NewType, TypeVar
+
+import msgspec
+import pytest
+
+from liferaft.errors import ConfigurationError
+from liferaft.replicated.state.attribute_types import refuse_unfaithful
+
+ThingT = TypeVar("ThingT")
+Name = NewType("Name", str)
+
+
+@dataclass
+class Loose:
+    payload: Any
+
+
+class Tree(msgspec.Struct):
+    children: "list[Tree]"
+
+
+class Unsure(msgspec.Struct):
+    children: "dict[str, Unsure]"
+    lock: threading.Thread | None
+
+
+@pytest.mark.parametrize(
+    ("hint", "reason"),
+    [
+        (Any, "Any does not define"),
+        (object, "does not know object"),
+        (list, "Any does not define"),
+        (list[ThingT], "Any does not define"),  # type: ignore[valid-type] # it is the case tried
+        (dict[str, Any], "Any does not define"),
+        (list[Loose], "Any does not define"),
+        (threading.Thread, "does not know Thread"),
+        (dict[str, Unsure], "does not know Thread"),
+        (collections.deque[int], "does not know deque"),
+        (collections.defaultdict[str, int], "does not know defaultdict"),
+        (memoryview, "use bytes"),
+        (list[msgspec.Raw], "use bytes"),
+        (Tree | Loose, "more than one"),
+    ],
+)
+def test_a_type_that_loses_information_is_refused_with_the_reason(
+    hint: object, reason: str
+) -> None:
+    with pytest.raises(ConfigurationError, match=rf"^Bank\.it could not .*{reason}") as caught:
+        refuse_unfaithful("Bank.it", hint)
+
+    assert "annotate the attribute" in str(caught.value)
+
+
+def test_a_class_of_attrs_with_private_fields_is_refused() -> None:
+    """msgspec omits these fields. attrs is not a dependency, so the test uses an imitation."""
+
+    class Account:
+        __attrs_attrs__ = (type("Attribute", (), {"name": "_balance"}),)
+
+    from msgspec import inspect
+
+    from liferaft.replicated.state.attribute_types import _fault_of
+
+    fault = _fault_of(inspect.DataclassType(cls=Account, fields=()))
+
+    assert fault is not None
+    assert "leaves out" in fault
+
+
+@pytest.mark.parametrize(
+    "hint", [float, dict[Name, Tree], Literal[1, 2] | float, Sequence[int], Tree | None]
+)
+def test_the_types_of_msgspec_are_accepted(hint: object) -> None:
+    refuse_unfaithful("Bank.it", hint)
