@@ -1,4 +1,4 @@
-"""What holds for all tests."""
+"""Setup that applies to all tests."""
 
 import asyncio
 import signal
@@ -9,14 +9,14 @@ from tests.profiles import load_profile
 
 load_profile()
 
-# A shell lets what it runs in the background ignore Ctrl-C, and so would every process of a test.
+# A shell starts background jobs with SIGINT ignored, and test processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Say that there is no loop beside those of the tests.
+    """Leave the main thread without a current event loop.
 
-    looptime asks for the current loop around tests that are not async, too; asyncio would make one
-    then, which nobody closes, and the warning would fail whichever test comes next.
+    looptime asks for the current loop around synchronous tests too. asyncio would then create one
+    that is never closed, and the resulting warning would fail the next test.
     """
     asyncio.set_event_loop(None)

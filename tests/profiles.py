@@ -1,6 +1,6 @@
-"""How many examples hypothesis tries: a few, always the same ones, or many that are always others.
+"""Hypothesis profiles: a few fixed examples by default, or many random ones.
 
-`LIFERAFT_PROFILE=soak` asks for the many. tests/conftest.py loads the profile.
+`LIFERAFT_PROFILE=soak` selects the second. tests/conftest.py loads the profile.
 """
 
 import os

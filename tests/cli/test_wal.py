@@ -145,7 +145,7 @@ def test_inspect_prints_a_log_without_entries(tmp_path: Path, run: Run) -> None:
 def test_inspect_and_verify_open_files_only_for_reading(
     data: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So that it works on a copy without write access."""
+    """This lets them work on a copy without write access."""
     opened: list[int] = []
     real_open = os.open
 

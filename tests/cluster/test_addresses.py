@@ -81,7 +81,7 @@ def test_a_node_that_alternates_between_two_addresses_is_reported() -> None:
     assert addresses.announce("n2", "old:2", MOVES_APART)
 
 
-def test_the_peers_of_the_last_start_are_kept_and_a_damaged_file_is_as_none() -> None:
+def test_the_peers_of_the_last_start_are_kept_and_a_damaged_file_is_ignored() -> None:
     disk = FaultyDisk(Random(1))
     disk.make_directory("/data")
     given = GivenPeers(OLD, {"n2": "log:2"})
@@ -143,7 +143,7 @@ async def test_a_cluster_works_after_all_nodes_changed_their_addresses() -> None
     await cluster.write(1)
     await wait_log_names(cluster, **moved)
     await cluster.stop()
-    await cluster.start()  # now the same --peers is old, and the log has it
+    await cluster.start()  # --peers is unchanged, and now matches the log
     await cluster.write(1)
     await cluster.wait_equal()
     await cluster.stop()
@@ -186,7 +186,7 @@ async def test_two_nodes_with_the_same_name_are_logged(caplog: pytest.LogCapture
 # `--peers` compared with the members.
 
 
-async def test_a_node_that_is_in_peers_and_no_member_is_told_with_the_command_that_adds_it(
+async def test_a_peer_that_is_not_a_member_is_logged_with_the_command_that_adds_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     cluster = await settled()
@@ -201,7 +201,7 @@ async def test_a_node_that_is_in_peers_and_no_member_is_told_with_the_command_th
     assert "liferaft member add memory:n2 n4 memory:n4" in lines[0]
 
 
-async def test_a_member_that_was_taken_out_of_peers_is_told_with_the_command_that_removes_it(
+async def test_a_member_that_was_taken_out_of_peers_is_logged_with_the_command_that_removes_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     cluster = await settled()
@@ -210,7 +210,7 @@ async def test_a_member_that_was_taken_out_of_peers_is_told_with_the_command_tha
     await cluster.start("n2")
     await asyncio.sleep(5)
     await cluster.stop("n2")
-    await cluster.start("n2")  # nothing was changed: nothing is said again
+    await cluster.start("n2")  # no change, so nothing is logged
     await asyncio.sleep(5)
     await cluster.stop()
 

@@ -64,7 +64,7 @@ async def test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote() -
     assert lines <= 3
 
 
-async def test_a_node_on_another_disk_than_the_members_ends() -> None:
+async def test_a_node_stops_if_the_members_know_another_disk_for_its_name() -> None:
     """Two empty directories joined under one name before the log had the disk of either."""
     cluster = Counting()
     await cluster.start()

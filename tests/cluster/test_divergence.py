@@ -233,7 +233,7 @@ def test_with_an_interval_of_zero_nothing_is_compared() -> None:
         assert [0, 0, 0] == _compared(cluster)
 
 
-def test_a_node_that_ends_answers_nothing_from_that_moment_on() -> None:
+def test_a_diverged_node_stops_answering_at_once() -> None:
     """It stops answering at once, before the code that runs it has stopped it."""
 
     async def story() -> None:
@@ -457,7 +457,7 @@ def test_points_in_quick_succession_are_skipped() -> None:
     run_simulated(story)
 
 
-def test_no_more_than_some_digests_of_a_node_are_remembered() -> None:
+def test_the_number_of_stored_digests_per_node_is_limited() -> None:
     async def story() -> None:
         seat = Seat(Others())
         for index in range(1, 2 * KEPT):

@@ -1,4 +1,4 @@
-"""All replicas find the same points, also after starting with a snapshot."""
+"""All replicas compare their digests at the same entries (points), also after a restore."""
 
 from dataclasses import dataclass
 
@@ -70,7 +70,7 @@ def test_a_replica_that_starts_with_a_snapshot_finds_the_same_points(begins_at: 
     assert [(later[0][0], None), *later[1:]] == told
 
 
-def test_answers_count_from_one_point_to_the_next() -> None:
+def test_the_checksum_of_replies_covers_the_commands_between_two_points() -> None:
     first, second = ComparisonPoints(), ComparisonPoints()
     one, other = _watched(first), _watched(second)
 
@@ -107,7 +107,7 @@ def _digests(machine: ReplicatedMachine) -> list[tuple[int, list[tuple[str, byte
     return seen
 
 
-def test_a_restored_machine_comes_to_the_points_of_one_that_never_was() -> None:
+def test_a_restored_machine_reaches_the_same_points_as_the_original() -> None:
     log = Log()
     machine = _machine_at(log, 30)
     restored = ReplicatedMachine({"Book": Book()})
@@ -123,7 +123,7 @@ def test_a_restored_machine_comes_to_the_points_of_one_that_never_was() -> None:
     assert 2 < len(digests[0])
 
 
-def test_a_snapshot_that_is_installed_while_it_is_watched_moves_the_points_on() -> None:
+def test_installing_a_snapshot_advances_the_points() -> None:
     log = Log()
     machine = _machine_at(log, 30)
     behind = ReplicatedMachine({"Book": Book()})

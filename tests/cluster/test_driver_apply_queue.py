@@ -67,7 +67,7 @@ def test_a_slice_applies_an_entry_however_long_it_takes() -> None:
     assert [1] == applied
 
 
-def test_nothing_is_applied_behind_an_entry_that_cannot_be_applied() -> None:
+def test_nothing_is_applied_after_an_entry_that_cannot_be_applied() -> None:
     machine = Machine(impossible=2)
     machine.applying.take(entries(1, 5))
     machine.applying.run_slice()

@@ -66,7 +66,7 @@ def test_a_cluster_logs_its_start_and_its_leader_and_then_nothing(lines: Lines) 
     assert 9 == len(first)
 
 
-def test_a_leader_without_a_majority_says_so_and_when_there_is_a_leader_again(
+def test_a_leader_logs_the_loss_of_its_majority_and_the_next_leader(
     cluster: SimulatedCluster, lines: Lines
 ) -> None:
     leader = cluster.leader
@@ -86,7 +86,7 @@ def test_a_leader_without_a_majority_says_so_and_when_there_is_a_leader_again(
     assert re.search(r"is the leader of term 2; this node knew no leader for \d+\.\d s$", healed[0])
 
 
-def test_a_follower_that_is_left_alone_says_so_once(
+def test_an_isolated_follower_logs_its_isolation_once(
     cluster: SimulatedCluster, lines: Lines
 ) -> None:
     alone = next(node for node in cluster.nodes if node != cluster.leader)
@@ -163,7 +163,7 @@ async def test_committed_changes_of_the_members_are_logged(lines: Lines) -> None
 
 
 @pytest.mark.looptime
-async def test_a_slow_disk_is_logged_and_one_that_hangs_while_it_does(lines: Lines) -> None:
+async def test_a_slow_disk_is_logged_and_a_hung_disk_is_logged_while_it_hangs(lines: Lines) -> None:
     core = Cores(1)["a"]
     log = EventLog("a")
     log.write_began(1)

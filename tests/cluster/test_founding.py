@@ -128,9 +128,7 @@ async def test_a_node_with_data_and_new_nodes_form_no_cluster_until_they_are_add
     assert [5, 5, 5] == lines
 
 
-async def test_a_node_whose_empty_disk_took_the_place_of_another_says_so_when_peers_are_back() -> (
-    None
-):
+async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_return() -> None:
     cluster = Counting()
     await cluster.start()
     await cluster.write(3)
@@ -161,7 +159,7 @@ async def test_a_disk_that_is_replaced_before_the_founding_does_not_hinder_it() 
     await cluster.stop()
 
 
-async def test_a_node_that_was_removed_while_its_disk_was_lost_is_told() -> None:
+async def test_a_node_that_was_removed_while_its_disk_was_lost_learns_of_its_removal() -> None:
     cluster = Counting()
     await cluster.start()
     await cluster.write(1)
@@ -212,7 +210,7 @@ async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCapture
     assert "node n3 at memory:payroll belongs to cluster payroll" in caplog.text
 
 
-async def test_nodes_restored_from_one_backup_found_a_cluster_and_no_other_mixture() -> None:
+async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> None:
     old = Counting(1, cluster_id="old")
     await old.start()
     await old.write(30)

@@ -57,7 +57,7 @@ async def test_a_node_whose_volume_is_too_small_for_a_log_ends() -> None:
     assert "its first file needs 4096 bytes" in str(failure)
 
 
-async def test_the_first_reason_is_the_one_that_counts() -> None:
+async def test_a_node_reports_its_first_failure() -> None:
     node = node_of(FaultyDisk(random_module.Random(1)))
     waiting = asyncio.create_task(node.wait_failed())
     before = node.failure

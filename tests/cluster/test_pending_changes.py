@@ -51,7 +51,7 @@ async def test_a_refusal_names_the_leader() -> None:
         await change
 
 
-async def test_after_the_leadership_the_outcome_is_unknown() -> None:
+async def test_a_change_has_an_unknown_outcome_after_leadership_is_lost() -> None:
     changes = Changes()
     change = changes.ask_change()
     changes.accepted(ChangeAccepted(1, 5))

@@ -30,7 +30,7 @@ def asked(count: int, kind: ReadKind = ReadKind.QUORUM) -> tuple[Reads, list[Rea
     return reads, readers, event.read_id
 
 
-def test_reads_that_wait_together_are_asked_together() -> None:
+def test_waiting_reads_share_one_confirmation() -> None:
     reads, readers, read_id = asked(3)
 
     reads.confirmed((read_id,), 5)
@@ -81,7 +81,7 @@ def test_a_stopping_node_rejects_all_reads() -> None:
     assert [[None]] * 3 == [reader.fate for reader in (first, second, third)]
 
 
-def test_each_kind_of_reads_is_asked_once_in_its_own_way() -> None:
+def test_each_read_consistency_is_confirmed_in_its_own_batch() -> None:
     reads = Reads()
     for kind in (ReadKind.FOLLOW, ReadKind.LEASE, ReadKind.FOLLOW, ReadKind.QUORUM):
         reads.add(Reader(), kind)

@@ -276,7 +276,7 @@ def cluster_id_of(cluster: Counting) -> str:
     return newest.head.cluster_id
 
 
-async def test_no_snapshot_is_taken_that_names_no_members() -> None:
+async def test_no_snapshot_is_taken_without_a_configuration() -> None:
     """An added node first applies entries from before the configuration that names the members."""
     disk = FaultyDisk(Random(1))
     store = await open_snapshots(disk, "/data", "blue")

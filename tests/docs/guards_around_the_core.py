@@ -60,7 +60,7 @@ DISK = (
         "cluster.node:Node.is_on_disk",
         'if self.member_table.own.disk_id in ("", disk_id):',
         "if True:",
-        "tests/cluster/test_data_directory.py::test_a_node_on_another_disk_than_the_members_ends",
+        "tests/cluster/test_data_directory.py::test_a_node_stops_if_the_members_know_another_disk_for_its_name",
     ),
     Guard(
         28,
@@ -168,7 +168,7 @@ CLIENTS = (
         "replicated.machine:ReplicatedMachine._call",
         "        if reply is None:\n",
         "        if True:\n",
-        "tests/replicated/test_machine.py::test_a_repeated_command_gets_the_first_one_s_answer_and_does_not_run_again",
+        "tests/replicated/test_machine.py::test_a_repeated_command_gets_the_stored_reply_and_does_not_run_again",
     ),
     Guard(
         41,
@@ -255,7 +255,7 @@ CLIENTS = (
         "replicated.machine:ReplicatedObject.execute",
         "except BaseException as error:  # noqa: BLE001 - an exception is the command's result",
         "except ZeroDivisionError as error:",
-        "tests/replicated/test_machine.py::test_a_declared_exception_is_the_command_s_result",
+        "tests/replicated/test_machine.py::test_a_declared_exception_is_the_result_of_the_command",
     ),
     Guard(
         47,
@@ -307,7 +307,7 @@ SNAPSHOTS = (
         "replicated.machine:ReplicatedMachine.install",
         "        if contents.machine.applied_index < self.applied_index:\n",
         "        if False:\n",
-        "tests/replicated/test_snapshot.py::test_the_state_never_goes_back",
+        "tests/replicated/test_snapshot.py::test_an_older_snapshot_is_not_installed",
     ),
     Guard(
         32,

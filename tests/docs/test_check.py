@@ -37,10 +37,10 @@ def test_the_recorder_writes_a_history(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize(("read", "outcome"), [(3, Outcome.LINEARIZABLE), (2, Outcome.VIOLATION)])
-def test_the_model_judges(
+def test_the_model_of_the_page_checks_a_history(
     read: int, outcome: Outcome, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The search itself is needed, not a stand-in."""
+    """The listing runs against the real checker."""
     monkeypatch.chdir(tmp_path)
     lines = [
         ("invoke", "raise", 3),

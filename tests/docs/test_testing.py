@@ -18,7 +18,7 @@ PYTEST = ("pytest", "-q", "-p", "no:liferaft", "-p", "liferaft.testing")
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return where the page's files lie: each listing of Python begins with its file's name."""
+    """Write the page's listings to the files named in their first lines; return the directory."""
     made = tmp_path_factory.mktemp("of_a_user")
     for name, text in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE, flags=re.DOTALL):
         (made / name).write_text(text, encoding="utf-8")
@@ -37,7 +37,7 @@ def run(*words: str, cwd: Path) -> subprocess.CompletedProcess[str]:
 
 
 def without_chance(text: str) -> str:
-    """Return the text without what every new kind of fault changes: the node and the amounts."""
+    """Return the text without node names and amounts, which change with each new kind of fault."""
     return re.sub(r"n\d: AssertionError\(.*\)", "n?: AssertionError(...)", text)
 
 
@@ -45,7 +45,7 @@ def test_every_listing_of_python_is_a_file(directory: Path) -> None:
     assert PAGE.count("```python") == len(list(directory.iterdir()))
 
 
-def test_the_sound_bank_keeps_its_promise(directory: Path) -> None:
+def test_the_correct_bank_keeps_its_invariant(directory: Path) -> None:
     done = run(*shlex.split(SOUND), cwd=directory)
 
     assert (0, "") == (done.returncode, done.stderr)

@@ -47,7 +47,9 @@ def client(address: str, *words: str) -> str:
     return result.stdout
 
 
-def test_the_same_client_works_on_three_nodes_and_the_list_survives_them(tmp_path: Path) -> None:
+def test_the_same_client_works_on_three_nodes_and_the_list_survives_their_restart(
+    tmp_path: Path,
+) -> None:
     addresses = free_addresses(3)
     with started(tmp_path, addresses):
         added = client(",".join(addresses), "add", "buy", "milk")

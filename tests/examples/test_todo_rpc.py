@@ -51,7 +51,7 @@ def test_clients_share_the_list_by_commands(address: str) -> None:
     assert ["[ ] 2 bake bread", "2 items, 1 done"] == outputs[3].splitlines()[1:]
 
 
-def test_a_conversation_goes_on_after_a_mistake(address: str) -> None:
+def test_the_interactive_client_continues_after_an_invalid_command(address: str) -> None:
     result = run("client.py", address, typed="bogus\ndone 7\nadd buy milk\nlist\nquit\n")
 
     assert 0 == result.returncode
@@ -60,7 +60,7 @@ def test_a_conversation_goes_on_after_a_mistake(address: str) -> None:
     assert "1 items, 0 done" in result.stdout
 
 
-def test_who_watches_sees_what_others_add(address: str) -> None:
+def test_a_watching_client_sees_items_that_others_add(address: str) -> None:
     with running(sys.executable, f"{EXAMPLES}/client.py", address, "watch") as watcher:
         before = output_of(watcher).readline()
         run("client.py", address, "add", "buy", "milk")
@@ -82,7 +82,7 @@ def test_several_processes_fill_the_list_exactly_once(address: str) -> None:
         (["127.0.0.1", "list"], "client.py: '127.0.0.1' has no port"),
     ],
 )
-def test_bad_words_get_one_line(words: list[str], said: str) -> None:
+def test_invalid_arguments_print_one_line(words: list[str], said: str) -> None:
     result = run("client.py", *words)
 
     assert (1, 1) == (result.returncode, len(result.stderr.splitlines()))

@@ -18,22 +18,24 @@ if TYPE_CHECKING:
     from tests.fuzz.target import Target
 
 MEMORY_BYTES_MAX = 256 * 1024 * 1024
-"""What one input may make of the whole process: the issue's bound."""
+"""The memory limit of the whole process while it runs one input."""
 
 ADDRESS_BYTES_MAX = 8 * MEMORY_BYTES_MAX
-"""Address space holds mapped libraries and reserved stacks too, several times what is in use; this
-stops what asks for a huge piece at once, before it is touched and counted as memory in use."""
+"""The limit of the address space, which stops huge allocations before they become resident.
+
+It is several times the memory limit, because it includes mapped libraries and reserved stacks.
+"""
 
 INPUT_SECONDS_MAX = 1.0
-"""What one input may take of a processor: a busy machine may hold a process up for longer."""
+"""The CPU time limit for one input. Elapsed time would depend on the load of the machine."""
 
 HANG_SECONDS = 10
-"""When libFuzzer ends an input that does not end by itself."""
+"""Seconds after which libFuzzer aborts an input that hangs."""
 
 
 def main(target_name: str, options: list[str]) -> None:
     """Fuzz until libFuzzer ends the process. `options` are libFuzzer's."""
-    atheris: Any = importlib.import_module("atheris")  # it is not made for every Python
+    atheris: Any = importlib.import_module("atheris")  # not available for every Python version
     with atheris.instrument_imports(include=["liferaft"]):
         from tests.fuzz.targets import TARGETS
 
@@ -45,16 +47,16 @@ def main(target_name: str, options: list[str]) -> None:
         f"-rss_limit_mb={(MEMORY_BYTES_MAX + inherited_bytes()) // 2**20}",
         f"-max_len={target.input_bytes_max}",
     ]
-    # libFuzzer gives its own first argument to a shell when it starts itself again, to merge.
+    # To merge corpora, libFuzzer restarts itself by passing its first argument to a shell.
     command = f"{sys.executable} -m tests.fuzz.child {target_name}"
     atheris.Setup([command, *limits, *options], partial(try_in_time, target))
     atheris.Fuzz()
 
 
 def inherited_bytes() -> int:
-    """Return what the process that started this one adds to this one's peak of memory.
+    """Return the part of this process's peak memory that it inherited from its parent.
 
-    Linux counts what it had in use when it started this one, and libFuzzer goes by that peak.
+    Linux includes the parent's memory at the time of the fork, and libFuzzer limits that peak.
     """
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
     pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])

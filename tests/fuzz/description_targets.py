@@ -31,7 +31,7 @@ def run_description(data: bytes) -> None:
     try:
         plain = msgspec.msgpack.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
-        return  # read_result's business
+        return  # read_result rejects these
     description = read_description(plain)
     source = python_source(description)
     Interface.of(interface_class(description))

@@ -107,7 +107,7 @@ def entry_examples() -> Iterable[bytes]:
 
 
 def run_snapshot(data: bytes) -> None:
-    """The pieces are sections: the first byte is the kind. Their checksums are made right."""
+    """The pieces are snapshot sections; the first byte is the kind. Valid checksums are added."""
     sections = ((SectionKind(1 + piece[0] % 4), piece[1:]) for piece in pieces(data))
     machine = new_machine()
     machine.install(machine.prepare(write_sections(sections)))
@@ -115,7 +115,7 @@ def run_snapshot(data: bytes) -> None:
 
 
 def run_snapshot_bytes(data: bytes) -> None:
-    """A whole snapshot of which a part was changed; nothing gets through but what was written."""
+    """Change part of a valid snapshot; the reader must reject it or return the original state."""
     machine = new_machine()
     machine.install(machine.prepare([data[:7], data[7:]]))
     if b"".join(machine.snapshot()) != data:

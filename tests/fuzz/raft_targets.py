@@ -32,8 +32,11 @@ CONTRADICTIONS = (
     "of this leader's",
     "cannot follow",
 )
-"""What a forged message can still provoke: each says that two servers claim what Raft's own safety
-properties exclude. A node cannot tell a forger from a broken cluster, and stops (Figure 3)."""
+"""The errors that a forged message may cause.
+
+Each reports a violation of Raft's safety properties (Figure 3). A node cannot distinguish a forged
+message from a broken cluster, so it stops.
+"""
 
 
 def cores() -> list[RaftCore]:
@@ -86,7 +89,7 @@ def carry_out(core: RaftCore, event: Received | TimePassed, *, now: float) -> No
 
 
 class _Receiver:
-    """A node that takes everything."""
+    """A receiver that accepts every message."""
 
     def __init__(self, received: list[Message]) -> None:
         self._received = received
@@ -99,7 +102,7 @@ class _Receiver:
 
 
 def run_raft_messages(data: bytes) -> None:
-    """Decode as a host does, hand on as the mailbox does, and step three cores in three roles."""
+    """Decode the input, pass it through the mailbox, and step one core in each role."""
     received: list[Message] = []
     Mailbox(
         lambda: CLUSTER, "a", _Receiver(received), invited=lambda _node, _address: None

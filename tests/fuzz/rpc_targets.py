@@ -48,11 +48,11 @@ class NotThere(Exception):
 
 
 class Full(ExceptionGroup[Exception]):
-    """A class whose `__new__` is choosy."""
+    """A class whose `__new__` rejects some arguments."""
 
 
 class Everything(Protocol):
-    """Every kind of type that may travel, and every kind of method."""
+    """An interface with every supported type and every kind of method."""
 
     async def plain(self, number: int, text: str = "", *, data: bytes = b"") -> int: ...
     @raises(NotThere, Full)
@@ -76,7 +76,7 @@ class Everything(Protocol):
 
 
 class EverythingObject:
-    """Answers; it does nothing with what it is given."""
+    """An implementation whose methods only return."""
 
     async def plain(self, number: int, text: str = "", *, data: bytes = b"") -> int:
         return number + len(text) + len(data)
@@ -212,7 +212,7 @@ def wire_examples() -> Iterable[bytes]:
 
 
 def run_arguments(data: bytes) -> None:
-    """The first byte chooses the method; what is read must be writable again."""
+    """The first byte selects the method; decoded arguments must be encodable again."""
     methods = sorted(INTERFACE.methods)
     method = (
         INTERFACE.methods[methods[data[0] % len(methods)]] if data else INTERFACE.methods["raw"]
@@ -261,7 +261,7 @@ def outcome_examples() -> Iterable[bytes]:
 
 
 def run_caller(data: bytes) -> None:
-    """Each piece is a frame from the host; an empty mind about what was asked."""
+    """Each piece is a frame from the server, regardless of the calls that the client made."""
     sessions = Random(1)
     protocol: OutgoingCalls[int] = OutgoingCalls(
         object_name="",
@@ -275,7 +275,7 @@ def run_caller(data: bytes) -> None:
         try:
             protocol.call(INTERFACE.methods["hang"], (), now=now, deadline=now + 9, waiter=made + 1)
             made += 1
-        except LiferaftError:  # a lasting trouble, or a host that takes frames of no size
+        except LiferaftError:  # a permanent error, or a server with a frame limit of 0
             protocol.time_passed(now)
         try:
             protocol.receive([piece], now)
@@ -360,7 +360,7 @@ async def _attack_server(frames: list[bytes]) -> None:
 
 
 class Stranger:
-    """Reads all that a host answers, which must at least be frames."""
+    """A client that checks that all answers of the server are valid frames."""
 
     def frames_received(self, frames: list[bytes]) -> None:
         for frame in frames:
@@ -396,7 +396,7 @@ def server_examples() -> Iterable[bytes]:
     yield join([*greeting, encode(wire.Bind("x" * 300, {"m": "t" * 300}, is_resumed=False))])
 
 
-# handshake: the first bytes on a new connection, as they stand in the stream.
+# handshake: the first raw bytes of a new connection.
 
 
 def run_handshake(data: bytes) -> None:

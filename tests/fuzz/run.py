@@ -23,11 +23,11 @@ CORPUS = Path(__file__).parent / "corpus"
 FINDINGS = Path(".fuzz")
 KEPT_FILES_MAX = 60
 KEPT_FILE_BYTES_MAX = 1024
-"""What is kept of one target's corpus: it is run in every test run, and lies in the repository."""
+"""Limits each target's corpus, because it is committed and runs with every test run."""
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Return 0 when nothing was found, 1 when something was, 2 when there is no atheris."""
+    """Return 0 if no input broke a parser, 1 if one did, and 2 if atheris is missing."""
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz.run", description=__doc__)
     parser.add_argument("--target", choices=sorted(TARGETS), action="append")
     parser.add_argument("--seconds", type=int, default=60, help="for each target")

@@ -69,9 +69,9 @@ def run_log_files(data: bytes) -> None:
 
 
 def run_log_records(data: bytes) -> None:
-    """The pieces are the bodies of records, in segments whose checksums and places are right.
+    """The pieces are record bodies, written to segments with valid checksums and offsets.
 
-    A piece of one byte begins a new segment; the fields of its header go up and down by it.
+    A one-byte piece starts a new segment, and its value shifts the fields of the segment header.
     """
     files: dict[str, bytes] = {}
     number, offset, crc, whole = 1, SEGMENT_HEADER_BYTES, 0, b""
@@ -127,7 +127,7 @@ CONFIGURATION = Configuration(voters=("n1", "n2"))
 
 
 def line_file(data: bytes) -> bytes:
-    """An even first byte: the file as it is. An odd one: its first line, with a right checksum."""
+    """Use the input as the file if its first byte is even, or else add a valid checksum to it."""
     content = data[1:]
     if data[:1] and data[0] % 2:
         line = content.partition(b"\n")[0] + b"\n"

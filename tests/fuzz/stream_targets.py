@@ -15,7 +15,7 @@ HELD_BYTES_MAX = 2 * WINDOW
 
 
 def run_streams(data: bytes) -> None:
-    """The pieces are frames from the peer. Buffers stay bounded, and no due time is missed."""
+    """The pieces are frames from the peer. Buffers stay bounded, and no deadline is missed."""
     streams = CallStreams(sending=(RESULT,), receiving=(1, 2))
     sender, reader = streams.senders[RESULT], streams.receivers[1]
     now, arrived_bytes = 0.0, 0

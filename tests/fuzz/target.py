@@ -8,20 +8,19 @@ import msgspec
 _LENGTH = struct.Struct(">H")
 
 PIECES_MAX = 64
-"""More pieces say nothing new about a parser, and make one input slow."""
+"""More pieces would slow down an input without reaching new code."""
 
 
 class Broken(Exception):
-    """What must hold beside "only declared errors" did not: a target's own finding."""
+    """A target found that a parser violates one of its invariants."""
 
 
 class Target(msgspec.Struct, frozen=True):
-    """One parser of bytes that come from outside.
+    """One parser of untrusted bytes.
 
-    `run` takes any bytes at all. It may raise `declared`, which is what the parser promises its
-    caller; anything else that leaves it is a bug, `Broken` included. `examples` are inputs that a
-    correct peer could have sent: where the corpus starts. Longer inputs than `input_bytes_max` are
-    not tried.
+    `run` accepts arbitrary bytes and may raise the `declared` errors. Any other exception,
+    including `Broken`, is a bug. `examples` are valid inputs that seed the corpus. Inputs longer
+    than `input_bytes_max` are not tried.
     """
 
     name: str
@@ -39,7 +38,7 @@ class Target(msgspec.Struct, frozen=True):
 
 
 def pieces(data: bytes) -> list[bytes]:
-    """Return what `join` joined; of any other bytes, some pieces or other, none of them empty."""
+    """Reverse `join`; split any other bytes into arbitrary non-empty pieces."""
     found: list[bytes] = []
     position = 0
     while position + _LENGTH.size <= len(data) and len(found) < PIECES_MAX:

@@ -1,4 +1,4 @@
-"""The registry: every parser of bytes from outside. A new one is added to `TARGETS`, here.
+"""The list of all fuzz targets. Add each new parser of untrusted bytes to `TARGETS`.
 
 `python -m tests.fuzz.run` looks for new inputs; test_corpus.py tries the known ones in every run
 of the tests.

@@ -1,8 +1,7 @@
-"""Every known input, and many small changes of them, through every parser of bytes from outside.
+"""Runs every known input, and many mutations of it, through each parser of untrusted bytes.
 
-Looking for new inputs is for `python -m tests.fuzz.run`, which follows the branches of the code and
-holds the bounds of time and memory. Here work is counted, not timed: how many functions are called
-and how much memory is held, in proportion to the input.
+`python -m tests.fuzz.run` searches for new inputs. The tests here measure no time: they check that
+function calls and memory are proportional to the size of the input.
 """
 
 import logging
@@ -47,7 +46,7 @@ def test_every_target_has_a_corpus(target: Target) -> None:
 
 @EACH_TARGET
 @pytest.mark.slow
-def test_known_inputs_raise_only_what_is_declared(target: Target) -> None:
+def test_known_inputs_raise_only_declared_errors(target: Target) -> None:
     for data in inputs_of(target):
         target.try_on(data)
 
@@ -78,7 +77,7 @@ def test_known_inputs_need_bounded_memory(target: Target) -> None:
 
 @EACH_TARGET
 @pytest.mark.slow
-def test_changes_of_known_inputs_raise_only_what_is_declared(target: Target) -> None:
+def test_mutations_of_known_inputs_raise_only_declared_errors(target: Target) -> None:
     known = st.sampled_from(inputs_of(target))
 
     @settings(max_examples=200, deadline=None, derandomize=True)
@@ -96,7 +95,7 @@ LARGE_NUMBERS = (b"\xcf" + b"\xff" * 8, b"\xd3\x80" + b"\0" * 7, b"\xdd" + b"\xf
 
 @st.composite
 def changes(draw: Any, one: bytes, other: bytes) -> bytes:
-    """Return something near to one input, or between two."""
+    """Return a mutation of one input, or a mix of two."""
     at = draw(st.integers(0, len(one)))
     before, after = one[:at], one[at:]
     kind = draw(st.sampled_from(("flip", "cut", "insert", "splice", "pieces", "number")))

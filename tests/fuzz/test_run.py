@@ -30,7 +30,7 @@ def test_one_input_is_run_again(tmp_path: Path) -> None:
     assert 0 == run.main(["--target", "peers", "--input", str(tmp_path / "input")])
 
 
-def test_only_what_is_declared_is_fine() -> None:
+def test_only_declared_errors_are_accepted() -> None:
     def fail(data: bytes) -> None:
         raise KeyError(data) if data else Broken("nothing")
 
@@ -40,7 +40,7 @@ def test_only_what_is_declared_is_fine() -> None:
         target.try_on(b"")
 
 
-def test_pieces_are_what_was_joined_and_of_other_bytes_something() -> None:
+def test_pieces_reverses_join_and_accepts_arbitrary_bytes() -> None:
     parts = [b"one", b"two" * 1000, b"3"]
 
     assert parts == pieces(join(parts))

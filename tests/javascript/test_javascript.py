@@ -168,7 +168,7 @@ async def run(package: Path, name: str, **environment: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_reads_and_refuses_what_the_vectors_say(package: Path) -> None:
+async def test_the_client_conforms_to_the_test_vectors(package: Path) -> None:
     vectors = str(ROOT / "tests" / "vectors")
     await run(package, "vectors.test.mjs", LIFERAFT_VECTORS=vectors)
 
@@ -176,7 +176,7 @@ async def test_it_reads_and_refuses_what_the_vectors_say(package: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("loss", [0.0, 0.1])
-async def test_it_calls_streams_and_handles_errors(package: Path, loss: float) -> None:
+async def test_the_client_supports_calls_streams_and_errors(package: Path, loss: float) -> None:
     leak = Leak(loss=loss, duplicate=loss, delay_max=0.01 if loss else 0.0)
     network = LeakyNetwork(SystemNetwork(), seed=4, outgoing=leak, incoming=leak)
     async with await liferaft.aserve(
@@ -197,7 +197,7 @@ def silent_address() -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_does_not_wait_for_a_machine_that_is_gone(package: Path) -> None:
+async def test_the_client_skips_an_unresponsive_address(package: Path) -> None:
     async with await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0", name="things") as host:
         with silent_address() as silent:
             addresses = f"{silent},{host.address}"
@@ -206,7 +206,7 @@ async def test_it_does_not_wait_for_a_machine_that_is_gone(package: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_does_not_leave_a_host_that_a_large_call_is_on_its_way_to(package: Path) -> None:
+async def test_the_client_stays_connected_while_it_sends_a_large_call(package: Path) -> None:
     slow = Leak(bytes_per_second=1_000_000)
     network = LeakyNetwork(SystemNetwork(), seed=4, incoming=slow)
     async with await liferaft.aserve(
@@ -217,7 +217,7 @@ async def test_it_does_not_leave_a_host_that_a_large_call_is_on_its_way_to(packa
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_keeps_a_host_that_it_did_not_ask_for_a_while(package: Path) -> None:
+async def test_the_client_keeps_an_idle_connection(package: Path) -> None:
     async with (
         await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0", name="things") as first,
         await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0", name="things") as second,
@@ -228,7 +228,7 @@ async def test_it_keeps_a_host_that_it_did_not_ask_for_a_while(package: Path) ->
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_begins_a_new_session_when_the_host_has_forgotten_its_own(package: Path) -> None:
+async def test_the_client_opens_a_new_session_after_its_session_expired(package: Path) -> None:
     async def forget(call: Invocation, proceed: Proceed) -> object:
         if call.method == "total":
             asyncio.get_running_loop().call_later(0.1, sessions.clear)
@@ -243,7 +243,9 @@ async def test_it_begins_a_new_session_when_the_host_has_forgotten_its_own(packa
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_leaves_a_host_that_is_drained_and_takes_its_answers_along(package: Path) -> None:
+async def test_the_client_gets_its_pending_replies_and_leaves_a_draining_server(
+    package: Path,
+) -> None:
     is_called = asyncio.Event()
 
     async def tell(call: Invocation, proceed: Proceed) -> object:
@@ -271,7 +273,9 @@ async def test_it_leaves_a_host_that_is_drained_and_takes_its_answers_along(pack
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_it_shows_certificate_token_and_metadata(package: Path, tmp_path: Path) -> None:
+async def test_the_client_sends_certificate_token_and_metadata(
+    package: Path, tmp_path: Path
+) -> None:
     make_authority(tmp_path, name="ours")
     for name in ("host", "caller"):
         issue_certificate(tmp_path, name, hosts=("127.0.0.1",), days=30)

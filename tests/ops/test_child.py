@@ -41,7 +41,7 @@ async def test_a_child_ends_its_work_when_its_input_ends() -> None:
     assert ("ready", ["finished"], 0) == (first, rest, await child.wait())
 
 
-async def test_a_child_that_does_not_listen_is_killed() -> None:
+async def test_a_child_that_ignores_the_stop_request_is_killed() -> None:
     child = await ChildProcess.start(DEAF)
     await child.read_line()
 
@@ -74,7 +74,7 @@ async def test_a_signal_does_not_lose_the_status_of_a_child_that_has_just_ended(
     assert set(statuses) <= {3, -signal.SIGKILL}
 
 
-async def test_what_a_child_says_on_stderr_is_appended_to_its_log(tmp_path: Path) -> None:
+async def test_the_stderr_of_a_child_is_appended_to_its_log(tmp_path: Path) -> None:
     log = tmp_path / "log"
     for word in ("one", "two"):
         child = await ChildProcess.start(

@@ -18,14 +18,14 @@ ACKNOWLEDGED_PER_ROUND = 60
 
 
 class AsyncTodo(Protocol):
-    """The list as a client on the loop sees it."""
+    """The interface of the to-do list for async clients."""
 
     async def add(self, text: str, *, by: str = "") -> Item: ...
     async def items(self) -> list[Item]: ...
 
 
 class Writers:
-    """Add items until they are told to stop, and note what was acknowledged."""
+    """Clients that add items until they are stopped, and record the acknowledged ones."""
 
     def __init__(self, todo: AsyncTodo) -> None:
         self._todo = todo

@@ -22,7 +22,7 @@ async def connected_network() -> LeakyNetwork:
     return network
 
 
-async def test_a_new_leak_counts_for_what_the_process_sends() -> None:
+async def test_a_new_leak_applies_to_outgoing_frames() -> None:
     network = await connected_network()
     controller = ConnectionController(network)
     leak = Leak(loss=0.5, delay_max=0.2, duplicate=0.3, reorder=0.4, bytes_per_second=5.0)
@@ -31,7 +31,7 @@ async def test_a_new_leak_counts_for_what_the_process_sends() -> None:
     assert (leak, Leak()) == await leaks_after(controller, network)
 
 
-async def test_a_cut_counts_in_both_directions_and_is_undone() -> None:
+async def test_a_cut_applies_in_both_directions_and_can_be_healed() -> None:
     network = await connected_network()
     controller = ConnectionController(network)
     await controller.cut()
@@ -54,7 +54,7 @@ async def test_a_new_leak_does_not_heal_a_cut() -> None:
     assert [True, True] == [leak.is_cut for leak in await leaks_after(controller, network)]
 
 
-async def test_a_cut_from_one_peer_counts_for_the_connection_to_it_and_survives_a_new_leak() -> (
+async def test_a_cut_from_one_peer_applies_to_the_connection_to_it_and_survives_a_new_leak() -> (
     None
 ):
     network = await connected_network()
@@ -72,7 +72,7 @@ async def test_a_cut_from_one_peer_counts_for_the_connection_to_it_and_survives_
     ]
 
 
-async def test_all_connections_are_broken_by_a_reset_and_new_ones_may_come() -> None:
+async def test_a_reset_breaks_all_connections_and_allows_new_ones() -> None:
     network = await connected_network()
     (transport,) = network.transports
     await ConnectionController(network).reset()

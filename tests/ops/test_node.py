@@ -6,7 +6,7 @@ import time
 from liferaft.ops.node import new_event_loop
 
 
-def test_the_loop_reads_its_clock_anew_each_time() -> None:
+def test_the_loop_does_not_cache_its_clock() -> None:
     """The age of a lease or a state must not depend on when the loop iteration began."""
 
     async def passed() -> float:

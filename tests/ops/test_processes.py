@@ -53,7 +53,7 @@ def test_a_cluster_of_no_nodes_is_refused() -> None:
 
 
 class Changing:
-    """A node's admin, asked while the node ends, or is started anew."""
+    """An admin stub whose node stops or restarts during the request."""
 
     def __init__(self, error: LiferaftError) -> None:
         self._error = error
@@ -67,7 +67,7 @@ class Changing:
     [OutcomeUnknown("the host restarted"), RemoteError("StubClosed", "node n1 is not running")],
     ids=["restarted", "stopping"],
 )
-async def test_a_node_that_comes_or_goes_while_it_is_asked_has_no_status(
+async def test_a_node_that_stops_or_restarts_during_the_request_has_no_status(
     monkeypatch: pytest.MonkeyPatch, error: LiferaftError
 ) -> None:
     cluster = LocalCluster(1, objects=[TODO])
@@ -78,7 +78,7 @@ async def test_a_node_that_comes_or_goes_while_it_is_asked_has_no_status(
 
 
 @pytest.mark.processes
-async def test_a_cluster_elects_kills_pauses_cuts_and_leaves_nothing() -> None:
+async def test_a_local_cluster_can_kill_pause_and_isolate_nodes_and_cleans_up() -> None:
     async with LocalCluster(3, objects=[TODO]) as cluster:
         scratch = cluster.directory
         first = await cluster.wait_leader()
@@ -108,7 +108,7 @@ async def wait_other_leader(cluster: LocalCluster, *, than: str) -> NodeStatus:
 
 
 @pytest.mark.processes
-async def test_a_leader_that_is_stopped_lets_another_lead_first() -> None:
+async def test_a_leader_transfers_leadership_before_it_stops() -> None:
     """When the old leader has ended, another node already leads and knows it."""
     async with LocalCluster(3, objects=[TODO], options=("--profile", "wan")) as cluster:
         leader = (await cluster.wait_leader()).node_id
@@ -120,7 +120,7 @@ async def test_a_leader_that_is_stopped_lets_another_lead_first() -> None:
 
 
 @pytest.mark.processes
-async def test_without_a_majority_nobody_leads() -> None:
+async def test_there_is_no_leader_without_a_majority() -> None:
     async with LocalCluster(3, objects=[TODO]) as cluster:
         await cluster.wait_leader()
         await cluster.kill("n1", "n2")
@@ -130,7 +130,7 @@ async def test_without_a_majority_nobody_leads() -> None:
 
 
 @pytest.mark.processes
-async def test_the_logs_are_there_after_an_error_and_after_nothing_else(tmp_path: Path) -> None:
+async def test_log_files_are_kept_only_after_an_error(tmp_path: Path) -> None:
     clusters = [LocalCluster(1, objects=[TODO]) for _ in range(3)]
     async with clusters[0]:
         pass
@@ -147,7 +147,7 @@ async def test_the_logs_are_there_after_an_error_and_after_nothing_else(tmp_path
 
 
 @pytest.mark.processes
-async def test_a_node_that_cannot_start_is_reported_with_its_last_words(tmp_path: Path) -> None:
+async def test_a_node_that_cannot_start_is_reported_with_its_last_log_line(tmp_path: Path) -> None:
     words = r"node n1 did not start: liferaft: .*'no_such_module'"
 
     with pytest.raises(NodeDidNotStart, match=words):

@@ -73,7 +73,7 @@ async def connected(
         Conditions(bytes_per_second=50e6),
     ],
 )
-async def test_bytes_pass_whole_and_in_order_and_so_does_their_end(conditions: Conditions) -> None:
+async def test_bytes_and_end_of_stream_are_forwarded_in_order(conditions: Conditions) -> None:
     sent = b"".join(hashlib.sha256(b"%d" % n).hexdigest().encode() for n in range(60_000))
     async with proxied(conditions) as proxy, connected(proxy) as (reader, writer):
 
@@ -104,7 +104,7 @@ async def test_a_delay_holds_bytes_back_both_ways() -> None:
         assert loop.time() - began_at >= 0.1
 
 
-async def test_what_is_cut_is_held_until_it_is_healed() -> None:
+async def test_bytes_are_held_during_a_cut_and_delivered_after_it() -> None:
     async with proxied(Conditions(is_cut_up=True)) as proxy, connected(proxy) as (reader, writer):
         writer.write(b"hello")
         answer = asyncio.ensure_future(reader.readexactly(5))
@@ -125,7 +125,7 @@ async def test_what_is_cut_is_held_until_it_is_healed() -> None:
         assert b"AGAIN" == await answer
 
 
-async def test_a_reset_is_seen_as_one_and_new_connections_work() -> None:
+async def test_the_client_sees_a_reset_and_can_reconnect() -> None:
     async with proxied() as proxy:
         async with connected(proxy) as (reader, writer):
             writer.write(b"hello")
@@ -138,7 +138,7 @@ async def test_a_reset_is_seen_as_one_and_new_connections_work() -> None:
             assert b"HELLO" == await reader.readexactly(5)
 
 
-async def test_it_is_stopped_with_connections_open_and_says_nothing_of_it() -> None:
+async def test_the_proxy_stops_silently_with_open_connections() -> None:
     told: list[dict[str, object]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
     async with shouting_server() as target, ByteProxy(ANY, parse_address(target)) as proxy:
@@ -153,7 +153,7 @@ async def test_it_is_stopped_with_connections_open_and_says_nothing_of_it() -> N
     assert [] == told
 
 
-async def test_it_is_stopped_while_it_connects_and_lets_go_of_who_waits(
+async def test_stopping_the_proxy_while_it_connects_disconnects_the_waiting_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     connecting = asyncio.Event()
@@ -172,7 +172,7 @@ async def test_it_is_stopped_while_it_connects_and_lets_go_of_who_waits(
 
 
 @pytest.mark.parametrize("turns", range(5))
-async def test_who_is_accepted_as_it_is_stopped_is_let_go(turns: int) -> None:
+async def test_a_connection_accepted_during_shutdown_is_closed(turns: int) -> None:
     async with shouting_server() as target:
         proxy = await ByteProxy(ANY, parse_address(target)).start()
         with contextlib.closing(socket.socket()) as client:
@@ -194,7 +194,7 @@ async def test_new_connections_may_be_refused() -> None:
         assert (0, 1) == (proxy.status().connections_made, proxy.status().connections_refused)
 
 
-async def test_a_target_that_is_not_there_looks_like_one() -> None:
+async def test_the_client_notices_an_unreachable_target() -> None:
     async with (
         ByteProxy(ANY, parse_address("127.0.0.1:1")) as proxy,
         connected(proxy) as (reader, _),
@@ -203,7 +203,7 @@ async def test_a_target_that_is_not_there_looks_like_one() -> None:
             await reader.readexactly(1)
 
 
-async def test_a_reader_that_takes_nothing_holds_the_sender_and_memory_stays_bounded() -> None:
+async def test_a_stalled_reader_blocks_the_sender_and_memory_stays_bounded() -> None:
     sent = b"x" * (64 * 1024 * 1024)
     async with proxied(Conditions(is_cut_up=True)) as proxy, connected(proxy) as (_, writer):
         writer.write(sent)
@@ -228,14 +228,14 @@ async def test_a_pause_is_drawn_from_the_seed_alone() -> None:
         assert first == connection._pipes[0]._random.random()
 
 
-async def test_where_it_cannot_listen_it_says_so() -> None:
+async def test_the_proxy_reports_an_address_on_which_it_cannot_listen() -> None:
     async with proxied() as proxy:
         with pytest.raises(AddressError, match="cannot listen on"):
             await ByteProxy(proxy.address, ANY).start()
 
 
 @pytest.mark.parametrize("value", [-1.0, math.nan, math.inf])
-def test_conditions_that_make_no_sense_are_refused(value: float) -> None:
+def test_invalid_conditions_are_refused(value: float) -> None:
     for make in (
         partial(Conditions, delay=value),
         partial(Conditions, jitter=value),
@@ -245,7 +245,7 @@ def test_conditions_that_make_no_sense_are_refused(value: float) -> None:
             make()
 
 
-async def test_it_is_controlled_over_rpc_while_it_runs() -> None:
+async def test_a_running_proxy_is_controlled_over_rpc() -> None:
     async with (
         proxied() as proxy,
         await liferaft.aserve(ByteProxyControl(proxy), ProxyControl, "127.0.0.1:0") as host,
@@ -299,7 +299,7 @@ async def test_frames_are_lost_and_repeated_and_each_call_is_executed_once() -> 
     assert statistics.incoming.duplicated > 0
 
 
-async def test_a_proxy_of_frames_is_controlled_too() -> None:
+async def test_a_frame_proxy_is_controlled_over_rpc() -> None:
     async with (
         await liferaft.aserve(CountingObject(), Counting, "127.0.0.1:0") as host,
         FrameProxy(ANY, parse_address(host.address)) as proxy,
@@ -320,7 +320,7 @@ async def test_a_proxy_of_frames_is_controlled_too() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_a_proxy_of_frames_is_stopped_while_it_connects_and_lets_go_of_who_waits(
+async def test_stopping_a_frame_proxy_while_it_connects_disconnects_the_waiting_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     connecting = asyncio.Event()

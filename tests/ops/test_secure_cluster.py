@@ -81,7 +81,7 @@ async def cluster(secrets: Secrets) -> AsyncIterator[str]:
         await asyncio.gather(*nodes)
 
 
-async def test_a_cluster_talks_tls_and_takes_tokens(tmp_path: Path) -> None:
+async def test_a_cluster_uses_tls_and_tokens(tmp_path: Path) -> None:
     secrets = Secrets(tmp_path)
     async with cluster(secrets) as addresses:
         mine = secrets.tls("client")

@@ -37,7 +37,7 @@ def problems_when_n3_has(*items: Item) -> tuple[str, ...]:
     return find_problems(WITNESS, views, NODES)
 
 
-def test_a_cluster_that_kept_its_promise_has_no_problem() -> None:
+def test_a_correct_cluster_has_no_problems() -> None:
     assert () == problems_when_n3_has(MILK, BREAD)
 
 
@@ -88,7 +88,7 @@ def test_an_item_without_an_answer_may_be_there_once() -> None:
         "completed by another",
     ],
 )
-def test_a_broken_promise_is_found(items: tuple[Item, ...], sentence: str) -> None:
+def test_a_violation_is_detected(items: tuple[Item, ...], sentence: str) -> None:
     assert sentence in problems_when_n3_has(*items)
 
 
@@ -111,7 +111,7 @@ def test_a_node_that_does_not_answer_is_found() -> None:
     assert ("n2 could not be asked for the state",) == find_problems(WITNESS, views, NODES)
 
 
-def test_a_run_in_which_nothing_was_acknowledged_proves_nothing() -> None:
+def test_a_run_in_which_nothing_was_acknowledged_does_not_pass() -> None:
     nothing = Witness(added={}, unknown=(), completed=())
     views = [view(node) for node in NODES]
 
@@ -167,14 +167,14 @@ DONE = NodeStatus(
 )
 
 
-def test_nodes_that_applied_all_that_any_log_holds_have_caught_up() -> None:
+def test_nodes_that_applied_the_longest_log_have_caught_up() -> None:
     assert have_caught_up([DONE, DONE, DONE], 3)
 
 
 @pytest.mark.parametrize("late", [{"applied_index": 8}, {"last_index": 10}])
-def test_a_node_that_has_more_to_apply_has_not(late: dict[str, int]) -> None:
+def test_a_node_with_unapplied_entries_has_not_caught_up(late: dict[str, int]) -> None:
     assert not have_caught_up([DONE, DONE, msgspec.structs.replace(DONE, **late)], 3)
 
 
-def test_a_node_that_is_silent_has_not() -> None:
+def test_a_node_that_does_not_answer_has_not_caught_up() -> None:
     assert not have_caught_up([DONE, DONE], 3)

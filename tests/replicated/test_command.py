@@ -32,7 +32,7 @@ def test_a_packed_command_can_be_unpacked(  # noqa: PLR0917 - one for each field
     assert Command(CommandKind.CALL, session, wall_now, reading, seed, code, frame) == unpack(data)
 
 
-def test_the_client_s_frame_is_the_very_end_of_the_entry() -> None:
+def test_the_client_frame_is_the_last_part_of_the_entry() -> None:
     data = pack(
         CommandKind.CALL, session=b"s" * 16, wall_now=1.0, reading=3, seed=2, frame=b"the frame"
     )

@@ -15,7 +15,7 @@ from liferaft.replicated.determinism import (
 )
 
 
-def test_a_command_s_time_is_the_log_s() -> None:
+def test_a_command_gets_its_time_from_the_log() -> None:
     with CommandContext(wall_now=12.5, log_time=7.5, seed=1):
         seen = now(), monotonic()
 
@@ -46,7 +46,7 @@ def test_a_drawn_uuid_is_a_valid_version_4() -> None:
     assert (4, "specified in RFC 4122") == (drawn.version, drawn.variant)
 
 
-def test_a_wall_clock_at_zero_is_still_the_log_s() -> None:
+def test_a_wall_clock_of_zero_from_the_log_is_used() -> None:
     with CommandContext(wall_now=0.0, log_time=7.5, seed=1):
         assert 0.0 == now()
 
@@ -60,14 +60,14 @@ def test_outside_of_a_command_time_and_random_numbers_come_from_the_machine() ->
     assert uuid4() != uuid4()
 
 
-def test_a_command_inside_a_command_gives_the_outer_one_back() -> None:
+def test_a_nested_command_context_restores_the_outer_one() -> None:
     with CommandContext(wall_now=1.0, log_time=7.5, seed=1):
         with CommandContext(wall_now=2.0, log_time=7.5, seed=1):
             assert 2.0 == now()
         assert 1.0 == now()
 
 
-def test_a_query_has_no_log_time_and_otherwise_the_node_s_own_clock_and_chance() -> None:
+def test_a_query_has_no_log_time_and_uses_the_local_clock_and_random_numbers() -> None:
     with QueryContext():
         before = time.time()
         assert before <= now() <= time.time()

@@ -37,7 +37,7 @@ async def running(node_count: int = 3) -> World:
     world = World(1, node_count, lambda: {"TodoList": TodoList()})
     for node_id in world.node_ids:
         await world.start(node_id)
-    while world.leader() is None:  # noqa: ASYNC110 - virtual time: looking costs nothing
+    while world.leader() is None:  # noqa: ASYNC110 - virtual time, so polling is free
         await asyncio.sleep(0.01)
     return world
 
@@ -124,7 +124,7 @@ async def test_a_declared_exception_reaches_the_client_as_itself() -> None:
 
 
 @simulated
-async def test_everything_is_there_after_all_nodes_lost_power_at_once() -> None:
+async def test_all_data_survives_a_simultaneous_power_loss_of_all_nodes() -> None:
     world = await running()
     connection, todo = client(world, "client", *world.node_ids)
     for number in range(20):
@@ -182,7 +182,7 @@ class Stranger:
 
 
 @simulated
-async def test_a_query_of_an_object_without_a_name_is_answered_and_ends_no_node() -> None:
+async def test_a_query_without_an_object_name_is_answered_and_crashes_no_node() -> None:
     """The fuzzer found this: a client of the only object does not have to name it."""
     world = await running(1)
     stranger = Stranger()
@@ -212,8 +212,8 @@ async def test_a_repeated_call_that_is_still_running_gets_working() -> None:
 
 
 @simulated
-async def test_a_copy_of_a_command_that_was_answered_is_not_refused_for_what_is_in_flight() -> None:
-    """The client would otherwise learn that nothing was executed."""
+async def test_a_duplicate_of_an_answered_command_gets_its_reply_even_at_the_call_limit() -> None:
+    """A refusal would wrongly tell the client that nothing was executed."""
     world = await running(1)
     stranger = Stranger()
     await stranger.bind(world, "n1")

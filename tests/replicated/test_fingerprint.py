@@ -111,7 +111,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> str:
         ("class Unused:\n    pass", "class Unused:\n    x = 1"),
     ],
 )
-def test_text_without_effect_does_not_count(
+def test_text_without_effect_does_not_change_the_fingerprint(
     tmp_path: Path, original: str, before: str, after: str
 ) -> None:
     assert before in SHOP
@@ -131,7 +131,7 @@ def test_text_without_effect_does_not_count(
         ("class Shop(Base)", "class Shop"),
     ],
 )
-def test_a_change_of_the_class_and_of_what_it_uses_counts(
+def test_a_change_of_the_class_or_its_dependencies_changes_the_fingerprint(
     tmp_path: Path, original: str, before: str, after: str
 ) -> None:
     assert before in SHOP
@@ -192,7 +192,7 @@ def test_an_indirect_change_counts(
     assert found[0] == found[1] != found[2]
 
 
-def test_names_and_classes_of_hosted_objects_count() -> None:
+def test_names_and_classes_of_served_objects_count() -> None:
     class Other:
         def method(self) -> int:
             return 1

@@ -10,7 +10,7 @@ from liferaft.recipes.todo import TodoList
 from liferaft.replicated.loader import load_objects
 
 
-def test_objects_are_made_under_the_names_given_or_their_classes_names() -> None:
+def test_objects_get_the_given_name_or_the_name_of_their_class() -> None:
     objects = load_objects(["Todo=liferaft.recipes.todo:TodoList", "liferaft.recipes.kv:KeyValue"])
 
     assert {"Todo": TodoList, "KeyValue": KeyValue} == {n: type(o) for n, o in objects.items()}
@@ -33,7 +33,7 @@ def test_objects_are_made_under_the_names_given_or_their_classes_names() -> None
         ),
     ],
 )
-def test_an_object_that_cannot_be_hosted_is_refused_with_the_reason(
+def test_an_object_that_cannot_be_served_is_refused_with_the_reason(
     specs: list[str], sentence: str
 ) -> None:
     with pytest.raises(ConfigurationError, match=sentence):

@@ -1,4 +1,4 @@
-"""Log time: what advances it, what does not, and that no wall clock and no pause ends a lease."""
+"""How log time advances. Neither a wrong wall clock nor a pause may end a lease."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ class Clocks:
         return liferaft.monotonic(), liferaft.now()
 
 
-# Adding up.
+# Accumulating log time.
 
 
 def test_time_is_added_within_a_term_only() -> None:
@@ -45,7 +45,7 @@ def test_a_reading_that_goes_back_neither_takes_time_away_nor_counts_it_twice() 
     assert 110 == log_time.now
 
 
-# Reading.
+# Reading the leader's clock.
 
 
 def test_a_leaders_clock_runs_with_the_clock_of_the_loop() -> None:
@@ -55,7 +55,7 @@ def test_a_leaders_clock_runs_with_the_clock_of_the_loop() -> None:
 
 
 def test_a_pause_counts_for_an_election_timeout_at_most() -> None:
-    """Also for the first command after it."""
+    """The limit also applies to the first command after the pause."""
     clock = LeaderClock(pause_max=0.3, now=1000.0)
     clock.read(1000.1)
 
@@ -140,7 +140,7 @@ def test_idle_time_counts_although_the_leader_dies() -> None:
 def test_a_cluster_that_needs_no_log_time_writes_no_time_entries() -> None:
     with SimulatedCluster(KeyValue, seed=3) as cluster:
         cluster.run(cluster.stub(KeyValue).put(b"k", b"v"))
-        cluster.sleep(10.0)  # the nodes write who they are into the log
+        cluster.sleep(10.0)  # the nodes write their identities to the log
         cores = cluster.world.cores()
         before = max(core.last_index for core in cores.values())
         cluster.sleep(60.0)

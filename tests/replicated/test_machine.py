@@ -87,7 +87,7 @@ def test_commands_run_in_the_order_of_the_log() -> None:
     assert ["one", "two"] == result_of(machine.apply(log.call(ALICE, 3, "lines")))
 
 
-def test_a_repeated_command_gets_the_first_one_s_answer_and_does_not_run_again() -> None:
+def test_a_repeated_command_gets_the_stored_reply_and_does_not_run_again() -> None:
     """Trap 41: the client sent the command to two leaders, so the log has it twice."""
     log = Log()
     machine = machine_after([log.opening(ALICE)])
@@ -131,7 +131,7 @@ def test_an_old_copy_of_an_acknowledged_call_does_not_run_again() -> None:
 
 
 def test_a_forgotten_session_gets_an_error_and_never_a_second_execution() -> None:
-    """Trap 42."""
+    """Trap 42: without its session, a command cannot be recognized as a duplicate."""
     log = Log()
     later = 100.0 + SESSION_IDLE_MAX + 1
     machine = machine_after(
@@ -160,7 +160,7 @@ def test_a_session_that_keeps_too_many_replies_is_refused_before_anything_runs()
     assert REPLIES_MAX == len(machine.objects["Book"].instance._lines)  # type: ignore[attr-defined] # it is a Book
 
 
-def test_a_declared_exception_is_the_command_s_result() -> None:
+def test_a_declared_exception_is_the_result_of_the_command() -> None:
     """Trap 47: the exception is stored, and a repeated call gets it."""
     log = Log()
     machine = machine_after([log.opening(ALICE)])
@@ -203,7 +203,7 @@ def test_a_call_with_wrong_arguments_gets_an_error_and_changes_nothing(
     assert failure.type_name.startswith(error)
 
 
-def test_an_unknown_object_is_answered() -> None:
+def test_a_call_of_an_unknown_object_gets_an_error() -> None:
     log = Log()
     machine = machine_after([log.opening(ALICE)])
 
@@ -316,7 +316,7 @@ def test_log_time_adds_up_within_a_term_and_nothing_across_terms() -> None:
     assert 5.0 == result_of(machine.apply(log.call(ALICE, 2, "age", clock=1.5)))
 
 
-def test_a_query_that_reads_log_time_is_told_where_it_may() -> None:
+def test_a_query_that_reads_log_time_gets_an_error_with_advice() -> None:
     machine = machine_after([Log().opening(ALICE)])
 
     answer = failure_of(
@@ -373,7 +373,7 @@ def test_a_class_whose_state_cannot_be_encoded_is_refused_at_once() -> None:
         ReplicatedMachine({"Locked": Locked()})
 
 
-def test_queries_are_those_that_are_marked() -> None:
+def test_only_marked_methods_are_queries() -> None:
     machine = ReplicatedMachine({"Book": Book()})
 
     assert frozenset({"lines"}) == machine.objects["Book"].queries

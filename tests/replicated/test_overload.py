@@ -66,7 +66,7 @@ class Greedy:
 
 async def latencies_beside(cluster: SimulatedCluster, greedy: Greedy) -> list[float]:
     """Return the response times of a client that makes one call at a time."""
-    del greedy  # it goes on meanwhile
+    del greedy  # it keeps running in the background
     loop = asyncio.get_running_loop()
     modest: AsyncKeyValue = cluster.stub(AsyncKeyValue)
     await asyncio.sleep(SETTLED)
@@ -91,7 +91,7 @@ def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
         latencies, done = cluster.run(story)
 
     assert max(latencies) < 2 * WAIT_MAX
-    assert done > GREEDY_CALLS  # what can be done is done
+    assert done > GREEDY_CALLS  # the cluster still makes progress
 
 
 def test_commands_are_refused_on_arrival() -> None:

@@ -55,7 +55,7 @@ def age(cluster: SimulatedCluster, node_id: str) -> float:
 
 
 @pytest.mark.parametrize("reads", [*LINEARIZABLE, *READ_ONLY[1:]], ids=str)
-def test_every_kind_reads_what_every_node_has(reads: Reads) -> None:
+def test_every_read_consistency_returns_a_fully_replicated_value(reads: Reads) -> None:
     with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
         settled(cluster)
 
@@ -63,7 +63,7 @@ def test_every_kind_reads_what_every_node_has(reads: Reads) -> None:
 
 
 @pytest.mark.parametrize("reads", READ_ONLY, ids=str)
-def test_a_stub_that_only_reads_is_refused_a_command_and_told_what_to_do(reads: Reads) -> None:
+def test_a_read_only_stub_refuses_a_command_with_advice(reads: Reads) -> None:
     with SimulatedCluster(KeyValue) as cluster:
         settled(cluster)
         store = cluster.stub(KeyValue, reads=reads)
@@ -73,7 +73,7 @@ def test_a_stub_that_only_reads_is_refused_a_command_and_told_what_to_do(reads: 
         assert b"old" == cluster.run(cluster.stub(KeyValue).get(b"k"))
 
 
-def test_by_the_lease_view_commands_are_executed_once_as_always() -> None:
+def test_commands_through_the_lease_view_are_executed_once() -> None:
     """The reply is lost with the leader. The log does not depend on the view."""
     with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
         leader, _, _ = settled(cluster)
@@ -100,7 +100,7 @@ def test_a_follower_answers_clients_that_reach_no_one_else() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_follower_s_answer_has_every_acknowledged_write(seed: int) -> None:
+def test_a_follower_read_includes_every_acknowledged_write(seed: int) -> None:
     """The entries reach it late: it waits until it has applied the confirmed index."""
     with SimulatedCluster(KeyValue, seed=seed) as cluster:
         leader, first, _ = settled(cluster)
@@ -169,7 +169,7 @@ def test_a_disconnected_node_answers_stale_reads() -> None:
 # A maximum age.
 
 
-def test_a_node_that_has_just_asked_answers_within_the_bound_without_asking() -> None:
+def test_a_recently_confirmed_node_answers_without_asking_the_leader() -> None:
     with SimulatedCluster(KeyValue) as cluster:
         leader, first, second = settled(cluster)
         store = cluster.stub(KeyValue, reads=Within(1.0), nodes=[first])
@@ -249,7 +249,7 @@ def test_a_bound_is_a_positive_number() -> None:
 # Names.
 
 
-def test_an_object_whose_name_is_a_view_s_is_refused() -> None:
+def test_an_object_with_the_name_of_a_view_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="'Store@stale' cannot be an object's name"):
         ReplicatedMachine({"Store@stale": KeyValue()})
 
@@ -344,7 +344,7 @@ async def test_only_follower_reads_wait_for_a_leader(view: View) -> None:
     assert (view is View.FOLLOWER) == driver.has_waited
 
 
-def test_a_view_asks_for_the_roles_that_the_object_asks_for() -> None:
+def test_a_view_requires_the_same_roles_as_its_object() -> None:
     outcome = dispatched(View.STALE, Asked(age=0.0), Arrived("look", roles=frozenset()))
 
     assert PermissionDenied is outcome
@@ -390,7 +390,7 @@ def test_a_read_is_repeated_at_the_new_leader() -> None:
     assert request.outcome is None
 
 
-def test_a_read_at_a_node_without_a_leader_is_sent_elsewhere() -> None:
+def test_a_read_at_a_node_without_a_leader_is_redirected() -> None:
     driver, request = Asked(age=9.0), Arrived("look")
     dispatched(View.FOLLOWER, driver, request)
     driver.reads[0].rejected(None)
@@ -398,7 +398,7 @@ def test_a_read_at_a_node_without_a_leader_is_sent_elsewhere() -> None:
     assert frames.Redirect(1, None) == request.outcome
 
 
-def test_a_node_counts_what_it_read_and_says_how_old_its_state_is() -> None:
+def test_a_node_reports_its_read_count_and_the_age_of_its_state() -> None:
     kinds: tuple[Reads, ...] = ("linearizable", "lease", "follower", Within(5.0), "stale")
     with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
         leader, other, silent = settled(cluster)

@@ -256,7 +256,7 @@ def test_a_reply_is_never_older_than_the_requested_maximum(seed: int) -> None:
     assert [] == beyond(clients, BOUND / min(rates))
 
 
-def test_bounded_reads_are_old_within_their_bound_and_stale_ones_beyond() -> None:
+def test_bounded_reads_lag_within_their_bound_and_stale_reads_beyond_it() -> None:
     """This shows that the test above can fail."""
     bounded = [disturbed(seed, Within(BOUND), (1.0, 1.0, 1.0), cell=Mark) for seed in range(3)]
     stale = [disturbed(seed, "stale", (1.0, 1.0, 1.0), cell=Mark) for seed in range(3)]

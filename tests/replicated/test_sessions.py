@@ -15,7 +15,7 @@ def test_an_acknowledged_reply_is_forgotten_and_others_are_kept() -> None:
     assert {3: b"c"} == session.replies
 
 
-def test_an_old_acknowledgement_takes_nothing_back() -> None:
+def test_an_outdated_acknowledgement_is_ignored() -> None:
     session = Session(last_active=0.0, acked_below=5)
 
     session.acknowledge(3)

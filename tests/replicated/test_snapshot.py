@@ -160,7 +160,7 @@ def test_a_prepared_snapshot_is_made_on_another_thread_while_commands_run() -> N
     assert written(Log()).digest() == machine.digest()
 
 
-def test_chunks_are_made_as_they_are_asked_for() -> None:
+def test_chunks_are_produced_lazily() -> None:
     machine = written(Log())
     chunks = machine.snapshot()
     next(chunks)
@@ -186,7 +186,7 @@ def test_a_command_during_a_snapshot_is_an_error() -> None:
 def test_a_failed_snapshot_harms_nothing() -> None:
     log = Log()
     machine = written(log)
-    machine.objects["Book"].instance.late = object()  # type: ignore[attr-defined] # what spoils it
+    machine.objects["Book"].instance.late = object()  # type: ignore[attr-defined] # invalid on purpose
     with pytest.raises(ConfigurationError, match=r"Book\.late was added after"):
         list(machine.snapshot())
 
@@ -207,7 +207,7 @@ def test_a_prepared_snapshot_is_installed_once_and_where_it_was_prepared() -> No
         other.install(machine.prepare(snapshot))
 
 
-def test_the_state_never_goes_back() -> None:
+def test_an_older_snapshot_is_not_installed() -> None:
     log = Log()
     machine = written(log)
     snapshot = list(machine.snapshot())
@@ -228,7 +228,7 @@ def test_the_same_index_may_be_installed_again() -> None:
     assert before == machine.digest()
 
 
-def test_an_object_that_is_not_hosted_is_named() -> None:
+def test_an_object_that_is_not_served_is_named() -> None:
     snapshot = list(written(Log()).snapshot())
     machine = ReplicatedMachine({"Book": Book()})
 
@@ -236,7 +236,7 @@ def test_an_object_that_is_not_hosted_is_named() -> None:
         machine.prepare(snapshot)
 
 
-def test_an_object_that_the_snapshot_does_not_know_is_in_its_first_state() -> None:
+def test_an_object_that_is_missing_from_the_snapshot_gets_its_initial_state() -> None:
     """On the other node, nothing had been done to it; changes on this node are replaced."""
     log, other_log = Log(), Log()
     book_only = ReplicatedMachine({"Book": Book()})
@@ -289,7 +289,7 @@ def test_an_attribute_that_was_removed_stays_removed() -> None:
     assert {"one": 1} == vars(fresh)
 
 
-def test_an_attribute_that_the_class_got_since_has_its_first_value() -> None:
+def test_an_attribute_added_to_the_class_after_the_snapshot_has_its_initial_value() -> None:
     fresh = PlainWithMore()
     machine, other = ReplicatedMachine({"it": Plain()}), ReplicatedMachine({"it": fresh})
     fresh.more.append(2)
@@ -317,7 +317,7 @@ def test_an_object_without_any_attribute_has_its_place_in_the_snapshot() -> None
     assert vars(PlainWithMore()) == vars(filled)
 
 
-def test_objects_that_share_what_can_be_changed_are_refused_at_once() -> None:
+def test_objects_that_share_mutable_values_are_refused_at_once() -> None:
     plain, other = PlainWithMore(), PlainWithMore()
     other.more = plain.more
 
@@ -415,7 +415,7 @@ def test_an_unknown_body_is_refused(place: int, body: bytes) -> None:
         new_machine().prepare(write_sections(sections))
 
 
-def test_a_piece_of_another_class_s_type_is_named() -> None:
+def test_a_piece_with_a_type_of_another_class_is_reported() -> None:
     sections = sections_of(written(Log()))
     sections[COUNT] = (SectionKind.PIECE, msgspec.msgpack.encode(("x", {})))
 
@@ -423,7 +423,7 @@ def test_a_piece_of_another_class_s_type_is_named() -> None:
         new_machine().prepare(write_sections(sections))
 
 
-def test_no_flipped_byte_and_no_cut_is_missed() -> None:
+def test_every_flipped_byte_and_truncation_is_detected() -> None:
     whole = b"".join(written(Log()).snapshot())
     machine = new_machine()
     before = machine.digest()

@@ -30,7 +30,7 @@ def test_chunks_may_end_anywhere(size: int) -> None:
     assert SECTIONS == read(cut(WHOLE, size))
 
 
-def test_empty_chunks_say_nothing() -> None:
+def test_empty_chunks_are_ignored() -> None:
     assert SECTIONS == read([b"", WHOLE[:50], b"", b"", WHOLE[50:], b""])
 
 
@@ -51,7 +51,7 @@ def test_the_format_is_pinned() -> None:
 
 
 @pytest.mark.parametrize("bit", range(8))
-def test_no_flipped_bit_is_missed(bit: int) -> None:
+def test_every_flipped_bit_is_detected(bit: int) -> None:
     for position in range(len(WHOLE)):
         damaged = bytearray(WHOLE)
         damaged[position] ^= 1 << bit
@@ -60,13 +60,13 @@ def test_no_flipped_bit_is_missed(bit: int) -> None:
             read([bytes(damaged)])
 
 
-def test_no_cut_is_missed() -> None:
+def test_every_truncation_is_detected() -> None:
     for stop in range(len(WHOLE)):
         with pytest.raises(DamagedSnapshot, match=f"ends at byte {stop}, in the middle"):
             read([WHOLE[:stop]])
 
 
-def test_more_than_the_snapshot_is_refused() -> None:
+def test_trailing_bytes_are_refused() -> None:
     with pytest.raises(DamagedSnapshot, match="unexpected bytes after the snapshot"):
         read([WHOLE, b"\0"])
 
@@ -80,8 +80,8 @@ def sections_of(snapshot: list[tuple[SectionKind, bytes]]) -> list[bytes]:
 @pytest.mark.parametrize(
     "order", [(0, 2, 3, 4, 5), (0, 1, 3, 4, 5), (0, 1, 2, 2, 3, 4, 5), (0, 1, 3, 2, 4, 5), (0, 5)]
 )
-def test_a_section_is_bound_to_its_place(order: tuple[int, ...]) -> None:
-    """Each section is intact, and even an empty one is missed."""
+def test_reordered_or_missing_sections_are_detected(order: tuple[int, ...]) -> None:
+    """Each remaining section is intact. Even a missing empty section is detected."""
     sections = sections_of(SECTIONS)
 
     with pytest.raises(DamagedSnapshot, match="damage in a section's header"):
@@ -114,7 +114,7 @@ def test_other_bytes_are_refused(data: bytes) -> None:
 
 
 def test_an_unknown_kind_is_refused() -> None:
-    written = b"".join(write_sections([(99, b"")]))  # type: ignore[list-item] # this is what is tried
+    written = b"".join(write_sections([(99, b"")]))  # type: ignore[list-item] # on purpose
 
     with pytest.raises(DamagedSnapshot, match="unknown kind 99"):
         read([written])

@@ -1,7 +1,7 @@
-"""A key-value service of a course's lab: real nodes and real clients in the simulator.
+"""The key-value service of the course labs, with real nodes and clients in the simulator.
 
-Everything is the code that ships but for clock, network and disks. Each call that a client makes is
-written down, and the whole history judged by the linearizability checker.
+Only the clock, the network and the disks are simulated. Each call is recorded, and the history is
+checked for linearizability.
 """
 
 import asyncio
@@ -26,26 +26,25 @@ from liferaft.sim.world import DATA, Settings
 from liferaft.testing.simulated import SimulatedCluster
 
 PATIENCE: Final = 60.0
-"""Virtual seconds: a clerk asks until it is answered."""
+"""The timeout in virtual seconds; long enough that a client retries until it gets a reply."""
 
 OVERLOAD_PAUSE: Final = 0.1
 
 UNRELIABLE: Final = Conditions(loss=0.1, delay_min=0.0, delay_max=0.026)
 THINKING: Final = 0.04
-"""Virtual seconds at most between two calls of a client."""
+"""The maximum pause between two calls of a client, in virtual seconds."""
 
 LOG_LIMIT: Final = 1000
 """Bytes of log after which a node takes a snapshot."""
 
 LOG_BYTES_MAX: Final = 8 * LOG_LIMIT
-"""No log may ever hold more behind its snapshot."""
+"""The maximum size of a log after its snapshot."""
 
 SEGMENT_BYTES: Final = 4096
-"""The smallest files of a log: it is dropped in whole ones."""
+"""The smallest segment size, because compaction drops only whole segments."""
 
 SEGMENTS_MAX: Final = 4
-"""The older of two snapshots needs the log behind it, too; and a power cut brings back what was
-just removed."""
+"""The older snapshot keeps its segments too, and a power cut can undo a recent deletion."""
 
 SNAPSHOTTING: Final = Settings(
     raft=RaftConfig(keep_entries=1),
@@ -54,11 +53,11 @@ SNAPSHOTTING: Final = Settings(
 )
 
 WATCH_INTERVAL: Final = 0.05
-"""Virtual seconds between two looks at the logs."""
+"""Virtual seconds between two checks of the log sizes."""
 
 
 class Store:
-    """Texts by their keys."""
+    """A store of texts by key."""
 
     def __init__(self) -> None:
         self._texts: dict[str, str] = {}
@@ -134,7 +133,7 @@ class Clerk:
 
 
 class KvLab:
-    """The service, and what the tests of a lab do with it."""
+    """The service, with the operations that the lab tests use."""
 
     def __init__(self, cluster: SimulatedCluster, weather: Conditions) -> None:
         self.cluster: Final = cluster
@@ -144,7 +143,7 @@ class KvLab:
         self._clerks = 0
 
     def clerk(self) -> Clerk:
-        """Return another client; its host has its name."""
+        """Return a new client on a machine of the same name."""
         self._clerks += 1
         stub = self.cluster.stub(AsyncStore, "Store", timeout=PATIENCE)
         return Clerk(self, f"client-{self._clerks}", stub)
@@ -152,7 +151,7 @@ class KvLab:
     # Snapshots.
 
     def log_bytes(self, node_id: NodeId) -> int:
-        """Return the size of a node's log behind its snapshot."""
+        """Return the size of a node's log after its snapshot."""
         core, applied = self.cluster.world.cores()[node_id], self.cluster.world.safety.applied
         snapshot = core.state.snapshot
         held = applied[snapshot.index if snapshot else 0 : core.last_index]

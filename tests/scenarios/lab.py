@@ -1,4 +1,4 @@
-"""Servers of a course's lab: a cluster of cores on a network in virtual time, from a seed.
+"""A cluster of Raft cores for the course labs, on a seeded network in virtual time.
 
 The cluster is that of the core's own tests, so Raft's safety properties are checked after every
 step. The lab adds delays and loss of messages, slow disks, disconnected servers, crashes and
@@ -27,20 +27,20 @@ from tests.raft.harness import Cluster
 
 REPLIES = (AppendEntriesReply, InstallSnapshotReply, ReadIndexReply, RequestVoteReply)
 AGREE_SECONDS = 10.0
-"""Within so long a command must be committed where it is expected."""
+"""Seconds within which the expected servers must commit a command."""
 AGAIN_SECONDS = 2.0
-"""After so long without agreement a command is proposed once more."""
+"""Seconds after which an uncommitted command is proposed again."""
 ELECTION_SECONDS = 1.0
-"""The labs take it that an election is over by then."""
+"""Seconds that the labs allow for an election."""
 
 
 class Weather(msgspec.Struct, frozen=True):
-    """What becomes of messages: probabilities from 0 to 1, delays in seconds, from and to."""
+    """Network conditions: probabilities from 0 to 1, and the range of delays in seconds."""
 
     loss: float = 0.0
     delay: tuple[float, float] = (0.0005, 0.0015)
     long_reordering: float = 0.0
-    """How many of the replies come very late."""
+    """The probability that a reply arrives very late."""
 
 
 FAIR = Weather()
@@ -49,7 +49,7 @@ LONG_DELAY = (0.2, 2.4)
 
 
 class Lab:
-    """The servers, and what the tests of a lab do with them."""
+    """The servers, with the operations that the lab tests use."""
 
     def __init__(
         self,
@@ -271,6 +271,6 @@ class Lab:
         assert all(each == applied[0] for each in applied)
 
     def log_bytes(self) -> int:
-        """Return the size of the largest log behind its snapshot."""
+        """Return the size of the largest log after its snapshot."""
         nodes = self.cluster.nodes.values()
         return max(len(msgspec.msgpack.encode(node.log[node.base :])) for node in nodes)

@@ -1,4 +1,4 @@
-"""CMU 14-736, lab 2: Raft over one's own library of remote objects; whole nodes in the simulator.
+"""CMU 14-736, lab 2: Raft on top of a remote-object library, with whole nodes in the simulator.
 
 Each test runs eight times, as the course runs it, with eight seeds. The scenarios of lab 1, remote
 objects over a lossy network, are in tests/rpc; tests/scenarios/README.md lists them.
@@ -15,7 +15,7 @@ from tests.scenarios.lab import ELECTION_SECONDS, Lab
 
 SEEDS = pytest.mark.parametrize("seed", range(8))
 TEN_HEARTBEATS_A_SECOND = RaftConfig(heartbeat_interval=0.1, election_timeout=0.6)
-"""As many as the lab's last limit allows; ours by default are twenty."""
+"""The highest heartbeat rate that the lab allows; liferaft's default is twenty per second."""
 
 
 async def wait_other_leader(lab: KvLab, old: NodeId) -> NodeId:
@@ -40,7 +40,7 @@ def clerk_of(lab: KvLab, *nodes: NodeId) -> Clerk:
 
 
 async def assert_waits(*calls: "asyncio.Future[None]") -> None:
-    """None of these calls is answered within two elections."""
+    """Check that none of these calls is answered within the time for two elections."""
     done, _ = await asyncio.wait(calls, timeout=2 * ELECTION_SECONDS)
     assert set() == done
 
@@ -166,9 +166,9 @@ def test_rejoin(seed: int) -> None:
 
 @SEEDS
 def test_backup(seed: int) -> None:
-    """Two leaders in turn have 25 commands that they cannot commit: put right quickly.
+    """Two successive leaders each hold 25 uncommitted commands; their logs are repaired quickly.
 
-    The commands are of clients that still wait, so they are carried out in the end, each once.
+    The clients of these commands keep retrying, so each command is finally executed once.
     """
     with kv_lab(5, seed=seed) as lab:
 
@@ -205,7 +205,7 @@ async def cut_off_with_work(lab: KvLab, leader: NodeId) -> "list[asyncio.Future[
 
 @SEEDS
 def test_count(seed: int) -> None:
-    """7 to 75 calls to elect, at most 200 for ten commands, at most 20 in an idle second."""
+    """An election takes 7 to 75 RPCs, ten commands at most 200, an idle second at most 20."""
     lab = Lab(3, seed=seed, config=TEN_HEARTBEATS_A_SECOND)
     leader = lab.leader()
     lab.run(ELECTION_SECONDS)

@@ -40,14 +40,14 @@ def beat(cluster: Cluster, count: int = 1, *, cut: tuple[NodeId, ...] = ()) -> N
 # Elections.
 
 
-def test_everyone_can_lead_in_turn() -> None:
+def test_every_node_can_lead_in_turn() -> None:
     cluster = Cluster(3)
     for name in "abcabc":
         cluster.elect(name)
         assert [name] == cluster.leaders
 
 
-def test_newer_logs_that_nobody_committed_are_overwritten() -> None:
+def test_uncommitted_entries_of_a_newer_term_are_overwritten() -> None:
     """Node c led term 2 and crashed with an uncommitted entry; a must win a later term."""
     voted = HardState(2, "c")
     cluster = Cluster(
@@ -94,7 +94,7 @@ def test_a_vote_is_given_from_any_state(role: str, *, is_prevote: bool) -> None:
     assert (term - 1 if is_prevote else term) == cluster["a"].current_term
 
 
-def test_what_a_deposed_leader_sent_changes_nothing() -> None:
+def test_messages_of_a_deposed_leader_are_ignored() -> None:
     """Nodes a, b and a led terms 1, 2 and 3; then an AppendEntries from b arrives."""
     cluster = Cluster(3)
     for name in "aba":
@@ -109,7 +109,7 @@ def test_what_a_deposed_leader_sent_changes_nothing() -> None:
     assert [b"x"] == cluster.nodes["c"].commands
 
 
-def test_of_two_candidates_the_one_who_is_heard_leads_and_the_other_follows() -> None:
+def test_of_two_candidates_the_one_with_a_majority_leads_and_the_other_follows() -> None:
     """Nodes a and c campaign but cannot reach each other; the loser does not disturb the leader."""
     cluster = Cluster(3)
     cluster.forget_leader()
@@ -128,7 +128,7 @@ def test_of_two_candidates_the_one_who_is_heard_leads_and_the_other_follows() ->
     assert 1 == cluster[leader[0]].current_term
 
 
-def test_the_own_vote_that_is_stored_after_the_election_was_lost_wins_nothing() -> None:
+def test_a_self_vote_that_is_stored_after_a_lost_election_is_ignored() -> None:
     cluster = Cluster(3)
     cluster.is_disk_fast = False
     cluster.time_out("a")
@@ -141,7 +141,7 @@ def test_the_own_vote_that_is_stored_after_the_election_was_lost_wins_nothing() 
     assert ("follower", "follower") == (lost, cluster["a"].role)
 
 
-def test_the_leaders_own_write_counts_for_nothing_when_another_term_has_begun() -> None:
+def test_a_write_of_the_leader_that_ends_in_a_later_term_is_ignored() -> None:
     """The write finishes after the leader has become a follower of b, and must commit nothing."""
     cluster = lead()
     cluster.is_disk_fast = False
@@ -172,7 +172,7 @@ def test_a_node_that_is_stuck_in_a_later_term_is_freed() -> None:
     assert [b"x"] == cluster.nodes["c"].commands
 
 
-def test_the_one_with_the_smaller_term_can_complete_an_election() -> None:
+def test_the_node_with_the_smaller_term_can_complete_an_election() -> None:
     """Node c missed term 2; after a crashes, b and c must agree on a term and a leader."""
     cluster = lead()
     beat(cluster, 2, cut=("c",))
@@ -204,7 +204,7 @@ FAST_REJECTIONS = [
 
 
 @pytest.mark.parametrize(("leader", "follower", "rejections"), FAST_REJECTIONS)
-def test_logs_that_differ_meet_after_a_rejection_or_two(
+def test_logs_that_differ_match_after_a_rejection_or_two(
     leader: list[int], follower: list[int], rejections: int
 ) -> None:
     """Nine pairs of logs that differ in different ways: both sides skip whole terms."""
@@ -226,7 +226,7 @@ def test_logs_that_differ_meet_after_a_rejection_or_two(
     assert rejections == len(rejected)
 
 
-def test_appends_that_arrive_in_the_wrong_order_are_all_there_in_the_end() -> None:
+def test_reordered_appends_are_all_stored_eventually() -> None:
     cluster = lead()
     for number in range(8):
         cluster.propose("a", b"%d" % number)
@@ -281,7 +281,7 @@ def test_a_snapshot_restores_whatever_configuration_it_was_taken_in(
 # Transfers.
 
 
-def test_leadership_goes_to_who_first_needs_a_snapshot() -> None:
+def test_leadership_can_be_transferred_to_a_node_that_needs_a_snapshot() -> None:
     cluster = lead(config=RaftConfig(keep_entries=1))
     for number in range(5):
         cluster.propose("a", b"%d" % number)
@@ -296,7 +296,7 @@ def test_leadership_goes_to_who_first_needs_a_snapshot() -> None:
     assert ["c"] == cluster.leaders
 
 
-def test_a_transfer_back_to_oneself_ends_the_one_under_way() -> None:
+def test_a_transfer_to_the_leader_itself_aborts_the_pending_transfer() -> None:
     """The leader accepts proposals again at once."""
     cluster = lead()
     cluster.crash("b")
@@ -311,7 +311,7 @@ def test_a_transfer_back_to_oneself_ends_the_one_under_way() -> None:
     assert isinstance(cluster.propose("a", b"x"), Accepted)
 
 
-def test_who_is_no_member_does_not_campaign_when_told_to() -> None:
+def test_a_removed_node_ignores_a_request_to_campaign() -> None:
     """The node learns of its removal before the transfer request arrives."""
     members = Configuration(voters=("b", "c"), retired=("a",))
     entry = Entry(1, 1, int(EntryKind.CONFIGURATION), msgspec.msgpack.encode(members))

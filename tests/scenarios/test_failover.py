@@ -36,11 +36,11 @@ def gap(seed: int, *, is_told: bool) -> float:
 
 
 @pytest.mark.parametrize("is_told", [True, False])
-def test_writes_go_on_as_soon_as_somebody_leads(is_told: bool) -> None:
-    """With the default times: a follower campaigns after 0.3 to 0.6 s of silence.
+def test_writes_resume_as_soon_as_a_leader_is_elected(is_told: bool) -> None:
+    """With the default timeouts, a follower campaigns after 0.3 to 0.6 s of silence.
 
-    Of two followers the first does so after 0.39 s in half of all cases, and a client that looks
-    for it finds it at once; where no connection is reset, because it asks the other nodes.
+    The median for the earlier of two followers is 0.39 s. The client finds the new leader at once.
+    If its connection was not reset, it does so by asking the other nodes.
     """
     gaps = sorted(gap(seed, is_told=is_told) for seed in range(SEEDS))
 
@@ -49,7 +49,7 @@ def test_writes_go_on_as_soon_as_somebody_leads(is_told: bool) -> None:
     assert sum(each > 0.65 for each in gaps) <= 1, f"votes are seldom split: {gaps}"
 
 
-def test_a_client_that_outlived_many_leaders_finds_the_next_as_fast() -> None:
+def test_failover_stays_fast_after_many_leader_changes() -> None:
     with SimulatedCluster(TodoList, seed=3) as cluster:
 
         async def scene() -> list[float]:
@@ -73,7 +73,7 @@ def test_a_client_that_outlived_many_leaders_finds_the_next_as_fast() -> None:
 
 
 def after_outage(seed: int) -> float:
-    """Return the seconds from the first leader after six seconds without one to the next write."""
+    """Return the delay between the election and the next write, after a six-second outage."""
     with SimulatedCluster(TodoList, size=5, seed=seed) as cluster:
 
         async def scene() -> float:
@@ -93,8 +93,8 @@ def after_outage(seed: int) -> float:
         return cluster.run(scene)
 
 
-def test_writes_go_on_at_once_when_a_majority_is_back_after_long() -> None:
-    """A node that knew of no leader for seconds is asked at once when it is named as one."""
+def test_writes_resume_at_once_when_a_majority_returns_after_a_long_outage() -> None:
+    """The client follows a redirect at once, even to a node that refused it for seconds."""
     waits = [after_outage(seed) for seed in range(25)]
 
     assert max(waits) < 0.1, waits

@@ -2,7 +2,7 @@
 
 Times are virtual. As in the course, there are three rounds of five seconds, but clients pause for
 about 20 ms between two calls. In part C a node takes a snapshot after 1,000 bytes of log, and no
-log may ever hold more than 8,000 bytes behind its snapshot.
+log may ever hold more than 8,000 bytes after its snapshot.
 """
 
 import asyncio
@@ -95,7 +95,7 @@ def test_unreliable() -> None:
 
 @pytest.mark.slow
 def test_many_clients_append_to_one_key() -> None:
-    """Unreliable: each append of five clients is there once, each client's in its order."""
+    """Despite lost frames, each append appears once, and in the order of its client."""
     with kv_lab(3, is_unreliable=True) as lab:
         clerks = [lab.clerk() for _ in range(5)]
 
@@ -117,7 +117,7 @@ def test_many_clients_append_to_one_key() -> None:
 
 @pytest.mark.slow
 def test_one_partition() -> None:
-    """Nothing is done in the minority within 1 s; all that waited is done 3 s after healing."""
+    """The minority completes no call; pending calls complete within 3 s after healing."""
     with kv_lab(5) as lab:
         cluster = lab.cluster
         leader = cluster.run(cluster.wait_leader)
@@ -256,7 +256,7 @@ def test_speed_with_snapshots() -> None:
     ("clients", "seconds"), [(1, ROUND_SECONDS), (20, 1.0)], ids=["one client", "many clients"]
 )
 def test_recover(clients: int, seconds: float) -> None:
-    """Recover, RecoverManyClients: all nodes lose power after each round; short ones for many."""
+    """The lab's Recover and RecoverManyClients: all nodes lose power after each round."""
     with kv_lab(5, takes_snapshots=True) as lab:
         lab.cluster.run(run_rounds(lab, clients=clients, crashes=True, seconds=seconds))
 
@@ -268,7 +268,7 @@ def test_recover(clients: int, seconds: float) -> None:
     ids=["unreliable", "recover", "concurrent partition"],
 )
 def test_unreliable_with_snapshots(*, crashes: bool, partitions: bool) -> None:
-    """Unreliable, UnreliableRecover, UnreliableRecoverConcurrentPartition."""
+    """The lab's Unreliable, UnreliableRecover and UnreliableRecoverConcurrentPartition."""
     with kv_lab(5, is_unreliable=True, takes_snapshots=True) as lab:
         rounds = run_rounds(lab, clients=5, crashes=crashes, partitions=partitions)
         lab.cluster.run(rounds)

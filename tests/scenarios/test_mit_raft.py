@@ -246,7 +246,7 @@ def test_backup() -> None:
 
 
 def test_count() -> None:
-    """Few calls: 1 to 30 to elect, (10 + 1 + 3) x 3 for ten commands, 60 in an idle second."""
+    """An election takes 1 to 30 RPCs, ten commands (10 + 1 + 3) x 3, an idle second at most 60."""
     lab = Lab(3)
     leader = lab.leader()
     assert 1 <= lab.calls <= 30

@@ -85,7 +85,7 @@ def test_persist_3() -> None:
 
 @pytest.mark.slow
 def test_figure_8() -> None:
-    """A thousand times a leader takes a command, and crashes, now and then before it commits it."""
+    """In a thousand rounds, a leader accepts a command and crashes, sometimes before the commit."""
     lab = Lab(5, disk_seconds=DISK_SECONDS)
     lab.one(on=1)
     down: list[NodeId] = []
@@ -105,14 +105,14 @@ def test_figure_8() -> None:
 
 
 def take_a_command(lab: Lab) -> NodeId | None:
-    """Propose a command to everyone; return the last who took it."""
+    """Propose a command to every server; return the last server that accepted it."""
     takers = [server for server in lab.servers if lab.propose(server, lab.command())]
     return takers[-1] if takers else None
 
 
 @pytest.mark.slow
 def test_unreliable_agree() -> None:
-    """49 times five commands at once, over a network that loses a tenth each way."""
+    """Runs 49 rounds of five concurrent commands, with 10 % message loss in each direction."""
     lab = Lab(5, weather=UNRELIABLE, disk_seconds=DISK_SECONDS)
     lab.one(on=1)
     for _ in range(49):
@@ -128,7 +128,7 @@ def test_unreliable_agree() -> None:
 
 @pytest.mark.slow
 def test_figure_8_unreliable() -> None:
-    """The same over a bad network, which from round 200 on holds two thirds of the replies up."""
+    """Figure 8 on a lossy network, which delays two thirds of the replies from round 200 on."""
     lab = Lab(5, weather=UNRELIABLE, disk_seconds=DISK_SECONDS)
     lab.one(on=1)
     for round_number in range(1000):
@@ -154,7 +154,7 @@ def test_figure_8_unreliable() -> None:
 def test_churn(weather: Weather) -> None:
     """Three clients, and 20 rounds of servers that are cut off, crash and return at random.
 
-    What a client saw committed stays: everyone has it at the end, in the order of the log.
+    At the end, every server has each acknowledged command, in log order.
     """
     lab = Lab(5, weather=weather, disk_seconds=DISK_SECONDS)
     seen: list[bytes] = []

@@ -27,14 +27,14 @@ def snapshotting_lab(*, size: int = 3, weather: Weather = FAIR, disk_seconds: fl
 
 
 def agree_a_while(lab: Lab, leader: NodeId, *, on: int) -> None:
-    """Commit enough for a few snapshots: some ten commands at once, and one to wait for."""
+    """Propose a batch of commands, and wait for one more, so that the servers take snapshots."""
     for _ in range(SNAPSHOT_EACH // 2 + lab.random.randrange(SNAPSHOT_EACH)):
         lab.propose(leader, lab.command())
     lab.one(on=on)
 
 
 def test_snapshot_basic() -> None:
-    """Snapshots of everyone, one after the other, and the log behind them."""
+    """Every server takes snapshots repeatedly and compacts its log."""
     lab = snapshotting_lab()
     lab.one(on=3)
     for _ in range(ROUNDS):

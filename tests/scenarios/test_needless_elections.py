@@ -53,8 +53,8 @@ def test_a_loaded_cluster_keeps_its_leader_while_frames_are_lost(profile: str) -
     assert count > SECONDS
 
 
-def test_a_cluster_that_loses_far_more_does_not() -> None:
-    """Or the others would prove nothing."""
+def test_a_cluster_with_much_higher_loss_changes_its_leader() -> None:
+    """This shows that the test above can fail."""
     terms, _ = terms_of("lan", 30.0, loss=0.7)
 
     assert terms > 0

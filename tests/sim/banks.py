@@ -1,4 +1,4 @@
-"""Banks that do not keep what they promise, each in its own way, and one workload that is wrong."""
+"""Banks with different bugs, and faulty workloads and invariants."""
 
 import random as random_module
 from typing import Any
@@ -8,7 +8,7 @@ from examples.bank.bank import Bank, InsufficientFunds
 
 
 class LossyBank(Bank):
-    """Takes before it looks: a refused transfer loses what the account had."""
+    """Withdraws before it checks the balance, so a refused transfer loses money."""
 
     @liferaft.raises(InsufficientFunds)
     def transfer(self, source: str, target: str, amount: int) -> None:
@@ -20,7 +20,7 @@ class LossyBank(Bank):
 
 
 class DreamingBank(Bank):
-    """Pays an interest that each replica dreams up on its own."""
+    """Pays interest that differs between the replicas."""
 
     def deposit(self, account: str, amount: int) -> int:
         return super().deposit(account, amount + random_module.randint(0, 1000))

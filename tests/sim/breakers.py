@@ -1,7 +1,7 @@
 """Patches that remove single checks from protocol and storage; the simulator must detect each.
 
 The patches are applied from here; the product has no hooks for them. `PROFILE` names the faults
-under which a patch is searched for, where the mixed faults would need many seeds.
+that reveal a patch quickly, if the default mix would need many seeds.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ def under(profile: str, *, load: float | None = None) -> Callable[[Breaker], Bre
     return note
 
 
-# Persist before you answer.
+# Persistence before replies.
 
 
 def answer_before_the_disk_has_it(patch: pytest.MonkeyPatch) -> None:
@@ -76,7 +76,7 @@ def answer_before_the_disk_has_it(patch: pytest.MonkeyPatch) -> None:
 
 @under("process")
 def send_before_the_mark(patch: pytest.MonkeyPatch) -> None:
-    """Trap 1, for votes and for entries."""
+    """Trap 1: votes and entries are acknowledged before they are on disk."""
 
     def broken(self: Driver, effect: Send) -> None:
         self._put(effect.message)
@@ -119,7 +119,7 @@ def leave_the_directory_unsynced(patch: pytest.MonkeyPatch) -> None:
     """Trap 36: after a crash a new segment may be missing, with all its records."""
 
     def broken(disk: Disk, directory: str) -> None:
-        """Trust the system."""
+        """Skip the sync."""
 
     patch.setattr(segment, "sync_directory", broken)
 
@@ -138,7 +138,7 @@ def try_a_failed_sync_again(patch: pytest.MonkeyPatch) -> None:
 
 
 class _Whatever:
-    """Equal to every checksum."""
+    """A checksum that compares equal to every other."""
 
     def __eq__(self, other: object) -> bool:
         return True
@@ -188,7 +188,7 @@ def forget_the_hard_state_at_a_start(patch: pytest.MonkeyPatch) -> None:
 
 
 def vote_for_whoever_asks(patch: pytest.MonkeyPatch) -> None:
-    """Trap 4: section 5.4.1."""
+    """Trap 4: a voter must refuse a candidate whose log is less up to date (section 5.4.1)."""
     patch.setattr(RaftLog, "is_behind", lambda *_: True)
 
 
@@ -273,10 +273,10 @@ def commit_up_to_the_own_last_entry(patch: pytest.MonkeyPatch) -> None:
 
 @under("process")
 def count_votes_of_an_earlier_campaign(patch: pytest.MonkeyPatch) -> None:
-    """Two candidates of one term may have had the same vote, in different terms.
+    """Count a vote from an earlier term, so that two candidates can win with the same voter.
 
-    It takes an answer that outlives a campaign and decides the next one: once in some 200 runs of
-    the whole stack, so it is for the cores alone.
+    This needs a delayed reply that decides the next election. That happens in about one of 200 runs
+    of whole clusters, so only tools/core_sim uses this patch.
     """
     gate = RaftCore._pass_term_gate
 
@@ -326,7 +326,7 @@ def commit_an_older_term_by_counting(patch: pytest.MonkeyPatch) -> None:
 def take_a_late_write_for_what_replaced_it(patch: pytest.MonkeyPatch) -> None:
     """Trap 17: a write of entries that were overwritten since then marks the new ones as stored.
 
-    The whole stack shows it in less than one of 150 runs, so only the simulation of the cores uses
+    Whole clusters show it in fewer than one of 150 runs, so only the simulation of the cores uses
     it.
     """
     truncate = RaftLog.truncate_from
@@ -342,7 +342,7 @@ def take_a_late_write_for_what_replaced_it(patch: pytest.MonkeyPatch) -> None:
 
 @under("network")
 def count_the_leaders_unwritten_entries(patch: pytest.MonkeyPatch) -> None:
-    """Trap 16: with its own copy in memory only, one crash of two loses a committed entry."""
+    """Trap 16: if the leader counts its unsynced copy, its crash can lose a committed entry."""
     advance = commitment.advance_commit_index
 
     def broken(state: RaftState, leader: Leader) -> None:
@@ -417,7 +417,7 @@ def read_before_the_no_op(patch: pytest.MonkeyPatch) -> None:
 
 
 def run_a_repeated_command_again(patch: pytest.MonkeyPatch) -> None:
-    """Trap 41."""
+    """Trap 41: a command that a client sends again must not be executed twice."""
     execute = ReplicatedMachine._execute_once
 
     def broken(self: ReplicatedMachine, command: Command, call: Call, session: Session) -> bytes:

@@ -35,10 +35,10 @@ def leave_the_log_as_it_was_behind_an_installed_snapshot(patch: pytest.MonkeyPat
 
 
 def name_a_snapshot_before_its_directory_is_synced(patch: pytest.MonkeyPatch) -> None:
-    """The log that it covers goes, and then so does its name."""
+    """A crash can then lose the snapshot file after the log that it covers was deleted."""
 
     def broken(disk: Disk, directory: str) -> None:
-        """Trust the system."""
+        """Skip the sync."""
 
     patch.setattr(store, "sync_directory", broken)
 

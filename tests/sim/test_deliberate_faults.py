@@ -1,4 +1,4 @@
-"""Each guard is taken out, and the simulator must see it, or its silence would prove nothing."""
+"""Removes each guard in turn, to show that the simulator detects the resulting bug."""
 
 import msgspec
 import pytest
@@ -14,7 +14,9 @@ SEEDS_MAX = 150
 
 @pytest.mark.slow
 @pytest.mark.parametrize("breaker", BREAKERS, ids=lambda breaker: breaker.__name__)
-def test_the_simulator_finds(breaker: Breaker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_simulator_detects_a_removed_guard(
+    breaker: Breaker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     breaker(monkeypatch)
     name = breaker.__name__
     options = SimulationOptions(profile=PROFILE.get(name, "mixed"))
@@ -25,7 +27,7 @@ def test_the_simulator_finds(breaker: Breaker, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("breaker", MEMBER_BREAKERS, ids=lambda breaker: breaker.__name__)
-def test_the_simulator_finds_with_an_operator(
+def test_the_simulator_detects_a_removed_membership_guard(
     breaker: Breaker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     breaker(monkeypatch)
@@ -34,7 +36,7 @@ def test_the_simulator_finds_with_an_operator(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("breaker", UPGRADE_BREAKERS, ids=lambda breaker: breaker.__name__)
-def test_the_simulator_finds_with_upgrades(
+def test_the_simulator_detects_a_removed_upgrade_guard(
     breaker: Breaker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     breaker(monkeypatch)
@@ -42,7 +44,7 @@ def test_the_simulator_finds_with_upgrades(
 
 
 def search(breaker: Breaker, options: SimulationOptions) -> None:
-    """Run seeds until one shows what was taken out; fails when none does."""
+    """Run seeds until one reveals the removed guard; fail if none does."""
     found = None
     for seed in range(SEEDS_MAX):
         try:
@@ -56,8 +58,8 @@ def search(breaker: Breaker, options: SimulationOptions) -> None:
 
 
 @pytest.mark.slow
-def test_the_same_seeds_find_nothing_in_what_ships() -> None:
-    """Or else a breaker's failure could be anybody's."""
+def test_the_same_seeds_pass_with_all_guards_in_place() -> None:
+    """Otherwise the failures above might have another cause than the removed guard."""
     for profile in sorted({"mixed", *PROFILE.values()}):
         for seed in range(3):
             simulate(seed, SimulationOptions(profile=profile))

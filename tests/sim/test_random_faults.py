@@ -17,7 +17,7 @@ from liferaft.sim.run import SimulationResult, simulate
 
 SEEDS = 300
 MARKED = 120
-"""How many of them must make every fault, and come by nearly every mark."""
+"""The number of seeds that together must inject every fault and hit nearly every coverage mark."""
 
 BATCH = 10
 
@@ -34,11 +34,13 @@ RARE = frozenset(
         "a client knows only removed nodes",
     }
 )
-"""Marks that take hundreds of seeds here, or thousands. The core fidelity has schedules for the
-first two; two need a session that the log forgot while its client still waits, those of
-snapshots a follower that gets the log while it fetches one, and the last two all voters that a node
-or a client knew to have gone before it came back: a client that asks others who leads learns of who
-has come, so that is one run in sixty, of those with many changes."""
+"""Coverage marks that need hundreds or thousands of seeds.
+
+tools/core_sim has schedules for the first two. The next two need a session that expires while its
+client still waits. The snapshot marks need a follower that receives the log while it fetches a
+snapshot. The last two need the removal of all voters that an absent node or client knows, which
+happens in one of sixty runs with many membership changes.
+"""
 
 
 def run(seed: int) -> SimulationResult:
@@ -48,7 +50,7 @@ def run(seed: int) -> SimulationResult:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(MARKED, SEEDS, BATCH))
-def test_a_cluster_keeps_its_promises_under_random_faults(first: int) -> None:
+def test_a_cluster_stays_correct_under_random_faults(first: int) -> None:
     results = [run(seed) for seed in range(first, first + BATCH)]
 
     assert all(result.outcomes["acknowledged"] > 0 for result in results)
@@ -56,7 +58,7 @@ def test_a_cluster_keeps_its_promises_under_random_faults(first: int) -> None:
 
 
 @pytest.mark.slow
-def test_every_kind_of_fault_is_made_and_nearly_every_mark_is_hit() -> None:
+def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
     """A run proves nothing about faults that never occur or branches that are never taken."""
     results = [run(seed) for seed in range(MARKED)]
     # A lost disk or an old copy is possible in few runs, in more of those that are about disks.
@@ -76,6 +78,6 @@ def test_every_kind_of_fault_is_made_and_nearly_every_mark_is_hit() -> None:
 
 
 @pytest.mark.slow
-def test_damage_hits_only_what_the_next_segment_vouches_for() -> None:
+def test_only_segments_whose_end_the_next_segment_confirms_are_damaged() -> None:
     """On a full disk the next segment may be empty; this seed once took it for a complete one."""
     simulate(9319, SimulationOptions(nodes=5))

@@ -31,7 +31,7 @@ def test_another_seed_gives_another_run() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_the_order_of_hashes_changes_nothing() -> None:
+def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     """Each process hashes strings differently, so this detects iteration over a set."""
     program = (
         "from liferaft.sim.options import SimulationOptions\n"
@@ -59,7 +59,7 @@ def test_a_cluster_without_faults_loses_nothing() -> None:
 
 
 class Crowded(BuiltinWorkload):
-    """Remembers how many steps of all clients were under way at a time, at most."""
+    """Records the maximum number of concurrent client steps."""
 
     most = 0
 
@@ -79,7 +79,7 @@ class Crowded(BuiltinWorkload):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("burst", "most"), [(0, 1), (1, 1), (7, 7)])
-def test_a_client_makes_so_many_calls_at_once(burst: int, most: int) -> None:
+def test_a_client_makes_the_configured_number_of_concurrent_calls(burst: int, most: int) -> None:
     Crowded.most = 0
     options = SimulationOptions(seconds=2.0, profile="calm", clients=1, burst=burst)
     result = simulate(1, options, workload=Crowded)
@@ -89,7 +89,7 @@ def test_a_client_makes_so_many_calls_at_once(burst: int, most: int) -> None:
 
 
 @pytest.mark.slow
-def test_where_something_goes_wrong_clients_make_several_calls_at_once_in_some_runs() -> None:
+def test_some_runs_with_faults_use_concurrent_calls() -> None:
     found = set()
     for seed in range(12):
         Crowded.most = 0
@@ -100,7 +100,7 @@ def test_where_something_goes_wrong_clients_make_several_calls_at_once_in_some_r
 
 
 @pytest.mark.slow
-def test_a_run_with_some_of_its_steps_has_those_and_no_others() -> None:
+def test_a_run_executes_only_the_selected_steps() -> None:
     whole = simulate(3, SHORT)
     kept = tuple(step.number for step in whole.schedule[1:3])
     part = simulate(3, SimulationOptions(seconds=3.0, keep=kept))
@@ -110,13 +110,13 @@ def test_a_run_with_some_of_its_steps_has_those_and_no_others() -> None:
 
 
 class Pessimist(BuiltinWorkload):
-    """Finds fault with everything."""
+    """A workload whose final check always fails."""
 
     async def check_end(self, judge: Client, world: World) -> None:
         raise InvariantViolated("pessimism: nothing is ever right")
 
 
-def test_a_failure_names_the_promise_and_the_command_that_repeats_the_run() -> None:
+def test_a_failure_names_the_property_and_the_command_that_repeats_the_run() -> None:
     options = SimulationOptions(profile="calm", seconds=1.0, nodes=5)
 
     with pytest.raises(SimulationFailed) as caught:

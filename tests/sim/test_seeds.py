@@ -15,7 +15,7 @@ SHORT = SimulationOptions(seconds=1.0, profile="network")
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_two_jobs_do_what_one_does() -> None:
+def test_two_jobs_give_the_same_result_as_one() -> None:
     told: list[Outcome] = []
     alone = run_seeds(0, 4, SHORT, on_seed=told.append)
     shared = run_seeds(0, 4, SHORT, jobs=2)
@@ -26,7 +26,7 @@ def test_two_jobs_do_what_one_does() -> None:
     assert len(known_marks(SHORT)) == len(alone.marks) + len(alone.never)
 
 
-def test_a_failed_seed_is_told_and_the_others_count() -> None:
+def test_a_failed_seed_is_reported_and_the_others_are_summarized() -> None:
     failure = SeedFailure(7, "kept promise", "kept promise: broken", "liferaft sim --seed 7")
     summary = summarize(7, [failure])
 
@@ -34,7 +34,7 @@ def test_a_failed_seed_is_told_and_the_others_count() -> None:
 
 
 @pytest.mark.slow
-def test_most_faults_turn_out_to_be_needless(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shrinking_removes_most_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     forget_the_vote(monkeypatch)
     options = SimulationOptions(seconds=6.0)
     with pytest.raises(SimulationFailed) as caught:

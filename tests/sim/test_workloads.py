@@ -41,7 +41,7 @@ def first_failure(of: SimulationOptions) -> SimulationFailed:
 
 
 @pytest.mark.slow
-def test_a_sound_class_keeps_its_invariant_under_faults() -> None:
+def test_a_correct_class_keeps_its_invariant_under_faults() -> None:
     results = [run_seed(seed, options()) for seed in range(3)]
 
     assert all(result.outcomes["acknowledged"] > 0 for result in results)
@@ -82,7 +82,7 @@ def test_an_invariant_may_return_false_instead_of_raising() -> None:
     ("workload", "told"),
     [("greedy_workload", "AssertionError"), ("typing_error", "unexpected exception KeyError")],
 )
-def test_what_a_workload_itself_raises_is_told(workload: str, told: str) -> None:
+def test_an_exception_of_the_workload_is_reported(workload: str, told: str) -> None:
     failure = first_failure(options(workload=f"{BANKS}:{workload}", profile="calm"))
 
     assert "workload" == failure.violated_property
@@ -90,7 +90,7 @@ def test_what_a_workload_itself_raises_is_told(workload: str, told: str) -> None
 
 
 @pytest.mark.slow
-def test_a_cluster_that_answers_nothing_when_all_faults_have_ended_does_not_go_on() -> None:
+def test_a_cluster_that_does_not_answer_after_all_faults_have_ended_fails_the_run() -> None:
     failure = first_failure(options(workload=f"{BANKS}:hasty_workload", profile="calm"))
 
     assert "progress" == failure.violated_property
@@ -111,12 +111,12 @@ def test_a_cluster_that_answers_nothing_when_all_faults_have_ended_does_not_go_o
         ),
     ],
 )
-def test_a_wrong_name_is_told_before_anything_runs(changed: dict[str, str], told: str) -> None:
+def test_a_wrong_name_is_reported_before_anything_runs(changed: dict[str, str], told: str) -> None:
     with pytest.raises(ConfigurationError, match=told):
         run_seed(1, options(**changed))  # type: ignore[arg-type] # all of them are strings
 
 
-def test_a_workload_without_its_class_is_told() -> None:
+def test_a_workload_without_its_class_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="needs a class"):
         run_seed(1, SimulationOptions(workload=f"{BANK}:workload"))
 
@@ -126,7 +126,7 @@ VIEWS = ("", View.LEASE.value, View.FOLLOWER.value, View.WITHIN.value)
 
 
 class ByViews(BuiltinWorkload):
-    """Gets by any view."""
+    """Reads each key through a randomly chosen view."""
 
     async def _get(self, client: Client) -> None:
         name = DICTIONARY + client.random.choice(VIEWS)
@@ -139,7 +139,7 @@ class ByViews(BuiltinWorkload):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
-def test_reads_by_views_are_linearizable_whatever_goes_wrong(seed: int) -> None:
+def test_reads_through_views_are_linearizable_under_faults(seed: int) -> None:
     """Inject faults of all kinds; `simulate` raises if the history is not linearizable."""
     result = simulate(seed, SimulationOptions(seconds=20.0), workload=ByViews)
 

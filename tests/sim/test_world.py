@@ -11,7 +11,7 @@ from liferaft.sim.world import World
 from tests.sim.worlds import told
 
 
-def test_who_is_shut_down_while_it_leads_lets_another_lead_first() -> None:
+def test_a_leader_transfers_leadership_before_it_shuts_down() -> None:
     async def story(world: World, leader: NodeId) -> None:
         began = running_loop().true_time
         was_stopped = await world.shut_down(leader)
@@ -25,7 +25,7 @@ def test_who_is_shut_down_while_it_leads_lets_another_lead_first() -> None:
     told(story)
 
 
-def test_who_is_struck_while_it_is_shut_down_was_not_stopped_by_that() -> None:
+def test_a_crash_during_shutdown_does_not_count_as_an_orderly_stop() -> None:
     async def story(world: World, leader: NodeId) -> None:
         stopping = asyncio.create_task(world.shut_down(leader))
         await asyncio.sleep(0.0005)
@@ -41,7 +41,7 @@ def followers(world: World, leader: NodeId) -> list[NodeId]:
     return [node_id for node_id in world.node_ids if node_id != leader]
 
 
-def test_a_majority_of_disks_stays_sound() -> None:
+def test_a_majority_of_disks_stays_undamaged() -> None:
     async def story(world: World, leader: NodeId) -> None:
         one, other, third, _ = followers(world, leader)
         world.damage.add(one, lambda: None)
@@ -57,7 +57,7 @@ def test_a_majority_of_disks_stays_sound() -> None:
     told(story, nodes=5)
 
 
-def test_what_was_damaged_is_put_back_last_first() -> None:
+def test_damage_is_undone_in_reverse_order() -> None:
     async def story(world: World, leader: NodeId) -> None:
         undone: list[int] = []
         world.damage.add(leader, lambda: undone.append(1))
@@ -70,7 +70,7 @@ def test_what_was_damaged_is_put_back_last_first() -> None:
     told(story)
 
 
-def test_who_follows_a_leader_that_has_all_of_it_elsewhere_may_forget() -> None:
+def test_a_follower_may_lose_its_data_if_the_other_nodes_have_all_entries() -> None:
     async def story(world: World, leader: NodeId) -> None:
         one, other = followers(world, leader)
         await _all_stored(world)
@@ -82,7 +82,7 @@ def test_who_follows_a_leader_that_has_all_of_it_elsewhere_may_forget() -> None:
     told(story)
 
 
-def test_nobody_forgets_while_another_is_down_or_damaged() -> None:
+def test_no_node_may_lose_its_data_while_another_is_down_or_damaged() -> None:
     async def story(world: World, leader: NodeId) -> None:
         one, other = followers(world, leader)
         await _all_stored(world)

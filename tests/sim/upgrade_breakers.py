@@ -12,7 +12,7 @@ from tests.sim.breakers import Breaker
 
 
 def _let_count(patch: pytest.MonkeyPatch, choose: Callable[[Iterable[int]], int]) -> None:
-    """Let a level count that is chosen among those that were heard."""
+    """Enable a feature level that is chosen only from the levels reported so far."""
     target = MemberTable._target
 
     def broken(self: MemberTable, configuration: Configuration) -> Configuration:

@@ -115,7 +115,7 @@ def test_a_paused_leader_is_replaced(simulated_cluster: SimulatedClusterFactory)
     assert old != new
 
 
-def test_a_cluster_can_host_several_objects(
+def test_a_cluster_can_serve_several_objects(
     simulated_cluster: SimulatedClusterFactory,
 ) -> None:
     cluster = simulated_cluster({"Bank": Bank, "one": KeyValue, "two": KeyValue})

@@ -24,6 +24,6 @@ def test_every_frame_reads_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize(("name", "text"), INVALID)
-def test_what_is_invalid_is_refused(name: str, text: str) -> None:
+def test_invalid_frames_are_refused(name: str, text: str) -> None:
     with pytest.raises(ProtocolError):
         decode_frame(bytes.fromhex(text))

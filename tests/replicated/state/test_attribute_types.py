@@ -26,7 +26,7 @@ class Base:
 
     def __init__(self) -> None:
         self.items: dict[int, Item] = {}
-        self._inherited: "list[Item]" = []  # noqa: UP037 - people write so
+        self._inherited: "list[Item]" = []  # noqa: UP037 - users write this
         self.__hidden: set[int] = set()
 
 
@@ -63,7 +63,7 @@ def test_all_ways_of_writing_a_type_are_found() -> None:
     } == declared_types(Derived)
 
 
-def test_a_dataclass_says_all_at_the_class() -> None:
+def test_the_types_of_a_dataclass_come_from_its_fields() -> None:
     @dataclasses.dataclass
     class Plain:
         seed: dataclasses.InitVar[int]
@@ -72,7 +72,7 @@ def test_a_dataclass_says_all_at_the_class() -> None:
     assert {"amounts": dict[str, int]} == declared_types(Plain)
 
 
-def test_names_of_the_functions_around_a_class_are_seen() -> None:
+def test_annotations_can_use_names_from_enclosing_functions() -> None:
     class Local:
         pass
 
@@ -85,7 +85,7 @@ def test_names_of_the_functions_around_a_class_are_seen() -> None:
 
 def made_without_source() -> type:
     names: dict[str, Any] = {}
-    exec("class Made:\n    def __init__(self):\n        self.it: int = 1\n", names)  # noqa: S102 - no file has it
+    exec("class Made:\n    def __init__(self):\n        self.it: int = 1\n", names)  # noqa: S102 - no source file
     made: type = names["Made"]
     return made
 
@@ -132,8 +132,8 @@ def test_shared_mutable_values_are_distinguished_from_constants() -> None:
     class Holder:
         prices: ClassVar[dict[str, int]] = {}
         table: Final[dict[str, int]] = {}
-        unannotated = {"a": 1}  # noqa: RUF012 - people write so
+        unannotated = {"a": 1}  # noqa: RUF012 - users write this
         count: int = 0
-        accounts: dict[str, int] = {}  # noqa: RUF012 - the trap itself
+        accounts: dict[str, int] = {}  # noqa: RUF012 - shared on purpose
 
     assert {"accounts"} == shared_by_all(Holder)

@@ -45,7 +45,7 @@ def test_attributes_are_the_state() -> None:
     )
 
 
-def test_a_snapshot_method_says_what_the_state_is() -> None:
+def test_a_snapshot_method_defines_the_state() -> None:
     class Careful:
         def __init__(self) -> None:
             self.cache = object()
@@ -176,7 +176,7 @@ def test_the_contents_of_replies_are_not_compared() -> None:
     assert sessions(n1=b"x") != sessions(n2=b"x")
 
 
-def test_a_class_of_its_own_state_is_compared_by_that() -> None:
+def test_a_class_with_a_snapshot_method_is_compared_by_its_result() -> None:
     class Own:
         def __init__(self) -> None:
             self.cache = object()

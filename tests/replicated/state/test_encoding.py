@@ -110,10 +110,10 @@ def test_absent_attributes_are_named() -> None:
     assert ("opened", "owner") == state.absent()
 
 
-def test_an_attribute_that_came_later_is_not_lost_silently() -> None:
+def test_an_attribute_that_was_added_later_is_not_lost_silently() -> None:
     shop = Shop()
     state = state_of(shop)
-    shop.surprise = 1  # type: ignore[attr-defined] # this is what is tried
+    shop.surprise = 1  # type: ignore[attr-defined] # on purpose
 
     with pytest.raises(
         ConfigurationError, match=r"Shop\.surprise was added after the object was made"
@@ -124,7 +124,7 @@ def test_an_attribute_that_came_later_is_not_lost_silently() -> None:
 def test_a_value_of_a_wrong_type_is_reported_when_the_snapshot_is_taken() -> None:
     shop = Shop()
     state = state_of(shop)
-    shop.name = None  # type: ignore[assignment] # this is what is tried
+    shop.name = None  # type: ignore[assignment] # on purpose
 
     with pytest.raises(ConfigurationError, match=r"Shop\.name could not be restored .*got `None`"):
         pieces_of(state)
@@ -150,7 +150,7 @@ def test_the_pieces_of_another_class_are_refused() -> None:
 
 class Untyped:
     def __init__(self) -> None:
-        self.items = {}  # type: ignore[var-annotated] # this is what is tried
+        self.items = {}  # type: ignore[var-annotated] # on purpose
 
 
 class Undecided:
@@ -194,7 +194,7 @@ class Record(msgspec.Struct):
 
 
 class Common:
-    accounts: dict[str, int] = {}  # noqa: RUF012 - this is what is tried
+    accounts: dict[str, int] = {}  # noqa: RUF012 - on purpose
 
 
 class Halfway:
@@ -207,7 +207,7 @@ class OtherHalf:
 
 
 class Unannotated(Halfway):
-    def restore(self, state) -> None: ...  # type: ignore[no-untyped-def] # noqa: ANN001 - it is tried
+    def restore(self, state) -> None: ...  # type: ignore[no-untyped-def] # noqa: ANN001 - on purpose
 
 
 class Parameterless(Halfway):
@@ -292,7 +292,7 @@ def test_a_class_may_return_a_hidden_state_from_snapshot() -> None:
     assert 5 == other.value
 
 
-def test_constants_and_immutable_defaults_of_the_class_are_no_state_that_is_shared() -> None:
+def test_constants_and_immutable_class_defaults_are_not_shared_state() -> None:
     class Priced:
         prices: ClassVar[dict[str, int]] = {"salt": 1}
         count: int = 0
@@ -309,7 +309,7 @@ def test_constants_and_immutable_defaults_of_the_class_are_no_state_that_is_shar
 
 def test_slots_that_hold_only_the_attributes_are_fine() -> None:
     class Open:
-        __slots__ = "__dict__"  # noqa: PLC0205 - people write so
+        __slots__ = "__dict__"  # noqa: PLC0205 - users write this
 
         def __init__(self) -> None:
             self.value: int = 1
@@ -323,7 +323,7 @@ def test_slots_that_hold_only_the_attributes_are_fine() -> None:
 
 def test_a_default_of_the_class_that_each_object_replaces_is_not_shared() -> None:
     class Own:
-        accounts: dict[str, int] = {}  # noqa: RUF012 - this is what is tried
+        accounts: dict[str, int] = {}  # noqa: RUF012 - on purpose
 
         def __init__(self) -> None:
             self.accounts = {}
@@ -331,7 +331,7 @@ def test_a_default_of_the_class_that_each_object_replaces_is_not_shared() -> Non
     assert ("accounts",) == state_of(Own()).names()
 
 
-def test_an_annotation_counts_for_more_than_the_first_value() -> None:
+def test_an_annotation_takes_precedence_over_the_type_of_the_initial_value() -> None:
     class Owned:
         def __init__(self) -> None:
             self.owner: str | None = ""

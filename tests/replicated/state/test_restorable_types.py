@@ -36,7 +36,7 @@ class Unsure(msgspec.Struct):
         (Any, "Any does not define"),
         (object, "does not know object"),
         (list, "Any does not define"),
-        (list[ThingT], "Any does not define"),  # type: ignore[valid-type] # it is the case tried
+        (list[ThingT], "Any does not define"),  # type: ignore[valid-type] # on purpose
         (dict[str, Any], "Any does not define"),
         (list[Loose], "Any does not define"),
         (threading.Thread, "does not know Thread"),

@@ -114,7 +114,7 @@ def test_a_value_that_changes_by_encoding_is_named(value: object, hint: object, 
 
 def test_additional_attributes_of_a_record_are_found() -> None:
     item = Item("a")
-    item.note = "remember"  # type: ignore[attr-defined] # this is what is tried
+    item.note = "remember"  # type: ignore[attr-defined] # on purpose
 
     with pytest.raises(ConfigurationError, match=r"Bank\.it\.note has the type str"):
         come_back(item, Item)
@@ -214,7 +214,7 @@ def test_the_floats_of_each_state_are_numbered_from_the_first_on() -> None:
     assert {0: 3} == round_trip.compare(3, 3.0, "Bank.other")
 
 
-def test_a_state_whose_class_puts_it_together_again_may_share() -> None:
+def test_a_state_with_its_own_restore_method_may_share_values() -> None:
     shared = [1]
 
     RoundTrip(may_share=True).compare([shared, shared], [[1], [1]], "Bank.snapshot()")
@@ -228,7 +228,7 @@ class Account:
 
 @dataclass
 class Closing(Account):
-    is_open: bool = field(default=True, init=False)  # stands in the class, until it is set
+    is_open: bool = field(default=True, init=False)  # a class attribute until it is set
 
 
 class Entry(msgspec.Struct):
@@ -281,7 +281,7 @@ def test_a_record_with_two_references_among_many_is_found(record: Any) -> None:
 
 def test_additional_attributes_of_one_of_many_records_are_found() -> None:
     accounts = [Account("a"), Account("b")]
-    accounts[1].note = "remember"  # type: ignore[attr-defined] # this is what is tried
+    accounts[1].note = "remember"  # type: ignore[attr-defined] # on purpose
 
     with pytest.raises(ConfigurationError, match=r"Bank\.it\[1\]\.note has the type str"):
         come_back(accounts, list[Account])
@@ -290,7 +290,7 @@ def test_additional_attributes_of_one_of_many_records_are_found() -> None:
 def test_additional_attributes_are_found_if_a_default_is_omitted() -> None:
     accounts = [Closing("a"), Closing("b")]
     for account in accounts:
-        account.note = "remember"  # type: ignore[attr-defined] # this is what is tried
+        account.note = "remember"  # type: ignore[attr-defined] # on purpose
 
     with pytest.raises(ConfigurationError, match=r"Bank\.it\[0\]\.note has the type str"):
         come_back(accounts, list[Closing])
@@ -306,7 +306,7 @@ def test_a_type_that_one_of_many_records_does_not_keep_is_named() -> None:
         ConfigurationError, match=r"it\[1\] has the type Twin, and would become Entry"
     ):
         RoundTrip().compare(mixed, entries, "Bank.it")
-    entries = [Entry("a"), Entry(Rank.LOW)]  # type: ignore[arg-type] # this is what is tried
+    entries = [Entry("a"), Entry(Rank.LOW)]  # type: ignore[arg-type] # on purpose
     with pytest.raises(
         ConfigurationError, match=r"it\[1\]\.text has the type Rank, and would become"
     ):

@@ -60,7 +60,7 @@ def store(checker: SafetyChecker, node_id: str, terms: Sequence[int], *, term: i
     )
 
 
-def test_a_sound_run_passes_and_is_counted() -> None:
+def test_a_correct_run_passes_and_is_counted() -> None:
     checker = SafetyChecker()
     leader = knowing(leader_of("a", term=1), 1)
     follower = knowing(core_of(node_id="b", terms=[1]), 1)
@@ -88,7 +88,7 @@ def test_election_safety_of_a_leader_that_was_deposed_within_its_first_turn() ->
         checker.observe("b", deposed, [], [RoleChanged("leader", 2, "b")])
 
 
-def test_leader_append_only_a_shorter_log() -> None:
+def test_leader_append_only_detects_a_truncated_log() -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2, terms=[1, 1])
     elect(checker, leader)
@@ -97,7 +97,7 @@ def test_leader_append_only_a_shorter_log() -> None:
         checker.observe("a", leader, [], [])
 
 
-def test_leader_append_only_an_entry_written_anew() -> None:
+def test_leader_append_only_detects_a_rewritten_entry() -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2, terms=[1, 1])
     elect(checker, leader)
@@ -105,7 +105,7 @@ def test_leader_append_only_an_entry_written_anew() -> None:
         checker.observe("a", leader, [], [Persist(2, None, entries_of([2], first=2))])
 
 
-def test_log_matching_other_data() -> None:
+def test_log_matching_detects_different_data() -> None:
     checker = SafetyChecker()
     core = core_of(terms=[1])
     other = Entry(1, 1, int(EntryKind.COMMAND), b"other")
@@ -114,7 +114,7 @@ def test_log_matching_other_data() -> None:
         checker.observe("b", core, [], [Persist(1, None, (other,))])
 
 
-def test_log_matching_another_prefix() -> None:
+def test_log_matching_detects_a_different_prefix() -> None:
     """The last entries are the same; those before them are not."""
     checker = SafetyChecker()
     one, other = core_of(node_id="a", terms=[1, 3]), core_of(node_id="b", terms=[2, 3])
@@ -123,8 +123,8 @@ def test_log_matching_another_prefix() -> None:
         checker.observe("b", other, [], [Persist(1, None, entries_of([3], first=2))])
 
 
-def test_log_matching_of_logs_that_part_and_are_seen_in_turns() -> None:
-    """The shortcut for what was seen last does not hide what was seen before."""
+def test_log_matching_detects_diverging_logs_that_are_observed_alternately() -> None:
+    """The cache of the most recent observation must not hide earlier observations."""
     checker = SafetyChecker()
     one, other = core_of(node_id="a", terms=[1, 1, 1]), core_of(node_id="b", terms=[1, 2, 2])
     for _ in range(2):
@@ -135,7 +135,7 @@ def test_log_matching_of_logs_that_part_and_are_seen_in_turns() -> None:
         checker.observe("a", one, [], [Persist(2, None, (forged,))])
 
 
-def test_leader_completeness_without_an_entry_that_a_node_knew_as_committed() -> None:
+def test_leader_completeness_detects_a_missing_committed_entry() -> None:
     """No node has applied the entry yet; it is enough that one node knew it as committed."""
     checker = SafetyChecker()
     elect(checker, knowing(leader_of("a", term=2, terms=[1, 1]), 3))
@@ -143,14 +143,14 @@ def test_leader_completeness_without_an_entry_that_a_node_knew_as_committed() ->
         elect(checker, leader_of("b", term=3, terms=[1, 1]))
 
 
-def test_leader_completeness_with_another_entry_in_its_place() -> None:
+def test_leader_completeness_detects_a_replaced_committed_entry() -> None:
     checker = SafetyChecker()
     elect(checker, knowing(leader_of("a", term=2, terms=[1, 1]), 3))
     with pytest.raises(InvariantViolated, match=r"of terms 1 x 3, 3 x 1, but lacks some"):
         elect(checker, leader_of("b", term=3, terms=[1, 1, 1]))
 
 
-def test_a_late_leader_of_an_earlier_term_need_not_know_what_came_after() -> None:
+def test_a_late_leader_of_an_earlier_term_may_lack_later_entries() -> None:
     """It receives its last votes when term 3 already has a leader; it can commit nothing."""
     checker = SafetyChecker()
     elect(checker, knowing(leader_of("a", term=3), 1))
@@ -159,7 +159,7 @@ def test_a_late_leader_of_an_earlier_term_need_not_know_what_came_after() -> Non
     assert 2 == checker.elections
 
 
-def test_state_machine_safety_other_entries_applied() -> None:
+def test_state_machine_safety_detects_different_applied_entries() -> None:
     checker = SafetyChecker()
     one, other = core_of(node_id="a", terms=[1]), core_of(node_id="b", terms=[2])
     checker.observe("a", one, [], [Apply(entries_of([1]))])
@@ -168,7 +168,7 @@ def test_state_machine_safety_other_entries_applied() -> None:
 
 
 @pytest.mark.parametrize("first", [1, 3], ids=["repeat", "gap"])
-def test_state_machine_safety_no_gap_and_no_repeat(first: int) -> None:
+def test_state_machine_safety_detects_gaps_and_repeats(first: int) -> None:
     checker = SafetyChecker()
     core = core_of(terms=[1, 1, 1])
     checker.observe("a", core, [], [Apply(entries_of([1]))])
@@ -178,7 +178,7 @@ def test_state_machine_safety_no_gap_and_no_repeat(first: int) -> None:
         checker.observe("a", core, [], [Apply(entries_of([1], first=first))])
 
 
-def test_state_machine_safety_other_entries_known_as_committed() -> None:
+def test_state_machine_safety_detects_different_committed_entries() -> None:
     checker = SafetyChecker()
     checker.observe("a", knowing(core_of(node_id="a", terms=[1, 1]), 2), [], [])
     with pytest.raises(
@@ -187,7 +187,7 @@ def test_state_machine_safety_other_entries_known_as_committed() -> None:
         checker.observe("b", knowing(core_of(node_id="b", terms=[1, 2]), 2), [], [])
 
 
-def test_a_term_never_falls_within_a_life() -> None:
+def test_the_term_never_decreases_while_a_node_runs() -> None:
     checker = SafetyChecker()
     core = core_of(hard_state=HardState(5))
     checker.observe("a", core, [], [])
@@ -205,7 +205,7 @@ def test_a_vote_never_changes_within_a_term() -> None:
         checker.observe("a", core, [], [])
 
 
-def test_a_commit_index_never_falls_within_a_life_and_may_across_a_restart() -> None:
+def test_the_commit_index_may_decrease_only_at_a_restart() -> None:
     checker = SafetyChecker()
     core = knowing(core_of(terms=[1, 1]), 2)
     checker.observe("a", core, [], [])
@@ -263,7 +263,7 @@ def test_entries_that_were_being_overwritten_may_be_old_or_new_after_a_crash() -
         checker.observe("a", core_of(hard_state=HardState(2)), [], [])
 
 
-def test_what_was_recovered_is_kept_in_the_next_life_as_well() -> None:
+def test_recovered_state_must_survive_the_next_crash_too() -> None:
     checker = SafetyChecker()
     checker.observe("a", core_of(terms=[1, 1]), [], [])
     checker.node_started("a")
@@ -271,7 +271,7 @@ def test_what_was_recovered_is_kept_in_the_next_life_as_well() -> None:
         checker.observe("a", core_of(terms=[1]), [], [])
 
 
-def test_a_lost_disk_owes_nothing() -> None:
+def test_a_node_with_a_lost_disk_may_restart_empty() -> None:
     checker = SafetyChecker()
     checker.observe("a", core_of(terms=[1, 1], hard_state=HardState(5, "b")), [], [])
     checker.disk_lost("a")
@@ -281,7 +281,7 @@ def test_a_lost_disk_owes_nothing() -> None:
 
 
 @pytest.mark.parametrize(("index", "term"), [(2, 1), (1, 2)], ids=["not applied", "other term"])
-def test_what_was_acknowledged_is_applied(index: int, term: int) -> None:
+def test_acknowledged_commands_must_be_applied(index: int, term: int) -> None:
     checker = SafetyChecker()
     effects: list[Effect] = [Apply(entries_of([1]))]
     checker.observe("a", core_of(terms=[1]), [], effects)
@@ -303,14 +303,14 @@ def test_a_follower_may_rewrite_its_log() -> None:
 
 
 @pytest.mark.parametrize("term", [1, 3])
-def test_votes_of_another_term_elect_nobody(term: int) -> None:
+def test_votes_of_another_term_do_not_count(term: int) -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2)
     with pytest.raises(InvariantViolated, match="won votes: a leads term 2 with the votes"):
         checker.observe("a", leader, voted(leader, term), [])
 
 
-def test_votes_from_before_a_crash_elect_nobody() -> None:
+def test_votes_from_before_a_crash_do_not_count() -> None:
     checker = SafetyChecker()
     candidate = core_of(node_id="a", hard_state=HardState(2, "a"))
     checker.observe("a", candidate, voted(candidate), [])
@@ -319,7 +319,7 @@ def test_votes_from_before_a_crash_elect_nobody() -> None:
         checker.observe("a", leader_of("a", term=2), [], [])
 
 
-def test_a_leader_of_one_term_is_none_of_the_next() -> None:
+def test_a_leader_must_step_down_in_a_later_term() -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2)
     elect(checker, leader)
@@ -340,7 +340,7 @@ def committed(checker: SafetyChecker, index: int) -> None:
 
 
 @pytest.mark.parametrize(("index", "is_enough"), [(3, True), (2, False)])
-def test_who_reads_is_told_of_all_that_was_committed_when_it_asked(
+def test_a_read_index_covers_all_entries_committed_before_the_read(
     index: int, *, is_enough: bool
 ) -> None:
     checker = SafetyChecker()
@@ -354,7 +354,7 @@ def test_who_reads_is_told_of_all_that_was_committed_when_it_asked(
         checker.observe("a", reader, [], [ReadReady((7,), index)])
 
 
-def test_who_asked_before_it_was_committed_may_read_what_was_before() -> None:
+def test_a_read_index_may_omit_entries_committed_after_the_read_began() -> None:
     checker = SafetyChecker()
     reader = core_of(terms=[1, 1, 1], hard_state=HardState(1))
     checker.observe("a", reader, [ReadAsked(7)], [])
@@ -371,7 +371,7 @@ def test_an_older_term_is_not_committed_by_counting() -> None:
         checker.observe("a", knowing(leader, 2), [], [])
 
 
-def test_an_older_term_is_committed_through_an_entry_of_the_own() -> None:
+def test_an_older_term_is_committed_through_an_entry_of_the_current_term() -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2, terms=[1, 1])
     elect(checker, leader)
@@ -382,7 +382,7 @@ def test_an_older_term_is_committed_through_an_entry_of_the_own() -> None:
     assert 3 == checker.committed_index
 
 
-def test_a_follower_writes_what_its_leader_has() -> None:
+def test_a_follower_may_write_only_entries_of_its_leader() -> None:
     checker = SafetyChecker()
     elect(checker, leader_of("a", term=2, terms=[1, 1]))
     follower = core_of(node_id="b", terms=[1, 1], hard_state=HardState(2))
@@ -393,7 +393,7 @@ def test_a_follower_writes_what_its_leader_has() -> None:
         checker.observe("b", other, [], [Persist(2, None, entries_of([1], first=3))])
 
 
-def test_within_one_turn_a_follower_may_have_written_for_the_leader_before() -> None:
+def test_a_follower_may_write_entries_of_the_previous_leader_within_one_turn() -> None:
     checker = SafetyChecker()
     elect(checker, leader_of("a", term=2, terms=[1, 1]))
     elect(checker, leader_of("c", term=3, terms=[1]))
@@ -405,7 +405,7 @@ def test_within_one_turn_a_follower_may_have_written_for_the_leader_before() -> 
         checker.observe("b", after, [], [Persist(2, None, entries_of([1], first=2))])
 
 
-def test_what_a_leader_appended_in_the_turn_in_which_it_stepped_down_is_its_own() -> None:
+def test_a_leader_may_write_its_own_entries_in_the_turn_in_which_it_steps_down() -> None:
     checker = SafetyChecker()
     leader = leader_of("a", term=2, terms=[1])
     elect(checker, leader, [written(leader, [1, 2])])
@@ -422,7 +422,7 @@ def test_what_a_leader_appended_in_the_turn_in_which_it_stepped_down_is_its_own(
     "entries",
     [(Entry(2, 3, COMMAND, b""), Entry(2, 4, COMMAND, b"")), (Entry(3, 3, COMMAND, b""),)],
 )
-def test_what_skips_an_index_or_is_of_another_term_a_leader_has_not_appended(
+def test_a_former_leader_may_not_write_entries_with_a_gap_or_of_another_term(
     entries: tuple[Entry, ...],
 ) -> None:
     checker = SafetyChecker()
@@ -489,7 +489,7 @@ def answer(match_index: int, *, term: int = 3, after: int = 0) -> Send:
     return Send(reply, after)
 
 
-def test_what_is_said_at_once_of_entries_is_on_the_disk() -> None:
+def test_entries_acknowledged_without_waiting_must_be_on_disk() -> None:
     checker = SafetyChecker()
     store(checker, "b", [3, 3], term=3)
     core = core_of(node_id="b", terms=[3, 3, 3], hard_state=HardState(3))
@@ -501,7 +501,7 @@ def test_what_is_said_at_once_of_entries_is_on_the_disk() -> None:
     checker.observe("b", core, [Stored(1)], [answer(3)])
 
 
-def test_of_an_earlier_term_it_is_not_known_any_more_what_was_said() -> None:
+def test_replies_from_an_earlier_term_are_not_checked_against_the_log() -> None:
     checker = SafetyChecker()
     store(checker, "b", [3, 3], term=3)
     core = core_of(node_id="b", terms=[3, 4], hard_state=HardState(4))
@@ -515,7 +515,7 @@ def vote(*, after: int = 0, is_prevote: bool = False) -> Send:
     return Send(reply, after)
 
 
-def test_a_vote_that_is_given_at_once_is_on_the_disk() -> None:
+def test_a_vote_sent_without_waiting_must_be_on_disk() -> None:
     checker = SafetyChecker()
     core = core_of(node_id="b", hard_state=HardState(2))
     checker.observe("b", core, [], [])

@@ -53,7 +53,7 @@ def test_a_joint_phase_needs_both_majorities(
         checker.observe("a", knowing(leader, 3), [], [])
 
 
-def test_the_votes_of_one_majority_win_no_joint_phase() -> None:
+def test_one_majority_cannot_elect_a_leader_in_a_joint_phase() -> None:
     checker = SafetyChecker(JOINT)
     leader = leader_of("a", term=2)
     leader.state.configurations.latest = JOINT
@@ -61,7 +61,7 @@ def test_the_votes_of_one_majority_win_no_joint_phase() -> None:
         checker.observe("a", leader, voted(leader), [])  # of "d" and "e"
 
 
-def test_a_node_goes_by_the_members_that_its_log_names() -> None:
+def test_a_node_must_use_the_configuration_in_its_log() -> None:
     checker = SafetyChecker(ABC)
     joint_leader(checker)
     follower = core_of(node_id="b", terms=[1, 2], hard_state=HardState(2))
@@ -74,7 +74,7 @@ def test_a_node_goes_by_the_members_that_its_log_names() -> None:
         checker.observe("b", follower, [], effects)
 
 
-def test_nobody_compacts_what_no_snapshot_covers() -> None:
+def test_a_node_may_compact_only_entries_that_its_snapshot_covers() -> None:
     checker = SafetyChecker()
     core = core_of(terms=[1, 1, 1])
     checker.observe("a", core, [SnapshotStored(Snapshot(2, 1, ABC))], [Compact(2)])
@@ -96,7 +96,7 @@ def test_a_snapshot_never_rolls_back() -> None:
         checker.observe("a", core, [], [RestoreSnapshot(Snapshot(1, 1, ABC), keeps_log=False)])
 
 
-def test_only_what_is_committed_is_restored() -> None:
+def test_a_restored_snapshot_contains_only_committed_entries() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 1])
     for snapshot in (Snapshot(2, 2, ABC), Snapshot(3, 1, ABC)):
@@ -104,7 +104,7 @@ def test_only_what_is_committed_is_restored() -> None:
             checker.observe("a", core_of(), [], [RestoreSnapshot(snapshot, keeps_log=False)])
 
 
-def test_a_log_that_meets_the_snapshot_is_not_thrown_away() -> None:
+def test_a_log_that_matches_the_snapshot_must_be_kept() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 1])
     core = core_of(terms=[1, 1, 1])
@@ -114,7 +114,7 @@ def test_a_log_that_meets_the_snapshot_is_not_thrown_away() -> None:
 
 
 def restarted(snapshot: Snapshot | None, terms: list[int], *, base: int = 0) -> RaftCore:
-    """Return a node that starts with a snapshot and a log of these terms behind `base`."""
+    """Return a node that starts with a snapshot and a log of these terms after `base`."""
     core = core_of(terms=terms, hard_state=HardState(9))
     if snapshot is not None:
         core.state.snapshot = snapshot
@@ -124,7 +124,7 @@ def restarted(snapshot: Snapshot | None, terms: list[int], *, base: int = 0) -> 
     return core
 
 
-def test_a_stored_snapshot_is_there_after_a_crash() -> None:
+def test_a_stored_snapshot_must_survive_a_crash() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 1, 1])
     checker.observe("a", core_of(terms=[1, 1, 1]), [SnapshotStored(Snapshot(2, 1, ABC))], [])
@@ -135,7 +135,7 @@ def test_a_stored_snapshot_is_there_after_a_crash() -> None:
         checker.observe("a", restarted(None, [1, 1, 1]), [], [])
 
 
-def test_a_log_may_begin_anew_behind_a_snapshot_that_it_does_not_meet() -> None:
+def test_a_log_that_does_not_match_the_snapshot_may_restart_after_it() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 1, 1])
     checker.observe("a", core_of(terms=[1]), [], [])
@@ -143,7 +143,7 @@ def test_a_log_may_begin_anew_behind_a_snapshot_that_it_does_not_meet() -> None:
     checker.observe("a", restarted(Snapshot(3, 1, ABC), [1, 1, 1], base=3), [], [])
 
 
-def test_a_log_does_not_begin_anew_elsewhere() -> None:
+def test_a_log_may_not_restart_at_another_index() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 1, 1])
     checker.observe("a", core_of(terms=[1]), [], [])
@@ -152,7 +152,7 @@ def test_a_log_does_not_begin_anew_elsewhere() -> None:
         checker.observe("a", restarted(Snapshot(3, 1, ABC), [1, 1, 1], base=2), [], [])
 
 
-def test_entries_behind_a_snapshot_are_kept_like_all_others() -> None:
+def test_entries_after_a_snapshot_must_survive_a_crash() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 1])
     core = core_of(terms=[1, 1, 1, 1])
@@ -162,7 +162,7 @@ def test_entries_behind_a_snapshot_are_kept_like_all_others() -> None:
         checker.observe("a", restarted(Snapshot(2, 1, ABC), [1, 1], base=2), [], [])
 
 
-def test_below_its_snapshot_a_log_holds_what_was_committed() -> None:
+def test_entries_that_a_snapshot_covers_count_as_the_committed_ones() -> None:
     checker = SafetyChecker()
     commit(checker, [1, 2, 2])
     checker.node_started("a")
@@ -172,8 +172,8 @@ def test_below_its_snapshot_a_log_holds_what_was_committed() -> None:
         checker.observe("a", restarted(Snapshot(2, 2, ABC), [1, 1, 2]), [], [])
 
 
-def test_what_was_stored_but_not_told_counts_for_who_heard_of_it() -> None:
-    """A node that crashed may have answered for what its last turn did not come to report."""
+def test_an_unreported_write_of_a_crashed_node_counts_toward_the_quorum() -> None:
+    """The node may have acknowledged the write and crashed before the checker saw it end."""
     checker = SafetyChecker()
     leader = leader_of("a", term=2, terms=[1])
     elect(checker, leader)

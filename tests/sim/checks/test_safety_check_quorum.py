@@ -16,7 +16,7 @@ FIVE = ("a", "b", "c", "d", "e")
 
 
 class Leader:
-    """A core that leads term 2 of five since 0 s, and never steps down; and who looks at it."""
+    """A checker, and a leader of five nodes that was elected at 0 s and never steps down."""
 
     def __init__(self) -> None:
         self.core: RaftCore = core_of(voters=FIVE, hard_state=HardState(2, "a"))
@@ -26,7 +26,7 @@ class Leader:
         self.checker.observe("a", self.core, voted(self.core), [])
 
     def turn(self, timeouts: float, *events: Event) -> None:
-        """Let it take a turn; `timeouts` are of two election timeouts, what a leader is given."""
+        """Run one turn at the time `timeouts`, in units of the checker's check-quorum limit."""
         self.core.state.now = timeouts * self.timeout
         self.checker.observe("a", self.core, events, [])
 
@@ -36,14 +36,14 @@ def answer(source: str, *, term: int = 2) -> Received:
     return Received(AppendEntriesReply(term, source, "a", True, 0, 0, 0, 0, 1))
 
 
-def test_who_hears_of_a_quorum_again_and_again_leads_on() -> None:
+def test_a_leader_may_stay_while_a_quorum_keeps_answering() -> None:
     leader = Leader()
     for number in range(1, 20):
         one, other = ("bc", "cd", "de")[number % 3]
         leader.turn(number * 0.6, answer(one), answer(other))
 
 
-def test_an_election_timeout_after_the_last_answer_of_a_quorum_it_must_have_stepped_down() -> None:
+def test_a_leader_must_step_down_an_election_timeout_after_it_last_reached_a_quorum() -> None:
     leader = Leader()
     leader.turn(0.5, answer("b"), answer("c"))
     leader.turn(1.4, answer("b"), TimePassed())
@@ -52,7 +52,7 @@ def test_an_election_timeout_after_the_last_answer_of_a_quorum_it_must_have_step
         leader.turn(1.6, answer("b"), TimePassed())
 
 
-def test_who_is_elected_again_has_an_election_timeout_once_more() -> None:
+def test_reelection_restarts_the_timeout() -> None:
     leader = Leader()
     leader.core.state.now = 9.0 * leader.timeout
     leader.core.state.hard_state = HardState(3, "a")
@@ -64,7 +64,7 @@ def test_who_is_elected_again_has_an_election_timeout_once_more() -> None:
         leader.turn(10.0, TimePassed())
 
 
-def test_answers_of_an_earlier_term_are_none() -> None:
+def test_replies_of_an_earlier_term_do_not_count() -> None:
     leader = Leader()
     leader.turn(0.5, answer("b", term=1), answer("c", term=1))
 

@@ -9,7 +9,7 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 
 
-def test_a_life_that_has_ended_changes_nothing_any_more() -> None:
+def test_a_crashed_node_cannot_change_its_disk() -> None:
     async def write_after_the_end() -> list[str]:
         disk = FaultyDisk(Random(1))
         disk.make_directory("/data")

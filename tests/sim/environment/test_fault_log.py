@@ -1,4 +1,4 @@
-"""The fault_log of a run records each fault, the nodes that it hit, and its start and end."""
+"""The fault log of a run records each fault, the nodes that it hit, and its start and end."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def first_step(kind: str, *, seconds: float = 3.0) -> tuple[int, FaultStep]:
 
 
 def recorded(kind: str) -> tuple[FaultLog, FaultStep]:
-    """Simulate one fault of this kind and no others; return the fault_log and the fault."""
+    """Simulate one fault of this kind and no others; return the fault log and the fault."""
     seed, step = first_step(kind)
     fault_log = FaultLog()
     simulate(seed, SimulationOptions(seconds=3.0, keep=(step.number,)), fault_log=fault_log)
@@ -61,21 +61,23 @@ def test_a_cut_names_its_direction() -> None:
 
 
 class Suspicious(BuiltinWorkload):
-    """Finds fault with the replicas from the beginning on."""
+    """A workload whose checks fail from the start."""
 
     def check_now(self, world: World) -> None:
         raise InvariantViolated("suspicion: something is wrong")
 
 
 class Pessimist(BuiltinWorkload):
-    """Finds fault with everything, at the end."""
+    """A workload whose final check always fails."""
 
     async def check_end(self, judge: Client, world: World) -> None:
         raise InvariantViolated("pessimism: nothing is ever right")
 
 
 @pytest.mark.parametrize("workload", [Suspicious, Pessimist])
-def test_the_time_of_the_violation_is_when_it_was_seen(workload: type[BuiltinWorkload]) -> None:
+def test_a_violation_is_recorded_at_the_time_of_its_detection(
+    workload: type[BuiltinWorkload],
+) -> None:
     fault_log = FaultLog()
     options = SimulationOptions(profile="calm", seconds=1.0)
     with pytest.raises(SimulationFailed):
@@ -87,7 +89,7 @@ def test_the_time_of_the_violation_is_when_it_was_seen(workload: type[BuiltinWor
     assert fault_log.ended_at >= 1.0
 
 
-def test_a_note_outside_of_all_faults_is_nobodys() -> None:
+def test_a_note_outside_a_fault_is_ignored() -> None:
     note("n1")
 
     assert [] == FaultLog().faults

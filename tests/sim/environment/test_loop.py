@@ -34,7 +34,7 @@ def test_a_virtual_hour_passes_at_once_and_exactly() -> None:
     assert time.monotonic() - real < 60
 
 
-def test_whoever_is_due_first_runs_first() -> None:
+def test_timers_fire_in_the_order_of_their_deadlines() -> None:
     async def race() -> list[str]:
         order: list[str] = []
 
@@ -48,7 +48,7 @@ def test_whoever_is_due_first_runs_first() -> None:
     assert ["first", "early", "late"] == run_simulated(race)
 
 
-def test_a_deadlock_is_an_error_and_not_a_silence() -> None:
+def test_a_deadlock_raises_instead_of_hanging() -> None:
     async def wait_for_nobody() -> None:
         await asyncio.get_running_loop().create_future()
 
@@ -80,7 +80,7 @@ def test_code_of_a_machine_sees_its_clock_and_all_other_code_true_time() -> None
     assert (101.0, 0.5) == run_simulated(look)
 
 
-def test_a_paused_machine_stands_still_and_then_does_all_that_has_gathered() -> None:
+def test_a_paused_machine_runs_its_pending_callbacks_when_it_resumes() -> None:
     async def pause() -> tuple[list[str], list[str]]:
         loop = running_loop()
         machine = SimulatedHost("n1", Clock())
@@ -98,7 +98,7 @@ def test_a_paused_machine_stands_still_and_then_does_all_that_has_gathered() -> 
     assert ([], ["message", "timer"]) == run_simulated(pause)
 
 
-def test_what_nobody_awaits_ends_the_run_when_it_raises() -> None:
+def test_an_unhandled_exception_in_a_callback_ends_the_run() -> None:
     async def raise_in_a_callback() -> None:
         asyncio.get_running_loop().call_soon(lambda: 1 / 0)
         await asyncio.sleep(1.0)
@@ -107,7 +107,7 @@ def test_what_nobody_awaits_ends_the_run_when_it_raises() -> None:
         run_simulated(raise_in_a_callback)
 
 
-def test_a_right_clock_shows_true_time_from_where_it_began() -> None:
+def test_an_exact_clock_advances_at_the_rate_of_true_time() -> None:
     clock = Clock(started_at=500.0)
 
     assert (500.0, 510.0) == (clock.read(0.0), clock.read(10.0))
@@ -124,8 +124,8 @@ def test_a_clock_that_changes_its_rate_does_not_jump() -> None:
     assert [10.0, 10.0, 30.0, 30.0, 31.0] == shown
 
 
-def test_a_moment_is_never_due_before_the_clock_shows_it() -> None:
-    """A timer that fires a rounding too early would be set again for ever."""
+def test_a_timer_never_fires_before_the_clock_shows_its_deadline() -> None:
+    """A timer that fires early because of rounding would be rescheduled forever."""
     draw = Random(1)
     for _ in range(2_000):
         clock = Clock(started_at=draw.uniform(0.0, 1e6))
@@ -135,7 +135,7 @@ def test_a_moment_is_never_due_before_the_clock_shows_it() -> None:
         assert clock.read(clock.due(local)) >= local
 
 
-def test_the_wall_clock_jumps_alone() -> None:
+def test_a_wall_clock_jump_does_not_affect_the_monotonic_clock() -> None:
     clock = Clock(started_at=7.0)
     clock.wall_error = -60.0
 

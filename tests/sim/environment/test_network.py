@@ -17,7 +17,7 @@ A, B = Address("memory", "a"), Address("memory", "b")
 
 
 class Recorder:
-    """Notes what a connection brings."""
+    """Records the frames and the end of a connection."""
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []
@@ -73,7 +73,7 @@ async def test_frames_arrive_whole_at_the_other_end() -> None:
 
 
 @simulated
-async def test_loss_and_repeats_come_as_often_as_asked() -> None:
+async def test_frames_are_lost_and_duplicated_at_the_configured_rates() -> None:
     pair = await linked(Conditions(loss=0.3, duplicate=0.1))
     for number in range(10_000):
         pair.near.send(b"%d" % number)
@@ -84,7 +84,7 @@ async def test_loss_and_repeats_come_as_often_as_asked() -> None:
 
 
 @simulated
-async def test_a_long_tail_of_delays_orders_frames_anew() -> None:
+async def test_long_tail_delays_reorder_frames() -> None:
     pair = await linked(Conditions(delay_max=0.01, reorder=0.5, long_delay=0.2))
     for number in range(100):
         pair.near.send(b"%d" % number)
@@ -95,7 +95,7 @@ async def test_a_long_tail_of_delays_orders_frames_anew() -> None:
 
 
 @simulated
-async def test_a_cut_swallows_one_direction_while_the_connection_seems_open() -> None:
+async def test_a_cut_drops_frames_in_one_direction_while_the_connection_stays_open() -> None:
     pair = await linked()
     pair.network.cut(("a", "b"))
     pair.near.send(b"swallowed")
@@ -110,7 +110,7 @@ async def test_a_cut_swallows_one_direction_while_the_connection_seems_open() ->
 
 
 @simulated
-async def test_connecting_into_a_cut_waits_for_its_end() -> None:
+async def test_connecting_across_a_cut_waits_until_it_is_healed() -> None:
     pair = await linked()
     pair.network.cut(("a", "b"), ("b", "a"))
     connecting = asyncio.ensure_future(pair.network.host("a").connect(B))
@@ -123,7 +123,7 @@ async def test_connecting_into_a_cut_waits_for_its_end() -> None:
 
 
 @simulated
-async def test_closing_tells_the_other_end_why() -> None:
+async def test_the_peer_learns_why_a_connection_was_closed() -> None:
     pair = await linked()
     pair.near.close()
     await asyncio.sleep(1)
@@ -133,7 +133,7 @@ async def test_closing_tells_the_other_end_why() -> None:
 
 
 @simulated
-async def test_a_crashed_host_is_gone_without_a_word_of_its_own() -> None:
+async def test_a_crashed_machine_receives_no_events_and_accepts_no_connections() -> None:
     pair = await linked()
     pair.network.crash("b")
     pair.near.send(b"to nobody")
@@ -156,7 +156,7 @@ async def test_one_address_has_one_listener() -> None:
 
 
 @simulated
-async def test_what_was_sent_before_the_connection_was_closed_arrives_before_its_end() -> None:
+async def test_frames_sent_before_a_close_arrive_before_the_close() -> None:
     """As with TCP, an answer that is sent before the connection closes still arrives."""
     for _ in range(20):
         pair = await linked(Conditions(delay_max=0.05))

@@ -17,7 +17,7 @@ from liferaft.sim.workloads import AsyncTodo, Client
 from liferaft.sim.world import Settings, World
 
 
-def test_a_seed_s_other_faults_are_what_they_are_without_changes() -> None:
+def test_membership_changes_do_not_alter_the_other_faults_of_a_seed() -> None:
     without = simulate(3, SimulationOptions(seconds=0.1, changes="no")).schedule
     options = SimulationOptions(seconds=60.0, changes="all")
     changes = draw_changes(3, options, len(without))
@@ -27,7 +27,7 @@ def test_a_seed_s_other_faults_are_what_they_are_without_changes() -> None:
     assert [len(without) + i for i in range(len(changes))] == [step.number for step in changes]
 
 
-def test_some_runs_change_and_calm_ones_do_no_harm() -> None:
+def test_some_runs_change_members_and_calm_runs_do_so_without_faults() -> None:
     some = [bool(draw_changes(seed, SimulationOptions(), 0)) for seed in range(40)]
     calm = SimulationOptions(profile="calm")
     calm_all = SimulationOptions(profile="calm", changes="all", seconds=300.0)
@@ -106,10 +106,10 @@ def told(story: Callable[[Story], Awaitable[None]]) -> None:
 
 
 @pytest.mark.parametrize("how", ["appends", "snapshot"])
-def test_who_is_far_behind_can_answer_a_leader_that_its_log_does_not_know(how: str) -> None:
-    """Where the leader is, the log tells, which the leader cannot send before it is answered.
+def test_a_lagging_node_can_answer_a_leader_that_is_not_in_its_log(how: str) -> None:
+    """The leader's address is in the log, but the leader sends the log only after a reply.
 
-    Found by the simulation (seeds 24 and 39): the node stayed behind for as long as that one led.
+    In seeds 24 and 39, the node did not catch up until another leader was elected.
     """
 
     async def story(told: Story) -> None:
@@ -119,7 +119,7 @@ def test_who_is_far_behind_can_answer_a_leader_that_its_log_does_not_know(how: s
         added = await told.add()
         await told.lead(added)
         if how == "snapshot":
-            await told.ask(lambda admin: admin.take_snapshot())  # type: ignore[arg-type, return-value] # what it returns is of no interest
+            await told.ask(lambda admin: admin.take_snapshot())  # type: ignore[arg-type, return-value] # the result is unused
         await world.start("n1")
         await told.until(lambda: not behind(world))
 
@@ -129,9 +129,7 @@ def test_who_is_far_behind_can_answer_a_leader_that_its_log_does_not_know(how: s
     told(story)
 
 
-def test_a_node_that_was_removed_while_it_was_down_is_told_by_a_leader_that_it_does_not_know() -> (
-    None
-):
+def test_a_node_removed_while_down_learns_of_its_removal_from_an_unknown_leader() -> None:
     async def story(told: Story) -> None:
         world = told.world
         await told.lead("n2")
@@ -150,7 +148,7 @@ def test_a_node_that_was_removed_while_it_was_down_is_told_by_a_leader_that_it_d
     told(story)
 
 
-def test_a_client_that_knows_only_nodes_that_are_gone_is_lost() -> None:
+def test_a_client_that_knows_only_removed_nodes_cannot_find_the_cluster() -> None:
     """As long as one of them is left, that node tells the client the addresses of the others."""
 
     async def story(told: Story) -> None:

@@ -7,7 +7,7 @@ from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import simulate
 
 
-def test_many_power_cuts_strike_a_node_that_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_power_cuts_happen_during_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disks are mostly idle: only one in fifteen cuts at random moments would lose a write."""
     cuts = writes = 0
     stop_work = Volume.stop_work

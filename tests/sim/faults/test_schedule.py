@@ -18,7 +18,7 @@ def test_the_same_seed_draws_the_same_schedule_in_the_order_of_time() -> None:
     assert list(range(len(schedule))) == [step.number for step in schedule]
 
 
-def test_a_mixed_schedule_draws_every_kind_in_time() -> None:
+def test_a_mixed_schedule_eventually_draws_every_kind_of_fault() -> None:
     drawn = {step.kind for step in draw_schedule(1, profile="mixed", seconds=600.0)}
 
     assert set(KINDS) == drawn

@@ -43,7 +43,7 @@ def test_a_program_that_was_installed_runs_from_the_next_start_on() -> None:
     programs.check(replace(THREE, level=LEVEL + 1))
 
 
-def test_the_first_level_counts_from_the_beginning() -> None:
+def test_the_first_feature_level_is_enabled_from_the_start() -> None:
     """Nodes that have not started yet are members, too."""
     programs, hit = programs_of("n1")
     programs.check(THREE)
@@ -52,7 +52,7 @@ def test_the_first_level_counts_from_the_beginning() -> None:
     assert [] == hit
 
 
-def test_nobody_goes_back_and_who_is_added_has_the_newest() -> None:
+def test_machines_are_never_downgraded_and_new_ones_run_the_newest_version() -> None:
     programs, _ = programs_of("n1", "n2")
     programs.install("n1", LEVEL + 2)
     programs.install("n1", LEVEL + 1)
@@ -62,7 +62,7 @@ def test_nobody_goes_back_and_who_is_added_has_the_newest() -> None:
     assert [LEVEL + 2, LEVEL, LEVEL + 2] == levels
 
 
-def test_some_runs_have_upgrades_and_a_seed_s_other_faults_stay_as_they_are() -> None:
+def test_some_runs_have_upgrades_which_do_not_alter_their_other_faults() -> None:
     options = SimulationOptions()
     some = [draw_upgrades(seed, options, 7) for seed in range(200)]
     every = [draw_upgrades(seed, SimulationOptions(changes="all"), 7) for seed in range(20)]

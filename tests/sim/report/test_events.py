@@ -50,7 +50,7 @@ def test_a_pre_vote_is_never_taken_for_a_vote(
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_every_message_has_a_line(message: Message) -> None:
+def test_every_message_type_can_be_traced(message: Message) -> None:
     traced = traced_message(message)
 
     assert (type(message).__name__, 3, "a", "b") == (
@@ -61,7 +61,7 @@ def test_every_message_has_a_line(message: Message) -> None:
     )
 
 
-def test_two_heartbeats_of_two_rounds_are_told_apart() -> None:
+def test_heartbeats_of_different_rounds_have_different_traces() -> None:
     one, next_one = (
         traced_message(AppendEntries(1, "a", "b", 1, 1, (), 1, number)) for number in (7, 8)
     )
@@ -80,7 +80,7 @@ def test_two_heartbeats_of_two_rounds_are_told_apart() -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_every_other_message_can_be_told_too(message: Message) -> None:
+def test_the_remaining_message_types_can_be_traced(message: Message) -> None:
     traced = traced_message(message)
 
     assert type(message).__name__ == traced.type

@@ -24,7 +24,7 @@ VOTERS = (("n1", "n2", "n3"), ())
 
 
 class Page(HTMLParser):
-    """The elements of a page: what is asked for from outside, and what the scripts hold."""
+    """The parsed page: its external resources and the content of its scripts."""
 
     def __init__(self, text: str) -> None:
         super().__init__()
@@ -95,7 +95,7 @@ def sent(transition: Transition) -> TracedMessage:
     return transition.msg
 
 
-def test_the_page_stands_alone(run: Recorded) -> None:
+def test_the_page_is_self_contained(run: Recorded) -> None:
     page = Page(run.text)
 
     assert [] == page.asked
@@ -131,7 +131,7 @@ def test_every_arrival_belongs_to_a_message_that_was_sent_before(run: Recorded) 
     assert all(departure <= arrival for departure, arrival in times)
 
 
-def test_a_message_that_was_lost_is_told_from_one_that_arrived_and_one_that_was_repeated() -> None:
+def test_lost_delivered_and_duplicated_messages_are_distinguished() -> None:
     message = TracedMessage("AppendEntries", 1, "n1", "n2", round=7)
     other = TracedMessage("AppendEntries", 1, "n1", "n2", round=8)
 
@@ -152,7 +152,7 @@ def test_a_message_that_was_lost_is_told_from_one_that_arrived_and_one_that_was_
     assert [[], [1.2], [1.4, 1.5]] == [row.received for row in data.messages]
 
 
-def test_faults_and_what_they_did_to_nodes_are_on_the_page(run: Recorded) -> None:
+def test_the_page_shows_faults_and_their_effects_on_nodes(run: Recorded) -> None:
     kinds = [(number, kind) for number, kind, *_ in run.data["faults"]]
     down = [row for row in run.data["conditions"] if row[1] == "down"]
 
@@ -171,7 +171,7 @@ def test_elections_are_among_the_events_in_the_order_of_time(run: Recorded) -> N
     assert [event[0] for event in events] == sorted(event[0] for event in events)
 
 
-def test_a_run_that_kept_every_promise_has_no_violation(run: Recorded) -> None:
+def test_the_page_of_a_successful_run_shows_no_violation(run: Recorded) -> None:
     assert ("", None) == (run.data["violation"], run.data["violatedAt"])
 
 
@@ -190,7 +190,7 @@ def hostile_page() -> str:
     return render_page(RunSummary(1, HOSTILE, HOSTILE, HOSTILE), [transition], fault_log)
 
 
-def test_no_text_is_taken_for_markup() -> None:
+def test_text_is_escaped() -> None:
     page = Page(hostile_page())
 
     assert (2, []) == (len(page.scripts), page.asked)
@@ -198,7 +198,7 @@ def test_no_text_is_taken_for_markup() -> None:
     assert (HOSTILE, HOSTILE) == (page.data["violation"], page.data["command"])
 
 
-def test_a_run_of_which_nothing_is_known_has_a_page() -> None:
+def test_a_run_without_events_has_a_page() -> None:
     data = Page(render_page(RunSummary(1, "liferaft sim --seed 1"), [], FaultLog())).data
 
     assert ([], [], 0.0) == (data["nodes"], data["messages"], data["end"])
@@ -214,7 +214,7 @@ WATCH = """<script>
 onerror = text => { document.title = `raised ${text}` };
 alert = () => { document.title = "raised alert" };
 </script><style>"""
-"""What a script raises, and whatever alerts, shows in the title."""
+"""A script that copies JavaScript errors and alerts into the page title."""
 
 VISIT = """<script>{
 const seen = [];
@@ -244,11 +244,11 @@ const told = tooltip.textContent;
 press("Escape");
 document.title = JSON.stringify({ seen, told, isHidden: tooltip.hidden, filtered: [...hidden] });
 }</script></body>"""
-"""A person who zooms, drags, jumps, filters and points, and notes what the page does."""
+"""A script that zooms, drags, jumps, filters and hovers, and records how the page reacts."""
 
 
 def title_drawn(text: str, directory: Path) -> tuple[str, str]:
-    """Return the page's title and all of it, after a browser has run its scripts."""
+    """Return the page's title and its HTML, after a browser has run its scripts."""
     file = directory / "page.html"
     file.write_text(text.replace("<style>", WATCH, 1), encoding="utf-8")
     options = ("--headless", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=1000")
@@ -289,7 +289,7 @@ def test_a_browser_draws_the_page(which: str, failed: Recorded, tmp_path: Path) 
 @pytest.mark.slow
 @pytest.mark.processes
 @in_a_browser
-def test_one_zooms_drags_jumps_filters_and_points(run: Recorded, tmp_path: Path) -> None:
+def test_the_page_supports_zoom_drag_jump_filter_and_hover(run: Recorded, tmp_path: Path) -> None:
     title, _ = title_drawn(run.text.replace("</body>", VISIT), tmp_path)
     visit = json.loads(title)
     whole, zoomed, dragged, stepped, clicked = visit["seen"]

@@ -1,4 +1,4 @@
-"""The open-loop load has the requested rate, and a lost peak is detected."""
+"""The open-loop load has the requested rate, and a drop below the peak throughput is detected."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from tools.bench.overload import Overload, Round, bench_overload
 
 
 @pytest.mark.slow
-async def test_calls_arrive_at_their_rate_whatever_becomes_of_those_before() -> None:
+async def test_calls_are_sent_at_the_given_rate_regardless_of_earlier_outcomes() -> None:
     fates = (None, Overloaded("full"), DeadlineExceeded("late"), Unreachable("gone"))
 
     async def call(number: int) -> None:
@@ -47,7 +47,7 @@ def offered(answered: int) -> Offered:
 
 
 @pytest.mark.parametrize(("left", "is_kept"), [((90, 80, 10), True), ((79, 50, 100), False)])
-def test_four_fifths_of_the_peak_must_be_left_in_most_rounds(
+def test_most_rounds_must_keep_four_fifths_of_the_peak_throughput(
     left: tuple[int, ...], *, is_kept: bool
 ) -> None:
     rounds = tuple(Round(offered(100), offered(each), 0, has_other_leader=False) for each in left)

@@ -16,18 +16,18 @@ ALONE = ["liferaft", "liferaft (blocking)", "bare echo", "Pyro5", "RPyC", "RPyC 
 
 
 @pytest.mark.slow
-async def test_every_contender_is_measured_in_the_same_run() -> None:
+async def test_every_library_is_measured_in_the_same_run() -> None:
     assert [] == missing_packages()
 
     results = await bench_rpc(in_flight=[1, 4], seconds=0.25, sizes=[200])
 
     assert ALONE + SEVERAL == [result.name for result in results]
     assert not any(result.errors for result in results)
-    # Of those by reference, few end in a round that is so short.
+    # RPyC passes objects by reference, and may finish no call in such a short round.
     assert all(result.calls > 0 for result in results if result.name != "RPyC")
 
 
-async def test_a_rival_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     ours = tuple(each for each in CONTENDERS if each.package == "liferaft")
     lost = rpc.Contender("no_such_rival", "raw", CONTENDERS[2].caller)
     monkeypatch.setattr(rpc, "CONTENDERS", (*ours, lost))
@@ -39,7 +39,7 @@ async def test_a_rival_that_is_not_installed_is_left_out(monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-async def test_idle_connections_are_opened_and_weighed() -> None:
+async def test_the_memory_of_idle_connections_is_measured() -> None:
     idle = await bench_idle(connections=50, seconds=0.1)
 
     assert 50 == idle.connections

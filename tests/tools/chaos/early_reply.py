@@ -19,8 +19,8 @@ def _persist_and_say_so(driver: Driver, effect: Persist) -> None:
 
 
 def _say_nothing(driver: Driver, mark: int) -> None:
-    """Stand in for the report of the disk, which comes too late to tell anything."""
+    """Ignore the completion of the write, which has already been reported as stored."""
 
 
-setattr(Driver, "_persist", _persist_and_say_so)  # noqa: B010 - no type checker lets it pass
-setattr(Driver, "_stored", _say_nothing)  # noqa: B010 - otherwise
+setattr(Driver, "_persist", _persist_and_say_so)  # noqa: B010 - mypy rejects an assignment
+setattr(Driver, "_stored", _say_nothing)  # noqa: B010 - as above

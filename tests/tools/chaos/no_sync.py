@@ -10,7 +10,7 @@ __all__ = ["TodoList"]
 
 
 def _promise(file: SystemFile) -> None:
-    """Say that everything is on stable storage."""
+    """Report success without syncing."""
 
 
-setattr(SystemFile, "sync", _promise)  # noqa: B010 - no type checker lets it pass otherwise
+setattr(SystemFile, "sync", _promise)  # noqa: B010 - mypy rejects an assignment

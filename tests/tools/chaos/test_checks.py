@@ -25,20 +25,20 @@ def views_of(*items: Item) -> list[NodeView]:
     return [NodeView(node, 7, "d", items) for node in NODES]
 
 
-def test_a_round_that_kept_its_promises_has_no_problem() -> None:
+def test_a_correct_round_has_no_problems() -> None:
     calls = [add("milk", 1.0, 1), add("bread", 2.0, 2), add("eggs", 3.0, None)]
 
     assert Judgement(()) == judge(calls, views_of(MILK, BREAD), NODES)
 
 
-def test_an_acknowledged_item_that_is_gone_is_found_on_every_node() -> None:
+def test_a_lost_acknowledged_item_is_reported_for_every_node() -> None:
     problems = judge([add("milk", 1.0, 1), add("bread", 2.0, 2)], views_of(MILK), NODES).problems
 
     assert 3 == len(problems)
     assert "n1 has the acknowledged item 'bread' 0 times" == problems[0]
 
 
-def test_items_asked_for_one_after_the_other_are_in_that_order() -> None:
+def test_items_added_sequentially_must_keep_their_order() -> None:
     calls = [add("bread", 1.0, 2), add("milk", 2.0, 1)]
     problems = judge(calls, views_of(MILK, BREAD), NODES).problems
 
@@ -46,13 +46,13 @@ def test_items_asked_for_one_after_the_other_are_in_that_order() -> None:
     assert problems[0].startswith("'milk' is item 1, and was asked for after 'bread'")
 
 
-def test_items_asked_for_at_the_same_time_may_have_any_order() -> None:
+def test_items_added_concurrently_may_have_any_order() -> None:
     calls = [add("bread", 1.0, 2), add("milk", 1.4, 1)]
 
     assert Judgement(()) == judge(calls, views_of(MILK, BREAD), NODES)
 
 
-def test_a_read_that_no_order_explains_is_found() -> None:
+def test_a_read_that_is_not_linearizable_is_detected() -> None:
     calls = [
         add("milk", 1.0, 1),
         Call(1, "put", "k", "v", "v", 1.0, 1.5),
@@ -65,7 +65,7 @@ def test_a_read_that_no_order_explains_is_found() -> None:
     assert problem.startswith("linearizability of the keys: on 'k': get answered nil (process 2)")
 
 
-def test_what_the_checker_has_no_time_for_is_a_doubt_and_no_verdict() -> None:
+def test_a_checker_timeout_is_inconclusive_and_not_a_violation() -> None:
     calls = [add("milk", 1.0, 1)]
     for number in range(2000):
         at = float(number // 20)
@@ -77,14 +77,14 @@ def test_what_the_checker_has_no_time_for_is_a_doubt_and_no_verdict() -> None:
     assert judgement.doubts[0].startswith("whether 4000 reads and writes are linearizable: ")
 
 
-def test_calls_of_other_functions_are_no_items() -> None:
+def test_calls_of_other_functions_do_not_count_as_items() -> None:
     calls = [add("milk", 1.0, 1), Call(1, "put", "k", "v", "v", 2.0, 2.5)]
     witness = witness_of(calls)
 
     assert ({"milk": 1}, ()) == (witness.added, witness.unknown)
 
 
-def test_only_acknowledged_writes_are_writes() -> None:
+def test_only_acknowledged_writes_are_counted() -> None:
     calls = [
         add("milk", 3.0, 1),
         add("bread", 1.0, None),
@@ -96,7 +96,7 @@ def test_only_acknowledged_writes_are_writes() -> None:
     assert {"add": 1, "get": 1, "put": 1, "without an answer": 1} == tally(calls)
 
 
-def test_the_keys_can_be_judged_again_from_the_file_that_a_round_leaves(tmp_path: Path) -> None:
+def test_the_history_file_of_a_round_can_be_checked_again(tmp_path: Path) -> None:
     calls = [
         add("milk", 1.0, 1),
         Call(1, "put", "k", "v", None, 1.0, 1.5),

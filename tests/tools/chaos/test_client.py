@@ -55,7 +55,7 @@ def ticking(start: float = 100.0) -> Iterator[float]:
         yield start
 
 
-def test_everything_written_is_unlike_all_else_and_every_read_fits() -> None:
+def test_written_values_are_unique_and_reads_are_consistent() -> None:
     events: list[Event] = []
     client = client_of(KeyValue(), events, ticking())
     for _ in range(200):
@@ -91,7 +91,7 @@ def test_clients_go_on_to_new_keys_together() -> None:
     [NoLeader("none"), Overloaded("full"), Unreachable("nobody")],
     ids=name_of,
 )
-def test_a_call_that_was_not_executed_for_certain_failed(error: LiferaftError) -> None:
+def test_a_call_that_was_certainly_not_executed_is_recorded_as_failed(error: LiferaftError) -> None:
     events: list[Event] = []
     client = client_of(Broken(error), events, ticking())
     for _ in range(20):
@@ -107,7 +107,7 @@ def test_a_call_that_was_not_executed_for_certain_failed(error: LiferaftError) -
     [DeadlineExceeded("late"), OutcomeUnknown("restarted")],
     ids=name_of,
 )
-def test_after_an_unknown_outcome_a_client_is_another_process(error: LiferaftError) -> None:
+def test_after_an_unknown_outcome_a_client_uses_a_new_process_number(error: LiferaftError) -> None:
     events: list[Event] = []
     client = client_of(Broken(error), events, ticking())
     for _ in range(20):

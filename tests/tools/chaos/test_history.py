@@ -23,7 +23,7 @@ def test_an_event_is_one_line_of_the_documented_form(tmp_path: Path) -> None:
     assert [expected] == [msgspec.json.decode(line) for line in lines]
 
 
-def test_a_second_life_of_a_recorder_appends(tmp_path: Path) -> None:
+def test_a_reopened_recorder_appends(tmp_path: Path) -> None:
     for event in (ASKED, DONE):
         recorder = Recorder(tmp_path / "history")
         recorder.record(event)
@@ -32,7 +32,7 @@ def test_a_second_life_of_a_recorder_appends(tmp_path: Path) -> None:
     assert [ASKED, DONE] == list(read_events(tmp_path / "history"))
 
 
-def test_a_line_without_its_end_is_no_event(tmp_path: Path) -> None:
+def test_an_incomplete_line_is_ignored(tmp_path: Path) -> None:
     """The client was killed while it wrote the line, so it had not made the call yet."""
     file = tmp_path / "history"
     file.write_bytes(msgspec.json.encode(ASKED) + b"\n" + msgspec.json.encode(DONE)[:-3])
@@ -60,6 +60,6 @@ def test_a_call_that_failed_for_certain_is_left_out() -> None:
 
 
 @pytest.mark.parametrize("events", [[DONE], [ASKED, ASKED]], ids=["answer only", "two at once"])
-def test_events_that_no_process_can_have_are_refused(events: list[Event]) -> None:
+def test_impossible_event_sequences_are_refused(events: list[Event]) -> None:
     with pytest.raises(ValueError, match="process 1 cannot have"):
         calls_of(events)

@@ -24,7 +24,7 @@ def disk(tmp_path: Path) -> Iterator[LoopDisk]:
         disk.close()
 
 
-def test_a_power_cut_takes_what_was_not_synced_and_nothing_else(disk: LoopDisk) -> None:
+def test_a_power_cut_loses_exactly_the_unsynced_data(disk: LoopDisk) -> None:
     synced, unsynced = disk.mount_point / "synced", disk.mount_point / "unsynced"
     with synced.open("wb") as file:
         file.write(b"kept")
@@ -42,7 +42,9 @@ def test_a_power_cut_takes_what_was_not_synced_and_nothing_else(disk: LoopDisk) 
     assert not unsynced.exists()
 
 
-def test_a_disk_without_power_is_saved_as_it_is_after(disk: LoopDisk, tmp_path: Path) -> None:
+def test_a_saved_disk_has_its_state_from_after_the_power_cut(
+    disk: LoopDisk, tmp_path: Path
+) -> None:
     (disk.mount_point / "unsynced").write_bytes(b"lost")
     disk.cut_power()
     disk.save(tmp_path / "saved")
@@ -50,7 +52,7 @@ def test_a_disk_without_power_is_saved_as_it_is_after(disk: LoopDisk, tmp_path: 
     assert ["lost+found"] == [path.name for path in (tmp_path / "saved").iterdir()]
 
 
-def test_a_disk_that_somebody_else_holds_mounted_has_no_power_again(disk: LoopDisk) -> None:
+def test_remounting_fails_while_another_namespace_holds_the_mount(disk: LoopDisk) -> None:
     """Without this check, later results on the disk would look like violations."""
     with subprocess.Popen(
         ("unshare", "--mount", "sh", "-c", "echo; read line"),
@@ -65,7 +67,7 @@ def test_a_disk_that_somebody_else_holds_mounted_has_no_power_again(disk: LoopDi
             disk.mount()
 
 
-async def test_it_is_unmounted_when_the_last_has_left_it(disk: LoopDisk) -> None:
+async def test_a_disk_is_unmounted_after_its_last_user_exits(disk: LoopDisk) -> None:
     """A killed node may leave a child process that ends a little later."""
     with (disk.mount_point / "snapshot").open("wb"):
         unmounting = asyncio.create_task(disk.unmount_when_left())
@@ -77,7 +79,7 @@ async def test_it_is_unmounted_when_the_last_has_left_it(disk: LoopDisk) -> None
     assert not disk.mount_point.is_mount()
 
 
-def test_what_was_freed_is_free_after_a_power_cut(disk: LoopDisk) -> None:
+def test_freed_space_stays_free_after_a_power_cut(disk: LoopDisk) -> None:
     """Otherwise the disk of a node is full again after a power cut, and stays full."""
     disk.fill()
     disk.free()
@@ -88,7 +90,7 @@ def test_what_was_freed_is_free_after_a_power_cut(disk: LoopDisk) -> None:
     assert ["lost+found"] == [path.name for path in disk.mount_point.iterdir()]
 
 
-def test_a_full_disk_takes_nothing_until_it_is_freed(disk: LoopDisk) -> None:
+def test_a_full_disk_accepts_no_writes_until_space_is_freed(disk: LoopDisk) -> None:
     disk.fill()
     with pytest.raises(OSError, match="No space left on device") as raised:
         (disk.mount_point / "more").write_bytes(b"more")
@@ -99,7 +101,7 @@ def test_a_full_disk_takes_nothing_until_it_is_freed(disk: LoopDisk) -> None:
     assert b"more" == (disk.mount_point / "more").read_bytes()
 
 
-def test_nothing_is_left_behind_even_while_a_file_is_open(disk: LoopDisk) -> None:
+def test_closing_cleans_up_even_while_a_file_is_open(disk: LoopDisk) -> None:
     with (disk.mount_point / "open").open("wb"):
         disk.close()
         disk.close()

@@ -54,8 +54,8 @@ def test_a_terminal_shows_nodes_faults_and_violations() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_a_round_of_every_fault_holds() -> None:
-    """Every kind that this machine can make was really made, and nothing that clients saw broke."""
+def test_a_round_with_every_fault_passes() -> None:
+    """Every fault that this machine supports is injected, and clients see no violation."""
     result = run("--seconds", "60", "--json")
     report = json.loads(result.stdout)
     cannot = skipped(chosen([]))
@@ -69,7 +69,7 @@ def test_a_round_of_every_fault_holds() -> None:
 
 @pytest.mark.slow
 @pytest.mark.processes
-def test_a_run_is_told_in_plain_lines_and_leaves_nothing(tmp_path: Path) -> None:
+def test_a_run_prints_plain_lines_and_cleans_up(tmp_path: Path) -> None:
     result = subprocess.run(
         [*CHAOS, "--seconds", "0", "--faults", "kill,split"],
         capture_output=True,
@@ -91,7 +91,7 @@ def test_a_run_is_told_in_plain_lines_and_leaves_nothing(tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.processes
 def test_sigterm_ends_everything_cleanly(tmp_path: Path) -> None:
-    # A fault that ends no process: who is counted here must be there.
+    # This fault kills no process, so all processes counted here must exist.
     command = (*CHAOS, "--seconds", "600", "--faults", "split")
     environment = os.environ | {"TMPDIR": str(tmp_path)}
     with running(*command, stderr=subprocess.PIPE, env=environment) as process:

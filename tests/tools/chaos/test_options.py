@@ -17,7 +17,7 @@ from tools.chaos.options import ROUND_SECONDS, ChaosOptions, checked, rounds_of
         ({"clients": 0}, "--clients is 0"),
     ],
 )
-def test_what_makes_no_sense_is_refused(change: dict[str, float], sentence: str) -> None:
+def test_invalid_options_are_refused(change: dict[str, float], sentence: str) -> None:
     with pytest.raises(ConfigurationError, match=sentence):
         checked(msgspec.structs.replace(ChaosOptions(), **change))
 
@@ -28,12 +28,12 @@ def test_a_short_run_is_one_round() -> None:
     assert (options,) == rounds_of(options)
 
 
-def test_a_long_run_is_several_rounds_of_their_own_seeds() -> None:
+def test_a_long_run_has_several_rounds_with_separate_seeds() -> None:
     rounds = rounds_of(ChaosOptions(seconds=2.5 * ROUND_SECONDS, seed=7))
 
     assert [7, 8, 9] == [each.seed for each in rounds]
     assert 2.5 * ROUND_SECONDS == pytest.approx(sum(each.seconds for each in rounds))
 
 
-def test_no_time_at_all_is_still_a_round_in_which_each_fault_has_its_turn() -> None:
+def test_a_run_of_zero_seconds_still_injects_each_fault_once() -> None:
     assert [0.0] == [each.seconds for each in rounds_of(ChaosOptions(seconds=0.0))]

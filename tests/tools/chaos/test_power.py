@@ -16,7 +16,7 @@ LYING = "Todo=tests.tools.chaos.no_sync:TodoList"
 
 
 def ignore(_elapsed: float, _sentence: str) -> None:
-    """Stand in for a narrator."""
+    """Discard progress output."""
 
 
 async def cut(options: PowerOptions, directory: Path, hosted: str = "") -> PowerReport:
@@ -26,7 +26,7 @@ async def cut(options: PowerOptions, directory: Path, hosted: str = "") -> Power
 
 
 class Forgetful:
-    """Answers the first and the third time, and for the fourth one takes for ever."""
+    """Answers the first and third call, and never finishes the fourth."""
 
     def __init__(self) -> None:
         self._items: list[Item] = []
@@ -43,7 +43,7 @@ class Forgetful:
         return list(self._items)
 
 
-async def test_writers_know_what_was_acknowledged_and_what_may_have_been_done() -> None:
+async def test_writers_record_acknowledged_and_unknown_outcomes() -> None:
     writers = Writers(Forgetful())
     async with asyncio.TaskGroup() as group:
         writing = group.create_task(writers.write())
@@ -56,7 +56,7 @@ async def test_writers_know_what_was_acknowledged_and_what_may_have_been_done() 
 
 
 class Recorder:
-    """Stands in for a cluster and for the disks of its nodes; notes what is done to them."""
+    """A fake cluster and disk that records the operations on it."""
 
     def __init__(self) -> None:
         self.done: list[str] = []
@@ -77,7 +77,7 @@ class Recorder:
         self.done.append("mounted")
 
 
-async def test_nobody_can_answer_for_a_sync_that_a_cut_overtakes() -> None:
+async def test_nodes_are_paused_before_a_power_cut_so_they_cannot_acknowledge_a_lost_sync() -> None:
     """ext4 may report such a sync as done: 1 of 150 cuts of a running program lost synced data."""
     recorder = Recorder()
     disk = cast("LoopDisk", recorder)
@@ -109,7 +109,7 @@ async def test_nothing_acknowledged_is_lost(tmp_path: Path, all_nodes: bool) -> 
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("loop_devices")
-async def test_nodes_that_do_not_sync_are_found_out(tmp_path: Path) -> None:
+async def test_nodes_that_do_not_sync_are_detected(tmp_path: Path) -> None:
     report = await cut(PowerOptions(cuts=1, all_nodes=True), tmp_path, hosted=LYING)
 
     assert not report.is_ok

@@ -15,14 +15,14 @@ def tell(narrator: Narrator) -> None:
     narrator.close()
 
 
-def test_what_happens_is_a_line_with_its_time() -> None:
+def test_each_event_is_printed_as_a_line_with_its_time() -> None:
     output = io.StringIO()
     tell(PlainNarrator(output))
 
     assert "  12.3 s  n1 is killed\n" == output.getvalue()
 
 
-def test_nothing_is_said_where_nothing_is_to_be_said(capsys: pytest.CaptureFixture[str]) -> None:
+def test_silent_progress_prints_nothing(capsys: pytest.CaptureFixture[str]) -> None:
     tell(SilentNarrator())
 
     assert ("", "") == capsys.readouterr()

@@ -57,7 +57,7 @@ def test_rounds_are_summed_and_a_violation_names_its_seed() -> None:
     assert 4.0 == report.longest_gap
 
 
-def test_a_round_is_told_with_what_was_survived_and_what_was_not_tried() -> None:
+def test_the_report_of_a_round_lists_injected_and_skipped_faults() -> None:
     assert (
         "Faults survived: 2 (2 kill, 0 power).",
         "Not tried: full, because file systems of its own need root.",
@@ -67,11 +67,11 @@ def test_a_round_is_told_with_what_was_survived_and_what_was_not_tried() -> None
     ) == sentences(summed([ROUND]))
 
 
-def test_a_violation_is_told_with_the_seed_of_its_round() -> None:
+def test_a_violation_is_reported_with_the_seed_of_its_round() -> None:
     assert "VIOLATION: seed 8: n1 lost it" in sentences(summed([ROUND, BROKEN]))
 
 
-def test_a_doubt_is_told_and_is_no_violation() -> None:
+def test_an_inconclusive_check_is_reported_but_is_not_a_violation() -> None:
     doubtful = summed([msgspec.structs.replace(ROUND, doubts=("whether it was",))])
 
     assert (True, ("seed 7: whether it was",)) == (doubtful.is_ok, doubts_of(doubtful))
@@ -79,7 +79,7 @@ def test_a_doubt_is_told_and_is_no_violation() -> None:
     assert () == doubts_of(SWEEP)
 
 
-def test_a_sweep_is_told() -> None:
+def test_a_sweep_is_reported() -> None:
     assert (
         "A script of 500 operations makes these calls: 524 fdatasync, 20 fsync.",
         "Killed at 543 of 544 points; power cuts: 0.",
@@ -89,7 +89,7 @@ def test_a_sweep_is_told() -> None:
     ) == sentences(SWEEP)
 
 
-def test_power_cuts_are_told() -> None:
+def test_power_cuts_are_reported() -> None:
     assert (
         "Power cuts of all nodes at once: 3; torn tails found after: 1.",
         "Acknowledged, and there after: 90 writes.",
@@ -99,7 +99,7 @@ def test_power_cuts_are_told() -> None:
     ) == sentences(POWER)
 
 
-def test_a_soak_is_told_part_by_part() -> None:
+def test_a_soak_is_reported_part_by_part() -> None:
     soak = SoakReport(
         is_ok=False,
         rounds=summed([ROUND]),

@@ -12,13 +12,13 @@ from tools.chaos.requirements import Need, lacking
 
 @pytest.fixture(autouse=True)
 def _looked_anew() -> Iterator[None]:
-    """Let each test look at its own machine, and no test after it at that one."""
+    """Clear the cached probe results before and after each test."""
     requirements._lack_of.cache_clear()
     yield
     requirements._lack_of.cache_clear()
 
 
-def test_nothing_is_lacking_where_nothing_is_needed() -> None:
+def test_an_empty_list_of_requirements_is_met() -> None:
     assert "" == lacking([])
 
 
@@ -35,13 +35,13 @@ def test_a_tool_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> Non
     assert "mkfs.ext4 is not installed" == lacking([Need.LOOP])
 
 
-def test_strace_that_is_missing_is_named_with_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_strace_is_reported_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
 
     assert "strace is not installed: apt install strace" == lacking([Need.STRACE])
 
 
-def test_all_that_is_lacking_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_missing_requirements_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
 

@@ -14,7 +14,7 @@ from tools.chaos.soak import Soak
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_what_a_machine_cannot_do_is_named_and_the_rest_is_done(
+async def test_unsupported_parts_are_reported_and_the_others_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def lacking(needs: Iterable[Need]) -> str:

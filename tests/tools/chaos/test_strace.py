@@ -37,7 +37,7 @@ async def answers(child: ChildProcess, count: int) -> list[str]:
     return found
 
 
-def test_a_meddling_is_written_as_strace_reads_it() -> None:
+def test_an_injection_is_formatted_as_an_strace_option() -> None:
     meddling = Meddling(("fdatasync", "fsync"), "error=EIO", 3)
 
     assert (

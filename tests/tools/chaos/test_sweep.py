@@ -21,19 +21,19 @@ from tools.chaos.sweep import (
 )
 
 
-def test_names_stand_for_system_calls_and_all_for_every_one() -> None:
+def test_names_expand_to_system_calls_and_all_expands_to_every_one() -> None:
     every = tuple(call for calls in CALLS.values() for call in calls)
 
     assert ("fdatasync", "fsync") == calls_of(["fdatasync"])
     assert every == calls_of([ALL]) == calls_of(["write", ALL])
 
 
-def test_a_name_that_nothing_is_swept_by_is_refused_with_those_that_are() -> None:
+def test_the_error_for_an_unknown_system_call_lists_the_valid_ones() -> None:
     with pytest.raises(ConfigurationError, match=r"no sweep of 'read': give write, .*, all"):
         calls_of(["read"])
 
 
-def test_every_call_is_a_point_when_there_is_room() -> None:
+def test_every_call_is_a_crash_point_if_the_limit_allows_it() -> None:
     points = plan({"rename": 1, "fsync": 3}, {}, points_max=100)
 
     assert [Point("fsync", 1), Point("fsync", 2), Point("fsync", 3), Point("rename", 1)] == list(
@@ -67,14 +67,14 @@ LYING = (sys.executable, "-m", "tests.tools.chaos.no_sync_node")
 
 
 def ignore(_elapsed: float, _sentence: str) -> None:
-    """Stand in for a narrator."""
+    """Discard progress output."""
 
 
 async def sweep(options: SweepOptions, directory: Path) -> SweepReport:
     return await Sweep(options, directory, ignore).run()
 
 
-def test_what_was_acknowledged_and_at_most_one_item_more_is_right() -> None:
+def test_a_list_may_have_the_acknowledged_items_and_at_most_one_more() -> None:
     assert [] == check_items([MILK], least=1, most=2)
     assert [] == check_items([MILK, BREAD], least=1, most=2)
 
@@ -89,14 +89,16 @@ def test_what_was_acknowledged_and_at_most_one_item_more_is_right() -> None:
     ],
     ids=["lost", "more", "twice", "other order"],
 )
-def test_a_list_that_is_not_what_was_added_is_found(items: list[Item], sentence: str) -> None:
+def test_a_list_that_differs_from_the_added_items_is_detected(
+    items: list[Item], sentence: str
+) -> None:
     assert any(sentence in problem for problem in check_items(items, least=1, most=2))
 
 
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
-async def test_killed_at_any_call_nothing_acknowledged_is_lost(tmp_path: Path) -> None:
+async def test_a_kill_at_any_system_call_loses_no_acknowledged_item(tmp_path: Path) -> None:
     options = SweepOptions(calls_of([ALL]), operations=100, points_max=12)
     report = await sweep(options, tmp_path)
 
@@ -110,7 +112,7 @@ async def test_killed_at_any_call_nothing_acknowledged_is_lost(tmp_path: Path) -
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace", "loop_devices")
-async def test_with_the_power_cut_after_each_kill_neither(tmp_path: Path) -> None:
+async def test_a_power_cut_after_each_kill_loses_no_acknowledged_item(tmp_path: Path) -> None:
     options = SweepOptions(calls_of([ALL]), operations=100, points_max=4, has_power_cuts=True)
     report = await sweep(options, tmp_path)
 
@@ -122,7 +124,7 @@ async def test_with_the_power_cut_after_each_kill_neither(tmp_path: Path) -> Non
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace", "loop_devices")
-async def test_a_log_that_does_not_sync_is_found_out(tmp_path: Path) -> None:
+async def test_a_log_that_does_not_sync_is_detected(tmp_path: Path) -> None:
     options = SweepOptions(
         calls_of(["write"]), operations=50, points_max=1, has_power_cuts=True, seed=40
     )
@@ -136,7 +138,7 @@ async def test_a_log_that_does_not_sync_is_found_out(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
-async def test_a_sweep_that_hits_nothing_proves_nothing(tmp_path: Path) -> None:
+async def test_a_sweep_that_hits_no_crash_point_does_not_pass(tmp_path: Path) -> None:
     report = await sweep(SweepOptions(("flistxattr",), operations=1), tmp_path)
 
     assert ("no kill hit, so nothing was tried",) == report.problems

@@ -26,7 +26,7 @@ def speak_before_the_disk_has_it(patch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 def test_every_state_of_a_tiny_cluster_is_visited() -> None:
-    """With one message under way at a time: the number is exact, so a lost transition shows."""
+    """The expected number of states is exact, so a missing transition fails the test."""
     found = explore(TINY)
 
     assert found.is_complete
@@ -34,7 +34,7 @@ def test_every_state_of_a_tiny_cluster_is_visited() -> None:
 
 
 @pytest.mark.slow
-def test_what_is_found_does_not_depend_on_how_many_processes_look() -> None:
+def test_the_result_does_not_depend_on_the_number_of_processes() -> None:
     bounds = Bounds(in_flight=3)
 
     assert explore(bounds, levels=7) == explore(bounds, levels=7, jobs=2)
@@ -42,8 +42,8 @@ def test_what_is_found_does_not_depend_on_how_many_processes_look() -> None:
 
 
 @pytest.mark.slow
-def test_check_quorum_can_end_a_reign_at_any_moment() -> None:
-    """More may happen, and nothing breaks."""
+def test_check_quorum_can_depose_a_leader_at_any_moment() -> None:
+    """The search reaches more states, and none violates a property."""
     without, with_it = (
         explore(Bounds(terms=2, entries=0, crashes=0, step_downs=count, in_flight=2), levels=11)
         for count in (0, 1)
@@ -73,7 +73,7 @@ def test_a_guard_that_is_missing_is_found(
 
 
 @pytest.mark.slow
-def test_the_same_scale_has_no_fault_without_it() -> None:
+def test_the_same_search_finds_no_violation_with_the_guard_in_place() -> None:
     explored = explore(WITH_A_CRASH)
 
     assert explored.is_complete

@@ -39,7 +39,7 @@ ENOUGH = {
     "never-reads": 20_000,
     "sessions": 600,
 }
-"""What each attack must have done while honest calls go on."""
+"""The minimum work of each attack while normal calls continue."""
 
 
 class Host:
@@ -120,7 +120,7 @@ async def test_honest_calls_succeed_under_attack_and_bounds_hold(name: str) -> N
     async with hosting() as host:
         async with attacked(host, name) as attacker:
             calls = await call_until(host, attacker, ENOUGH[name])
-            # A caller that was not there when the attack began gets through, too.
+            # A client that connects during the attack is served too.
             async with host.caller(2) as late:
                 late_answer = await late.call(GET, (b"honest",))
         # A client that connects after the attack is served normally.
@@ -131,5 +131,5 @@ async def test_honest_calls_succeed_under_attack_and_bounds_hold(name: str) -> N
     assert late_answer == answer == b"%d" % (calls - 1)
 
 
-def test_every_attack_on_a_plain_host_is_tried() -> None:
+def test_every_attack_on_a_plain_server_is_tried() -> None:
     assert {name for name, attack in ATTACKS.items() if not attack.is_for_nodes} == set(ENOUGH)

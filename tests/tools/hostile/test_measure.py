@@ -25,7 +25,7 @@ MESSAGES = 2_000
 
 
 async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
-    """faults.md, security, 13 and 14: at worst they are dropped."""
+    """A node may drop these messages, but it must keep working."""
     async with LocalCluster(3, objects=["KeyValue=liferaft.recipes.kv:KeyValue"]) as cluster:
         before = await cluster.wait_leader()
         memory_before = resident_bytes(cluster.pid(before.node_id))
@@ -69,7 +69,7 @@ def test_the_command_prints_json_and_returns_the_result_as_its_status() -> None:
     assert row["is_withstood"] == (run.returncode == 0)
 
 
-def test_the_outcome_of_an_attack_that_was_not_withstood() -> None:
+def test_the_outcome_of_a_successful_attack_is_a_failure() -> None:
     good = Outcome("garbage", 1.0, 5, 100.0, 60.0, 0, 2**20, 2 * 2**20, is_alive=True)
     bad = [
         msgspec.structs.replace(good, calls_under=49.0),

@@ -1,4 +1,4 @@
-"""An object that lacks what the host calls back."""
+"""An object that lacks the method that the server calls back."""
 
 from typing import Protocol
 

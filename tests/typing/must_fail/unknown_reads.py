@@ -1,4 +1,4 @@
-"""A kind of reads that there is not."""
+"""An unknown read consistency."""
 
 from typing import Protocol
 

@@ -1,4 +1,4 @@
-"""Generic interfaces, ABCs, classes, defaults, overloads, references and hosting: no ignore."""
+"""Generics, ABCs, defaults, overloads, references and servers type-check without an ignore."""
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,4 +1,4 @@
-"""Every kind of reads, and how a stub that only reads says no."""
+"""Every read consistency, and the error of a read-only stub."""
 
 from typing import Protocol
 

@@ -21,7 +21,7 @@ WHOLE = b"a segment that is full"
 
 
 class Refusing(LocalCluster):
-    """A node that does not start once it was killed, as far as anybody can tell from here."""
+    """A fake cluster whose node fails to start after it was killed."""
 
     def __init__(self, directory: Path, status: int, words: str) -> None:
         super().__init__(1, objects=["Todo=any:Todo"], directory=directory)
@@ -36,7 +36,7 @@ class Refusing(LocalCluster):
 
     @override
     async def kill(self, *nodes: NodeId) -> None:
-        """End nothing: there is no process."""
+        """Do nothing, because there is no process."""
 
     @override
     async def start(self, node: NodeId) -> None:
@@ -59,7 +59,7 @@ class Refusing(LocalCluster):
 
 
 class Replaced(Exception):
-    """As far as this goes here."""
+    """Ends the test when the replacement of the node begins."""
 
 
 @pytest.mark.parametrize(
@@ -70,7 +70,7 @@ class Replaced(Exception):
         (DAMAGED_STATUS, "Traceback", ["n1 ended with status 6 on a damaged disk: Traceback"]),
     ],
 )
-async def test_a_node_on_a_damaged_disk_must_say_so_and_is_replaced(
+async def test_a_node_must_report_its_damaged_disk_and_is_replaced(
     tmp_path: Path, status: int, words: str, complaints: list[str]
 ) -> None:
     cluster = Refusing(tmp_path, status, words)
@@ -94,7 +94,7 @@ async def test_a_node_on_a_damaged_disk_must_say_so_and_is_replaced(
 
 @pytest.mark.slow
 @pytest.mark.processes
-async def test_nodes_outlive_bits_flipped_on_their_disks_starts_cut_off_and_broken_connections(
+async def test_nodes_survive_bit_flips_interrupted_starts_and_connection_resets(
     tmp_path: Path,
 ) -> None:
     names = {"rot", "crash-loop", "starve", "slow-connections", "reset"}

@@ -24,10 +24,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 VALUE_BYTES = 1_000_000
 KEYS = 20
-"""So that a snapshot takes some tenths of a second to write."""
+"""Large enough that writing a snapshot takes a few tenths of a second."""
 
 DELAY = 600.0
-"""Seconds that the copy is held up where it asks whether its node lives: until it is let go of."""
+"""Seconds for which strace delays the snapshot process; the test releases it earlier."""
 
 
 class AsyncStore(Protocol):
@@ -75,7 +75,7 @@ def files_of(pid: int) -> list[str]:
 
 
 async def delayed_copy(cluster: LocalCluster, place: Path) -> tuple[int, list[str], Trace]:
-    """Delay a copy during a snapshot; return its process id, its open files and the trace.
+    """Delay the snapshot process; return its process id, its open files and the trace.
 
     A signal cannot be used: the system ends a stopped process when its parent ends.
     """
@@ -86,13 +86,15 @@ async def delayed_copy(cluster: LocalCluster, place: Path) -> tuple[int, list[st
             with suppress(ToolFailed, OSError):
                 trace = await Trace.attach(copy, slow, place / f"trace-{copy}", has_threads=False)
                 held = files_of(copy)
-                if any("snapshots" in each for each in held):  # so it is not done yet
+                if any("snapshots" in each for each in held):  # the snapshot is still being written
                     return copy, held, trace
                 await trace.detach()
 
 
 @pytest.mark.usefixtures("strace")
-async def test_a_copy_that_outlives_its_node_holds_nothing_of_it_and_ends(tmp_path: Path) -> None:
+async def test_an_orphaned_snapshot_process_holds_no_resources_of_its_node_and_exits(
+    tmp_path: Path,
+) -> None:
     objects = ["KeyValue=liferaft.recipes.kv:KeyValue"]
     options = ("--snapshot-entries=5",)
     cluster = LocalCluster(1, objects=objects, directory=tmp_path, options=options)
@@ -113,8 +115,10 @@ async def test_a_copy_that_outlives_its_node_holds_nothing_of_it_and_ends(tmp_pa
     assert [] == [each for each in held if each.startswith(data) and "snapshots" not in each]
 
 
-async def test_nodes_are_killed_as_they_write_replaced_and_hand_over(tmp_path: Path) -> None:
-    """A round of what concerns snapshots and members; the new node began with a snapshot."""
+async def test_a_round_kills_nodes_during_snapshots_replaces_them_and_transfers_leadership(
+    tmp_path: Path,
+) -> None:
+    """The round has only snapshot and membership faults. The new node starts from a snapshot."""
     options = ChaosOptions(seconds=0.0, faults=("kill-snapshot", "replace", "transfer"))
     async with chaos_cluster(options, tmp_path) as (cluster, disks):
         report = await ChaosRound(options, cluster, disks, SilentNarrator()).run()

@@ -22,12 +22,12 @@ def test_all_faults_are_chosen_unless_some_are_named() -> None:
     assert ("kill", "power") == tuple(fault.name for fault in chosen(["power", "kill"]))
 
 
-def test_an_unknown_fault_is_refused_with_those_that_there_are() -> None:
+def test_the_error_for_an_unknown_fault_lists_the_valid_ones() -> None:
     with pytest.raises(ConfigurationError, match="no fault 'flood': give any of kill, "):
         chosen(["kill", "flood"])
 
 
-def test_what_a_machine_cannot_do_is_skipped_by_name_with_the_reason(
+def test_unsupported_faults_are_skipped_with_name_and_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def lacking(needs: Iterable[Need]) -> str:
@@ -40,7 +40,7 @@ def test_what_a_machine_cannot_do_is_skipped_by_name_with_the_reason(
     assert dict.fromkeys(names, "needs root") == skipped(chosen([]))
 
 
-def test_every_fault_is_named_by_the_command_and_by_the_page_about_it() -> None:
+def test_the_help_and_the_documentation_list_every_fault() -> None:
     told = set(re.findall(r"[a-z-]+", str(chaos.__doc__)))
     page = (Path(__file__).parents[4] / "docs" / "explanation" / "chaos.md").read_text()
 
@@ -48,7 +48,7 @@ def test_every_fault_is_named_by_the_command_and_by_the_page_about_it() -> None:
     assert [] == [name for name in FAULTS if f"\n| `{name}` | " not in page]
 
 
-def test_every_fault_has_its_turn_before_any_comes_again() -> None:
+def test_every_fault_is_scheduled_once_before_any_is_repeated() -> None:
     faults = chosen([])
     dealt = list(itertools.islice(deal(faults, random_module.Random(1)), 2 * len(faults)))
 
@@ -56,9 +56,9 @@ def test_every_fault_has_its_turn_before_any_comes_again() -> None:
     assert dealt[: len(faults)] != dealt[len(faults) :]
 
 
-def test_without_faults_nothing_is_dealt() -> None:
+def test_without_faults_the_schedule_is_empty() -> None:
     assert [] == list(deal([], random_module.Random(1)))
 
 
-def test_a_failed_sync_must_end_a_node_with_the_status_of_damage() -> None:
+def test_a_failed_sync_must_end_a_node_with_the_exit_status_for_damage() -> None:
     assert int(ExitStatus.DAMAGED) == DAMAGED_STATUS
