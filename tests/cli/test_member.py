@@ -11,7 +11,7 @@ import pytest
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.processes import free_addresses
-from tests.cli.clusters import DEADLINE, Cluster, leader_of
+from tests.cli.harness import DEADLINE, Cluster, leader_of
 
 pytestmark = pytest.mark.processes
 

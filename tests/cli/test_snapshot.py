@@ -13,7 +13,7 @@ import liferaft
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.processes import free_addresses
 from liferaft.recipes.todo import Todo
-from tests.cli.clusters import DEADLINE, TODO, Cluster, leader_of
+from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of
 from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes

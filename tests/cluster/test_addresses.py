@@ -17,7 +17,7 @@ from liferaft.cluster.addresses import (
 from liferaft.cluster.envelope import Delivery, NodeInfo
 from liferaft.raft.messages import RequestVote
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from tests.cluster.counting import Counting
+from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime
 
@@ -96,9 +96,9 @@ def test_the_peers_of_the_last_start_are_kept_and_a_damaged_file_is_ignored() ->
 # Whole clusters.
 
 
-async def settled(*, size: int = 3) -> Counting:
+async def settled(*, size: int = 3) -> NodeCluster:
     """Return a cluster whose log has all addresses."""
-    cluster = Counting(size)
+    cluster = NodeCluster(size)
     await cluster.start()
     await cluster.write(1)
     async with asyncio.timeout(60):
@@ -110,7 +110,7 @@ async def settled(*, size: int = 3) -> Counting:
     return cluster
 
 
-async def wait_log_names(cluster: Counting, **addresses: str) -> None:
+async def wait_log_names(cluster: NodeCluster, **addresses: str) -> None:
     """Wait until the logs of all nodes have these addresses."""
     async with asyncio.timeout(60):
         while not all(  # noqa: ASYNC110 - virtual time
@@ -223,7 +223,7 @@ async def test_an_address_of_another_cluster_in_peers_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Two nodes that each founded a cluster are started with each other in `--peers`."""
-    first, second = Counting(1), Counting(1)
+    first, second = NodeCluster(1), NodeCluster(1)
     second.network = first.network
     second.lives = 100  # so that its disk gets another number
     second.given["n1"] = {"n1": "memory:other"}

@@ -12,12 +12,12 @@ from liferaft.errors import DataDirectoryError
 from liferaft.raft.messages import AppendEntriesReply, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from tests.cluster.counting import Counting
+from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime
 
 
-def disk_of(cluster: Counting, node_id: str) -> FaultyDisk:
+def disk_of(cluster: NodeCluster, node_id: str) -> FaultyDisk:
     disk = cluster.disks[node_id]
     assert isinstance(disk, FaultyDisk)
     return disk
@@ -25,7 +25,7 @@ def disk_of(cluster: Counting, node_id: str) -> FaultyDisk:
 
 @pytest.mark.parametrize("size", [1, 3])
 async def test_a_running_node_ends_soon_after_its_identity_is_gone(size: int) -> None:
-    cluster = Counting(size)
+    cluster = NodeCluster(size)
     await cluster.start()
     await cluster.write(1)
     disk_of(cluster, "n1").forget("/data/identity")
@@ -39,7 +39,7 @@ async def test_a_running_node_ends_soon_after_its_identity_is_gone(size: int) ->
 
 async def test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote() -> None:
     """It lacks entries that it has acknowledged: its vote could elect a leader without them."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.write(3)
     leader = (await cluster.leader()).config.node_id
@@ -66,7 +66,7 @@ async def test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote() -
 
 async def test_a_node_stops_if_the_members_know_another_disk_for_its_name() -> None:
     """Two empty directories joined under one name before the log had the disk of either."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     node = cluster.nodes["n1"]
     is_taken = [node.is_on_disk(disk) for disk in (node.disks["n1"], "another")]
@@ -78,7 +78,7 @@ async def test_a_node_stops_if_the_members_know_another_disk_for_its_name() -> N
 
 
 async def test_a_restart_with_the_newest_data_is_not_reported_as_an_older_copy() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     draw = Random(1)
     for _ in range(30):

@@ -28,7 +28,7 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.cluster.counting import Counting, Waiting
+from tests.cluster.harness import AwaitedProposal, NodeCluster
 
 INTERVAL = 2.0
 FOUND_WITHIN = 3 * INTERVAL
@@ -237,11 +237,11 @@ def test_a_diverged_node_stops_answering_at_once() -> None:
     """It stops answering at once, before the code that runs it has stopped it."""
 
     async def story() -> None:
-        cluster = Counting(1)
+        cluster = NodeCluster(1)
         await cluster.start()
         node = await cluster.leader()
         driver, reason = node.driver, ReplicaDiverged("its state is another one")
-        waiting = Waiting()
+        waiting = AwaitedProposal()
         driver.fail(reason)
         driver.propose(b"x", waiting)
         assert None is await waiting.outcome

@@ -33,13 +33,13 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.transport.memory import MemoryNetwork
-from tests.cluster.counting import Appended
+from tests.cluster.harness import ListMachine
 
 DISK_SECONDS = 1.0
 PATIENT = RaftConfig(election_timeout=100.0, heartbeat_interval=10.0)
 
 
-class Machine(Appended):
+class Machine(ListMachine):
     """A state machine that records commands, and fails at one of them."""
 
     def __init__(self, fails_at: bytes = b"") -> None:

@@ -27,7 +27,7 @@ from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings, World
 from liferaft.storage.directory import Directory, Founding, Identity, open_directory
 from liferaft.storage.snapshots.backup import restore_backup
-from tests.cluster.counting import Counting
+from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime
 
@@ -85,7 +85,7 @@ def test_nodes_found_one_cluster_in_any_order_with_crashes_and_lost_messages() -
 async def test_no_cluster_is_founded_before_all_first_members_run(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start("n1", "n2")
     await asyncio.sleep(30)
     before = [node.is_in_cluster for node in cluster.nodes.values()]
@@ -101,7 +101,7 @@ async def test_a_node_with_data_and_new_nodes_form_no_cluster_until_they_are_add
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """An operator starts a node with data and two new nodes, all three in `--peers`."""
-    cluster = Counting()
+    cluster = NodeCluster()
     cluster.given["n1"] = {"n1": "memory:n1"}
     await cluster.start("n1")
     await cluster.write(5)
@@ -129,7 +129,7 @@ async def test_a_node_with_data_and_new_nodes_form_no_cluster_until_they_are_add
 
 
 async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_return() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.write(3)
     await cluster.stop()
@@ -148,7 +148,7 @@ async def test_a_node_with_a_replaced_disk_stops_with_advice_when_its_peers_retu
 
 
 async def test_a_disk_that_is_replaced_before_the_founding_does_not_hinder_it() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start("n1", "n2")
     await asyncio.sleep(5)
     await cluster.stop("n2")
@@ -160,7 +160,7 @@ async def test_a_disk_that_is_replaced_before_the_founding_does_not_hinder_it() 
 
 
 async def test_a_node_that_was_removed_while_its_disk_was_lost_learns_of_its_removal() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.write(1)
     await cluster.stop("n3")
@@ -179,7 +179,7 @@ async def test_a_node_that_was_removed_while_its_disk_was_lost_learns_of_its_rem
 async def test_nodes_with_different_peers_log_it_and_found_a_cluster_after_the_correction(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     del cluster.given["n3"]["n1"]
     await cluster.start("n1", "n2", "n3")
     await asyncio.sleep(5)
@@ -195,7 +195,7 @@ async def test_nodes_with_different_peers_log_it_and_found_a_cluster_after_the_c
 
 
 async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    cluster, other = Counting(), Counting(1, cluster_id="payroll")
+    cluster, other = NodeCluster(), NodeCluster(1, cluster_id="payroll")
     other.network = cluster.network
     other.given["n1"] = {"n1": "memory:payroll"}
     cluster.given["n1"]["n3"] = "memory:payroll"
@@ -211,7 +211,7 @@ async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCapture
 
 
 async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> None:
-    old = Counting(1, cluster_id="old")
+    old = NodeCluster(1, cluster_id="old")
     await old.start()
     await old.write(30)
     taken = await old.nodes["n1"].driver.take_snapshot()
@@ -221,8 +221,8 @@ async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> 
     path = max(path for path in disk.paths() if path.endswith(".snapshot"))
     backup = disk.content(path)
 
-    async def restored(*node_ids: NodeId) -> Counting:
-        new = Counting(cluster_id="new")
+    async def restored(*node_ids: NodeId) -> NodeCluster:
+        new = NodeCluster(cluster_id="new")
         first = Configuration(voters=THREE, addresses=tuple(new.peers.items()))
         for node_id in node_ids:
             target = new.disks[node_id]

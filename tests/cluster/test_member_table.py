@@ -13,12 +13,12 @@ from liferaft.errors import ConfigurationError, DataDirectoryError, Removed
 from liferaft.raft.messages import RequestVote
 from liferaft.raft.types import Configuration
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from tests.cluster.counting import Counting
+from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime
 
 
-async def bound(cluster: Counting) -> None:
+async def bound(cluster: NodeCluster) -> None:
     """Wait until every node's configuration has the disks of all members."""
     await cluster.leader()
     await cluster.write(1)
@@ -30,7 +30,7 @@ async def bound(cluster: Counting) -> None:
 
 
 async def test_the_leader_writes_the_members_disks_into_the_configuration() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await bound(cluster)
     disks = [node.driver.core.configuration.disks for node in cluster.nodes.values()]
@@ -41,7 +41,7 @@ async def test_the_leader_writes_the_members_disks_into_the_configuration() -> N
 
 
 async def test_the_disk_of_a_founder_is_known_though_it_never_took_part() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.stop("n3")
     await cluster.leader()
@@ -56,7 +56,7 @@ async def test_a_voter_that_lost_its_disk_cannot_take_part_under_its_name(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The node helped to commit an entry, so its vote could elect a leader without that entry."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await bound(cluster)
     leader = (await cluster.leader()).config.node_id
@@ -84,7 +84,7 @@ async def test_a_voter_that_lost_its_disk_cannot_take_part_under_its_name(
 
 
 async def test_a_node_that_restarts_with_its_own_disk_takes_part() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await bound(cluster)
     for node_id in cluster.peers:
@@ -109,13 +109,13 @@ def test_an_unknown_disk_is_accepted() -> None:
     assert not disks.is_other_disk("n3", "d3")
 
 
-def level_of(cluster: Counting) -> set[int]:
+def level_of(cluster: NodeCluster) -> set[int]:
     return {node.driver.core.configuration.level for node in cluster.nodes.values()}
 
 
 async def test_a_level_is_used_once_every_member_has_it() -> None:
     """A rolling upgrade of all nodes while the cluster serves clients."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await bound(cluster)
     levels = [level_of(cluster)]
@@ -132,7 +132,7 @@ async def test_a_level_is_used_once_every_member_has_it() -> None:
 
 
 async def test_the_level_stays_low_while_a_member_is_stopped() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start(level=LEVEL + 1)
     await cluster.stop("n3")
     await cluster.leader()
@@ -144,7 +144,7 @@ async def test_the_level_stays_low_while_a_member_is_stopped() -> None:
 
 
 async def test_an_older_program_cannot_come_back_once_the_level_is_used() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start(level=LEVEL + 1)
     await bound(cluster)
     await cluster.wait_equal()
@@ -157,7 +157,7 @@ async def test_an_older_program_cannot_come_back_once_the_level_is_used() -> Non
 
 
 async def test_an_older_program_that_learns_of_the_level_by_the_log_ends() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await bound(cluster)
     await cluster.stop("n3")
@@ -177,7 +177,7 @@ async def test_an_older_program_that_learns_of_the_level_by_the_log_ends() -> No
 
 async def test_a_removed_node_with_an_older_program_learns_that_it_was_removed() -> None:
     """It does not need a program with the new features."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start("n1", "n2", level=LEVEL + 1)
     await cluster.start("n3")
     await bound(cluster)
@@ -198,7 +198,7 @@ async def test_a_removed_node_with_an_older_program_learns_that_it_was_removed()
 
 async def test_a_forwarded_message_has_no_information_about_its_author() -> None:
     """Otherwise the disk and the level that the node sent itself would be lost."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await bound(cluster)
     leader = (await cluster.leader()).config.node_id

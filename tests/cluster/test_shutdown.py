@@ -6,7 +6,7 @@ import pytest
 
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.simulated import SimulatedCluster
-from tests.cluster.counting import Counting
+from tests.cluster.harness import NodeCluster
 
 
 def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_later() -> None:
@@ -32,7 +32,7 @@ def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_lat
 @pytest.mark.parametrize("others", [2, 1])
 async def test_a_leader_hands_over_at_once_and_stays_until_another_leads(others: int) -> None:
     """If there is only one other node, that node needs the vote of the old leader."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     leader = await cluster.leader()
     await cluster.write(3)
@@ -52,7 +52,7 @@ async def test_a_leader_hands_over_at_once_and_stays_until_another_leads(others:
 
 @pytest.mark.looptime
 async def test_a_follower_or_a_single_node_stops_without_delay() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     leader = await cluster.leader()
     others = [node for node in cluster.nodes.values() if node is not leader]
@@ -75,7 +75,7 @@ async def test_a_follower_or_a_single_node_stops_without_delay() -> None:
 @pytest.mark.looptime
 async def test_a_stopping_node_stops_its_driver_first() -> None:
     """The node leads, and is about to write information about the members to the log."""
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     leader = await cluster.leader()
     driver, member_table = leader.driver, leader.member_table

@@ -27,12 +27,12 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory
 from liferaft.transport.memory import MemoryNetwork
-from tests.cluster.counting import Appended, Counting
+from tests.cluster.harness import ListMachine, NodeCluster
 
 pytestmark = pytest.mark.looptime
 
 
-def snapshot_index(cluster: Counting, node_id: str) -> int:
+def snapshot_index(cluster: NodeCluster, node_id: str) -> int:
     newest = newest_valid(cluster.disks[node_id], "/data")
     return 0 if newest is None else newest.head.index
 
@@ -40,7 +40,7 @@ def snapshot_index(cluster: Counting, node_id: str) -> int:
 async def test_every_node_takes_snapshots_and_drops_its_log(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.write(300)
     await cluster.wait_equal()
@@ -55,7 +55,7 @@ async def test_every_node_takes_snapshots_and_drops_its_log(
 
 
 async def test_a_node_starts_with_its_newest_snapshot_and_applies_the_rest() -> None:
-    cluster = Counting(1)
+    cluster = NodeCluster(1)
     await cluster.start()
     await cluster.write(50)
     lines = cluster.machines["n1"].lines
@@ -71,7 +71,7 @@ async def test_a_node_starts_with_its_newest_snapshot_and_applies_the_rest() -> 
 
 
 async def test_a_follower_that_is_far_behind_is_sent_a_snapshot() -> None:
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.write(5)
     await cluster.stop("n3")
@@ -108,7 +108,7 @@ async def test_a_fetch_continues_after_a_restart(
     monkeypatch.setattr(SnapshotProvider, "read", read)
     size_bytes = PIECE_BYTES // 3 + 1000
     policy = SnapshotPolicy(entries=10, log_bytes=2**30, ratio=0, fetch_bytes_per_second=100_000)
-    cluster = Counting(policy=policy)
+    cluster = NodeCluster(policy=policy)
     await cluster.start()
     await cluster.stop("n3")
     # Random data cannot be compressed, so the file has many pieces.
@@ -135,7 +135,7 @@ async def test_a_fetch_continues_after_a_restart(
 async def test_a_full_disk_takes_no_snapshot_until_there_is_space(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    cluster = Counting(1, policy=SnapshotPolicy(entries=20, ratio=0))
+    cluster = NodeCluster(1, policy=SnapshotPolicy(entries=20, ratio=0))
     await cluster.start()
     await cluster.write(10)
     disk = cluster.disks["n1"]
@@ -169,7 +169,7 @@ async def test_a_snapshot_that_was_damaged_in_transit_is_fetched_again(
         return piece if reads > 1 or piece is None else piece[:-1] + bytes([piece[-1] ^ 1])
 
     monkeypatch.setattr(SnapshotProvider, "read", flip)
-    cluster = Counting()
+    cluster = NodeCluster()
     await cluster.start()
     await cluster.stop("n3")
     await cluster.write(200)
@@ -184,7 +184,7 @@ async def test_a_snapshot_that_was_damaged_in_transit_is_fetched_again(
 
 async def test_a_snapshot_that_was_damaged_on_disk_is_replaced() -> None:
     """The leader offers the snapshot, and detects the damage only when it reads the file."""
-    cluster = Counting(policy=SnapshotPolicy(entries=50))
+    cluster = NodeCluster(policy=SnapshotPolicy(entries=50))
     await cluster.start()
     await cluster.stop("n3")
     await cluster.write(110)
@@ -229,7 +229,7 @@ async def test_a_node_offers_a_state_that_includes_an_entry_or_nothing() -> None
 
 
 async def test_a_damaged_snapshot_is_replaced_by_the_previous_one() -> None:
-    cluster = Counting(1)
+    cluster = NodeCluster(1)
     await cluster.start()
     await cluster.write(100)
     await asyncio.sleep(1)
@@ -250,7 +250,7 @@ async def test_a_damaged_snapshot_is_replaced_by_the_previous_one() -> None:
 
 async def test_a_node_does_not_start_if_entries_were_only_in_a_damaged_snapshot() -> None:
     """For example, the disk was full before the log after a fetched snapshot was started."""
-    cluster = Counting(1)
+    cluster = NodeCluster(1)
     await cluster.start()
     await cluster.write(100)
     await asyncio.sleep(1)
@@ -270,7 +270,7 @@ async def test_a_node_does_not_start_if_entries_were_only_in_a_damaged_snapshot(
     (await open_snapshots(disk, "/data", "what is left")).check_reached(lambda *_: False)
 
 
-def cluster_id_of(cluster: Counting) -> str:
+def cluster_id_of(cluster: NodeCluster) -> str:
     newest = newest_valid(cluster.disks["n1"], "/data")
     assert newest is not None
     return newest.head.cluster_id
@@ -287,7 +287,7 @@ async def test_no_snapshot_is_taken_without_a_configuration() -> None:
     peers = Peers({}, network=network, random=Random(1), member_table=member_table)
     snapshots = Snapshots(
         store,
-        Appended(),
+        ListMachine(),
         disk=disk,
         cluster=lambda: "blue",
         policy=SnapshotPolicy(entries=1),

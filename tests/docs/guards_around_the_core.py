@@ -5,14 +5,14 @@ from tests.docs.guard import Guard
 NODE = (
     Guard(
         1,
-        "cluster.driver:Driver._send",
+        "cluster.executor:Executor._send",
         "if effect.after > self._stored_mark:",
         "if False:",
         "tests/cluster/test_driver.py::test_trap_1_a_vote_leaves_the_node_after_the_sync",
     ),
     Guard(
         21,
-        "cluster.driver:Driver._apply_one",
+        "cluster.executor:Executor.apply",
         "if entry.kind == COMMAND:",
         "if True:",
         "tests/cluster/test_driver.py::test_trap_21_the_no_op_is_not_passed_to_the_state_machine",
@@ -92,7 +92,7 @@ DISK = (
     ),
     Guard(
         35,
-        "cluster.driver:Driver._fail",
+        "cluster.driver:Driver.fail",
         "            self._on_failure(error)",
         "            pass",
         "tests/cluster/test_driver.py::test_trap_35_a_failed_sync_stops_the_node",
@@ -158,8 +158,8 @@ CLIENTS = (
     ),
     Guard(
         40,
-        "cluster.driver:Driver._role_changed",
-        "            self._proposals.lose_all(effect.leader)\n",
+        "cluster.executor:Executor._role_changed",
+        "            self.proposals.lose_all(effect.leader)\n",
         "            pass\n",
         "tests/cluster/test_driver.py::test_trap_40_waiting_clients_learn_at_once_that_the_node_lost_its_leadership",
     ),
@@ -260,7 +260,7 @@ CLIENTS = (
     Guard(
         47,
         "cluster.driver:Driver._turn",
-        "            self._fail(failure)",
+        "            self.fail(failure)",
         "            pass",
         "tests/cluster/test_driver.py::test_trap_47_an_exception_in_apply_stops_the_node",
     ),

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from liferaft.cluster.driver import Driver
+from liferaft.cluster.executor import Executor
 from liferaft.cluster.pending import Proposal, Proposals
 from liferaft.raft import commitment, core, election, reads, replication
 from liferaft.raft.core import RaftCore
@@ -78,10 +79,10 @@ def answer_before_the_disk_has_it(patch: pytest.MonkeyPatch) -> None:
 def send_before_the_mark(patch: pytest.MonkeyPatch) -> None:
     """Trap 1: votes and entries are acknowledged before they are on disk."""
 
-    def broken(self: Driver, effect: Send) -> None:
+    def broken(self: Executor, effect: Send) -> None:
         self._put(effect.message)
 
-    patch.setattr(Driver, "_send", broken)
+    patch.setattr(Executor, "_send", broken)
 
 
 def forget_the_vote(patch: pytest.MonkeyPatch) -> None:

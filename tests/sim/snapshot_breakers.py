@@ -29,7 +29,7 @@ def leave_the_log_as_it_was_behind_an_installed_snapshot(patch: pytest.MonkeyPat
 
     def broken(self: Driver, effect: RestoreSnapshot) -> None:
         self._snapshots.restore(effect.snapshot)
-        self.applied_index = effect.snapshot.index
+        self._executor.applied_index = effect.snapshot.index
 
     patch.setattr(Driver, "_restore_snapshot", broken)
 

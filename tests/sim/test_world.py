@@ -4,15 +4,27 @@ Only a minority of disks is damaged at a time, and only data that other nodes ho
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 from liferaft.raft.types import NodeId
+from liferaft.recipes.todo import TodoList
 from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.world import World
-from tests.sim.worlds import told
+from liferaft.sim.world import Settings, World
+from liferaft.testing.simulated import SimulatedCluster
+
+
+def run_scenario(scenario: Callable[[World, NodeId], Awaitable[None]], *, nodes: int = 3) -> None:
+    """Run `scenario` with a simulated world and its leader, after the first commit."""
+    with SimulatedCluster(TodoList, size=nodes, seed=1, settings=Settings()) as cluster:
+        while cluster.world.safety.committed_index == 0:
+            assert cluster.now < 20.0
+            cluster.sleep(0.05)
+        assert cluster.leader is not None
+        cluster.run(scenario(cluster.world, cluster.leader))
 
 
 def test_a_leader_transfers_leadership_before_it_shuts_down() -> None:
-    async def story(world: World, leader: NodeId) -> None:
+    async def scenario(world: World, leader: NodeId) -> None:
         began = running_loop().true_time
         was_stopped = await world.shut_down(leader)
         took = running_loop().true_time - began
@@ -22,11 +34,11 @@ def test_a_leader_transfers_leadership_before_it_shuts_down() -> None:
         assert world.leader() not in (None, leader)
         assert took < world.settings.raft.election_timeout
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_crash_during_shutdown_does_not_count_as_an_orderly_stop() -> None:
-    async def story(world: World, leader: NodeId) -> None:
+    async def scenario(world: World, leader: NodeId) -> None:
         stopping = asyncio.create_task(world.shut_down(leader))
         await asyncio.sleep(0.0005)
         world.crash(leader)
@@ -34,7 +46,7 @@ def test_a_crash_during_shutdown_does_not_count_as_an_orderly_stop() -> None:
         assert not await stopping
         assert not await world.shut_down(leader), "nothing runs there any more"
 
-    told(story)
+    run_scenario(scenario)
 
 
 def followers(world: World, leader: NodeId) -> list[NodeId]:
@@ -42,7 +54,7 @@ def followers(world: World, leader: NodeId) -> list[NodeId]:
 
 
 def test_a_majority_of_disks_stays_undamaged() -> None:
-    async def story(world: World, leader: NodeId) -> None:
+    async def scenario(world: World, leader: NodeId) -> None:
         one, other, third, _ = followers(world, leader)
         world.damage.add(one, lambda: None)
         assert not world.damage.can_damage(one), "it is damaged already"
@@ -54,11 +66,11 @@ def test_a_majority_of_disks_stays_undamaged() -> None:
         world.damage.mend(one)
         assert world.damage.can_damage(third)
 
-    told(story, nodes=5)
+    run_scenario(scenario, nodes=5)
 
 
 def test_damage_is_undone_in_reverse_order() -> None:
-    async def story(world: World, leader: NodeId) -> None:
+    async def scenario(world: World, leader: NodeId) -> None:
         undone: list[int] = []
         world.damage.add(leader, lambda: undone.append(1))
         world.damage.add(leader, lambda: undone.append(2), lambda: undone.append(3))
@@ -67,11 +79,11 @@ def test_damage_is_undone_in_reverse_order() -> None:
 
         assert [3, 2, 1] == undone
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_a_follower_may_lose_its_data_if_the_other_nodes_have_all_entries() -> None:
-    async def story(world: World, leader: NodeId) -> None:
+    async def scenario(world: World, leader: NodeId) -> None:
         one, other = followers(world, leader)
         await _all_stored(world)
 
@@ -79,11 +91,11 @@ def test_a_follower_may_lose_its_data_if_the_other_nodes_have_all_entries() -> N
         assert world.damage.can_forget(one)
         assert world.damage.can_forget(other), "who forgot before has it all again"
 
-    told(story)
+    run_scenario(scenario)
 
 
 def test_no_node_may_lose_its_data_while_another_is_down_or_damaged() -> None:
-    async def story(world: World, leader: NodeId) -> None:
+    async def scenario(world: World, leader: NodeId) -> None:
         one, other = followers(world, leader)
         await _all_stored(world)
         world.damage.add(other, lambda: None)
@@ -93,7 +105,7 @@ def test_no_node_may_lose_its_data_while_another_is_down_or_damaged() -> None:
 
         assert not world.damage.can_forget(one)
 
-    told(story)
+    run_scenario(scenario)
 
 
 async def _all_stored(world: World) -> None:

@@ -1,10 +1,16 @@
 """Simulation of Raft cores alone, with faults: `python -m tools.core_sim`.
 
-It runs the same `RaftCore` as a node, but replaces everything around the core by simple models of a
-node, a disk and a network. This makes it about ten times as fast as `liferaft sim`, so it can try
-many more schedules. A run depends only on its seed and options.
+It runs the same `RaftCore` and the same `cluster.executor.Executor` as a real node, on simple
+models of a disk and a network, without RPC and without an event loop. So it tries many more
+schedules per second than `liferaft sim`. A run depends only on its seed and options.
 
-`world` sets up and judges a run. `host` is a machine and `node` the process on it; `disk`, `shelf`
-(snapshots) and `network` are its surroundings; `clients` call the cluster. `faults`, `stories`,
-`snapshot_faults` and `member_changes` define the faults, `player` injects them.
+- `world`: builds the cluster, runs it and checks the result; start here
+- `options`: the options of a run, and its random settings
+- `faults/`: the faults and their schedule
+- `clients`: the load, and the linearizability check
+- `node`: a machine and the node process on it
+- `state_machine`: the replicated registers
+- `disk`, `network`, `scheduler`: the models of disk, network and time
+- `snapshot_check`: compares each snapshot with the log
+- `coverage`: the rare situations that the runs should reach
 """

@@ -8,7 +8,7 @@ from cyclopts import App, Parameter
 from liferaft.cli.sim import RunOptions, run_simulations
 from liferaft.sim.run import Simulator
 from tools.command_line import run_app
-from tools.core_sim.marks import known_marks
+from tools.core_sim.coverage import known_marks
 from tools.core_sim.options import CoreOptions
 from tools.core_sim.world import simulate_core
 

@@ -13,11 +13,11 @@ import msgspec
 
 from liferaft.errors import InvariantViolated
 from liferaft.raft.types import NodeId
-from tools.core_sim.host import Machine
-from tools.core_sim.machine import OLD_COPY, Command, WriteId, encode_command
-from tools.core_sim.marks import Marks
+from tools.core_sim.coverage import Marks
 from tools.core_sim.network import CoreNetwork
-from tools.core_sim.scheduler import NOBODY, Scheduler
+from tools.core_sim.node import Machine
+from tools.core_sim.scheduler import NO_HOST, Scheduler
+from tools.core_sim.state_machine import OLD_COPY, Command, WriteId, encode_command
 
 KEYS: Final = 8
 ROUNDS_BETWEEN_READS: Final = 4
@@ -48,12 +48,12 @@ class History:
     def __init__(self) -> None:
         self.reads = 0
         self.acknowledged: Final[dict[WriteId, tuple[int, int]]] = {}
-        self._told: dict[int, int] = {}
+        self._seen: dict[int, int] = {}
         self._writes: dict[tuple[int, int], WriteId] = {}
 
     def begin(self, key: int) -> int:
         """Return the latest version of a key that any client has received."""
-        return self._told.get(key, 0)
+        return self._seen.get(key, 0)
 
     def wrote(self, write: WriteId, key: int, version: int, begun: int) -> None:
         """Check the answer to a write; `begun` is the value that `begin` returned."""
@@ -69,8 +69,8 @@ class History:
                 f"key {key}"
             )
         self.acknowledged[write] = (key, version)
-        if version > self._told.get(key, 0):
-            self._told[key] = version
+        if version > self._seen.get(key, 0):
+            self._seen[key] = version
 
     def has_read(self, key: int, version: int, begun: int) -> None:
         """Check the answer to a read; `begun` is the value that `begin` returned."""
@@ -80,8 +80,8 @@ class History:
                 f"linearizability: a read saw version {version} of key {key}, and began after "
                 f"version {begun} was known"
             )
-        if version > self._told.get(key, 0):
-            self._told[key] = version
+        if version > self._seen.get(key, 0):
+            self._seen[key] = version
 
 
 class Acknowledge(Protocol):
@@ -231,14 +231,14 @@ class Client:
     def start(self) -> None:
         """Start working after a random delay."""
         self._scheduler.at(
-            self._scheduler.now + self._random.uniform(0.0, self._pause), NOBODY, self._work, None
+            self._scheduler.now + self._random.uniform(0.0, self._pause), NO_HOST, self._work, None
         )
 
     def _work(self, _: None) -> None:
         if self.is_over:
             return
         if self._scheduler.now < self.silent_until:
-            self._scheduler.at(self.silent_until, NOBODY, self._work, None)
+            self._scheduler.at(self.silent_until, NO_HOST, self._work, None)
             return
         draw = self._random.random
         if draw() * (ROUNDS_BETWEEN_READS + 1) < 1:
@@ -278,16 +278,16 @@ class Client:
         machine = self._target
         self._network.call(machine.number, lambda asked: serve(machine, asked), request)
         self._scheduler.at(
-            self._scheduler.now + self._timeout, NOBODY, self._timed_out, self._attempt
+            self._scheduler.now + self._timeout, NO_HOST, self._timed_out, self._attempt
         )
 
     def _deliver(self, reply: _Reply) -> None:
         """Send a reply from the node back to the client."""
-        self._network.call(NOBODY, self._answered, reply)
+        self._network.call(NO_HOST, self._answered, reply)
 
     def _timed_out(self, attempt: int) -> None:
         if attempt == self._attempt and not self.is_idle:
-            self._marks["a client heard nothing"] += 1
+            self._marks["a client timed out"] += 1
             self._target = self._random.choice(self._machines)
             self._send(None)
 
@@ -301,7 +301,7 @@ class Client:
         if self.is_idle:
             return
         if not self._writes and self._read_key is None:
-            self._rest()
+            self._become_idle()
         elif reply.attempt == self._attempt and reply.is_refused:
             self._try_elsewhere(reply.leader)
 
@@ -318,12 +318,12 @@ class Client:
         self._history.wrote(write, self._key_of.pop(number), version, self._begun.pop(number))
         self._acknowledge(index, term)
 
-    def _rest(self) -> None:
+    def _become_idle(self) -> None:
         self.is_idle = True
         self._is_asked_again = False
         if not self.is_over:
             pause = self._pause * 2 * self._random.random()
-            self._scheduler.at(self._scheduler.now + pause, NOBODY, self._work, None)
+            self._scheduler.at(self._scheduler.now + pause, NO_HOST, self._work, None)
 
     def _try_elsewhere(self, leader: NodeId | None) -> None:
         """Retry after a pause, at the leader if it is known and at a random node otherwise."""
@@ -331,7 +331,7 @@ class Client:
         self._target = known or self._random.choice(self._machines)
         pause = 0.001 if known else 0.02 + 0.08 * self._random.random()
         self._attempt += 1  # a late reply to the old attempt must not cause another retry
-        self._scheduler.at(self._scheduler.now + pause, NOBODY, self._send_again, self._attempt)
+        self._scheduler.at(self._scheduler.now + pause, NO_HOST, self._send_again, self._attempt)
 
     def _send_again(self, attempt: int) -> None:
         if attempt == self._attempt and not self.is_idle:

@@ -4,9 +4,12 @@ Writes take time. Everything that waits when a write begins is written together,
 After a crash, any prefix of the unreported writes can be left. After a failed sync, no write is
 reported any more, and the node must stop.
 
-The log can begin after a snapshot (see shelf.py). If an installed snapshot does not match the log,
+The log can begin after a snapshot. If an installed snapshot does not match the log,
 the log is invalid. This is recorded on disk like any other write, and detected at the next start if
 the node crashes first.
+
+Writing a snapshot can fail without harm. After a crash, the earlier snapshots remain, and a
+complete but unreported one may remain too. Any prefix of a partly fetched snapshot can be left.
 """
 
 from collections.abc import Callable
@@ -18,9 +21,121 @@ import msgspec
 from liferaft.raft.effects import Persist, ReadEntries
 from liferaft.raft.log import LogSummary
 from liferaft.raft.types import CONFIGURATION, Entry, HardState, Snapshot, TermRun
-from tools.core_sim.marks import Marks
+from tools.core_sim.coverage import Marks
 from tools.core_sim.scheduler import Scheduler
-from tools.core_sim.shelf import SnapshotShelf, StoredSnapshot
+
+KEPT: Final = 2
+"""The number of snapshots kept. A follower may still be fetching the older one."""
+
+WRITE_LATENCY: Final = 0.002
+
+STUCK_LATENCY: Final = 0.02
+"""Seconds between checks whether a stuck disk has recovered."""
+
+
+class SnapshotSettings(msgspec.Struct, frozen=True):
+    """How often snapshots are taken, and how long writing and fetching them takes.
+
+    `every` is a number of applied entries, 0 for never. A low `bytes_per_second` makes the small
+    states of a simulation take as long as large ones in production. `chunks_max` is the maximum
+    number of chunks in which a snapshot is fetched.
+    """
+
+    every: int = 0
+    bytes_per_second: int = 200_000
+    chunks_max: int = 4
+
+
+class StoredSnapshot(msgspec.Struct, frozen=True):
+    """A snapshot and its encoded state."""
+
+    snapshot: Snapshot
+    state: bytes
+
+
+class SnapshotFiles:
+    """The snapshots on a disk, which survive crashes. `partial` is an incomplete fetch.
+
+    While `is_failing` is set, every write fails. Each write takes `delay` additional seconds.
+    """
+
+    def __init__(
+        self, scheduler: Scheduler, host: int, random: Random, disk: "CoreDisk", marks: Marks
+    ) -> None:
+        self.is_failing = False
+        self.delay = 0.0
+        self.pace = SnapshotSettings()
+        self.partial: StoredSnapshot | None = None
+        self._held: list[StoredSnapshot] = []
+        self._scheduler = scheduler
+        self._host = host
+        self._random = random
+        self._disk = disk
+        self._marks = marks
+        self._life = 0
+        self._writing: list[tuple[StoredSnapshot, Callable[[bool], None]]] = []
+
+    @property
+    def newest(self) -> StoredSnapshot | None:
+        """The snapshot with the highest index, or None."""
+        return self._held[-1] if self._held else None
+
+    def find(self, snapshot: Snapshot) -> bytes | None:
+        """Return the state of a snapshot, or None if the disk does not hold it."""
+        return next((held.state for held in self._held if held.snapshot == snapshot), None)
+
+    def write(self, stored: StoredSnapshot, done: Callable[[bool], None]) -> None:
+        """Store a snapshot, and call `done` with the success; a crash cancels the call."""
+        self._writing.append((stored, done))
+        seconds = WRITE_LATENCY + self.delay + len(stored.state) / self.pace.bytes_per_second
+        seconds += self._disk.latency_max * self._random.random()
+        self._finish_after(seconds)
+
+    def heal(self) -> None:
+        """Undo every fault."""
+        self.is_failing, self.delay = False, 0.0
+
+    def crash(self) -> None:
+        """Handle a crash: a write in progress is either lost or complete."""
+        self._life += 1
+        writing, self._writing = self._writing, []
+        for stored, _ in writing:
+            if self._random.random() < 0.4:
+                self._marks["snapshot survived a crash, unreported"] += 1
+                self._put(stored)
+            else:
+                self._marks["snapshot lost in a crash"] += 1
+        if self.partial is not None:
+            kept = self._random.randint(0, len(self.partial.state))
+            self.partial = StoredSnapshot(self.partial.snapshot, self.partial.state[:kept])
+
+    def _finish_after(self, seconds: float) -> None:
+        at = self._scheduler.now + seconds
+        self._scheduler.at(at, self._host, self._written, self._life)
+
+    def _written(self, life: int) -> None:
+        if life != self._life:
+            return
+        if self._disk.is_stuck:
+            self._finish_after(STUCK_LATENCY)
+            return
+        stored, done = self._writing.pop(0)
+        if self.is_failing:
+            self._marks["snapshot write failed"] += 1
+            done(False)
+            return
+        self._put(stored)
+        done(True)
+
+    def _put(self, stored: StoredSnapshot) -> None:
+        index = stored.snapshot.index
+        self._held = [held for held in self._held if held.snapshot.index != index]
+        self._held.append(stored)
+        self._held.sort(key=lambda held: held.snapshot.index)
+        # The disk may hold newer snapshots whose fetch was replaced. So this one is kept in any
+        # case.
+        self._held = [held for held in self._held[:-KEPT] if held is stored] + self._held[-KEPT:]
+
 
 LATENCY: Final = 0.0008
 LATENCY_MAX: Final = 0.0015
@@ -72,7 +187,7 @@ class CoreDisk:
         self.hard_state = HardState()
         self.log: Final[list[Entry]] = []
         self.base_index = self.base_term = 0
-        self.snapshots: Final = SnapshotShelf(scheduler, host, random, self, marks)
+        self.snapshots: Final = SnapshotFiles(scheduler, host, random, self, marks)
         self._scheduler = scheduler
         self._host = host
         self._draw: Final[Callable[[], float]] = random.random
@@ -100,12 +215,12 @@ class CoreDisk:
 
     def open(self, user: DiskUser) -> Contents:
         """Return the contents for a starting node, with a random number of the last entries."""
-        assert not self._queue, "the life before has ended"
+        assert not self._queue, "a crash empties the queue"
         self._user = user
         self._last_mark = 0
         stored = self.snapshots.newest
-        if stored is not None and not self._meets(stored.snapshot):
-            self._marks["log void at a start"] += 1
+        if stored is not None and not self._matches(stored.snapshot):
+            self._marks["log discarded at a start"] += 1
             self._reset(stored.snapshot)
         log = self.log
         kept = self._random.choice((0, 1, 8, len(log)))
@@ -134,7 +249,7 @@ class CoreDisk:
 
     def compact(self, index: int) -> None:
         """Drop entries up to `index`, or only some of them, as the real log drops whole files."""
-        assert index <= self.last_index, "only what is stored is compacted"
+        assert index <= self.last_index, "only stored entries can be compacted"
         self._marks["log compacted"] += 1
         if self._draw() < 0.5:
             index = self._random.randint(self.base_index, max(index, self.base_index))
@@ -174,24 +289,24 @@ class CoreDisk:
         for write in queue[:kept]:
             self._store(write)
 
-    def stick(self) -> None:
+    def block(self) -> None:
         """Block all writes until `release` has been called equally often."""
         self._stuck += 1
 
-    def be_quick(self) -> None:
+    def reset_latency(self) -> None:
         """Restore the normal write latency."""
         self.latency_max = LATENCY_MAX
 
-    def calm(self) -> None:
+    def heal(self) -> None:
         """Undo every fault."""
-        self.be_quick()
+        self.reset_latency()
         self.is_sync_failing = self.is_read_failing = False
-        self.snapshots.calm()
+        self.snapshots.heal()
         self._stuck = 1
         self.release()
 
     def release(self) -> None:
-        """Undo one `stick`. Writes continue when all are undone."""
+        """Undo one `block`. Writes continue when all are undone."""
         self._stuck -= 1
         if self._is_due and not self._stuck:
             self._is_due = False
@@ -246,7 +361,7 @@ class CoreDisk:
         self.log.clear()
         self.base_index, self.base_term = snapshot.index, snapshot.term
 
-    def _meets(self, snapshot: Snapshot) -> bool:
+    def _matches(self, snapshot: Snapshot) -> bool:
         """Return whether the log contains the snapshot's last entry or starts after it."""
         place = snapshot.index - self.base_index
         if place <= 0:  # the core rejects a log that starts even later
@@ -265,11 +380,11 @@ class CoreDisk:
             self._marks["a read waited for a write"] += 1
             self._reads.append(request)
         else:
-            entries = self._that_fit(request)
+            entries = self._entries_that_fit(request)
             self._marks["entries read from disk" if entries else "entries to read were gone"] += 1
             self._user.entries_read(request.first, entries)
 
-    def _that_fit(self, request: ReadEntries) -> tuple[Entry, ...]:
+    def _entries_that_fit(self, request: ReadEntries) -> tuple[Entry, ...]:
         """Return the entries that fit, at least one, and sometimes fewer, as the real log may."""
         size_bytes = 0
         found: list[Entry] = []

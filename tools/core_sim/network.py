@@ -14,7 +14,7 @@ import msgspec
 
 from liferaft.raft.events import Received
 from liferaft.raft.messages import Message
-from tools.core_sim.marks import Marks
+from tools.core_sim.coverage import Marks
 from tools.core_sim.scheduler import Scheduler
 
 DELAY: Final = 0.0005
@@ -34,7 +34,7 @@ class Weather(msgspec.Struct, frozen=True):
     spread: float = 0.0
     """The maximum random delay. If it exceeds the time between messages, it reorders them."""
 
-    def in_words(self) -> list[str]:
+    def describe(self) -> list[str]:
         """Return a readable description of the effects on messages."""
         told = {
             f"{self.loss:.0%} lost": self.loss,
@@ -76,38 +76,38 @@ class CoreNetwork:
         """Drop all messages from the first to the second host of each pair."""
         for pair in pairs:
             self._cuts[pair] += 1
-        self._look()
+        self._combine_faults()
 
-    def mend(self, pairs: Sequence[tuple[int, int]]) -> None:
+    def reconnect(self, pairs: Sequence[tuple[int, int]]) -> None:
         """Undo one `cut` of these pairs."""
         for pair in pairs:
             self._cuts[pair] -= 1
-        self._look()
+        self._combine_faults()
 
     def slow(self, pairs: Sequence[tuple[int, int]], seconds: float) -> None:
         """Delay messages from the first to the second host of each pair by `seconds` more."""
         for pair in pairs:
             self._slow[pair] = max(self._slow[pair] + seconds, 0.0)
-        self._look()
+        self._combine_faults()
 
     def begin(self, weather: Weather) -> None:
         """Add message faults."""
         self._weathers.append(weather)
-        self._look()
+        self._combine_faults()
 
     def end(self, weather: Weather) -> None:
         """Remove the message faults that `begin` added."""
         self._weathers.remove(weather)
-        self._look()
+        self._combine_faults()
 
     def heal(self) -> None:
         """Undo everything."""
         self._cuts.clear()
         self._slow.clear()
         self._weathers.clear()
-        self._look()
+        self._combine_faults()
 
-    def _look(self) -> None:
+    def _combine_faults(self) -> None:
         weathers = self._weathers or [FAIR]
         self._weather = Weather(
             loss=max(weather.loss for weather in weathers),
@@ -121,11 +121,11 @@ class CoreNetwork:
 
     # Called by the nodes and the clients.
 
-    def send(self, source: int, target: int, messages: list[Message]) -> None:
+    def send(self, source: int, target: int, messages: Sequence[Message]) -> None:
         """Send the messages of one turn to one peer; faults may drop some."""
         frame = [Received(message) for message in messages]
         if not self._is_fair:
-            self._send_in_foul_weather(source, target, frame)
+            self._send_with_faults(source, target, frame)
             return
         draw = self._draw
         delay = DELAY if draw() >= self._jitter else DELAY + JITTER_MAX * draw()
@@ -156,7 +156,7 @@ class CoreNetwork:
         if weather.duplicate and self._draw() < weather.duplicate:
             scheduler.at(at + self._delay(weather), target, function, argument)
 
-    def _send_in_foul_weather(self, source: int, target: int, frame: list[Received]) -> None:
+    def _send_with_faults(self, source: int, target: int, frame: list[Received]) -> None:
         pair = (source, target)
         weather, marks, scheduler = self._weather, self._marks, self._scheduler
         if self._cuts.get(pair):

@@ -2,14 +2,14 @@
 
 Calls for the same time are ordered by host, so that a host processes everything that arrives at
 that time in one turn, as a real node does. Hosts are numbered from 0. Calls that belong to no host
-have the number `NOBODY`.
+have the number `NO_HOST`.
 """
 
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any, Final, Protocol
 
-NOBODY: Final = -1
+NO_HOST: Final = -1
 
 
 class Host(Protocol):

@@ -11,11 +11,13 @@ node, in order.
   and that each command was executed once.
 """
 
+import hashlib
 from collections import Counter
 from collections.abc import Sequence
 from random import Random
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from liferaft.cluster.pending import ReadKind
@@ -33,19 +35,23 @@ from liferaft.sim.options import FaultStep, SimulationOptions
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.run import SimulationFailed, SimulationResult, undisturbed
 from tools.core_sim.clients import Client, History, Load
+from tools.core_sim.coverage import Marks, no_marks
 from tools.core_sim.disk import CoreDisk
-from tools.core_sim.faults import ALL_KINDS, FAMILY_OF, counts_of, draw_schedule
-from tools.core_sim.host import Machine, Surroundings
-from tools.core_sim.machine import executed_once
-from tools.core_sim.marks import Marks, no_marks
-from tools.core_sim.members import MemberWatch
+from tools.core_sim.faults.injector import FaultInjector, Step
+from tools.core_sim.faults.schedule import (
+    ALL_KINDS,
+    FAMILY_OF,
+    Plan,
+    counts_of,
+    draw_schedule,
+    plan_of,
+)
 from tools.core_sim.network import CoreNetwork
-from tools.core_sim.plan import Plan, plan_of
-from tools.core_sim.player import FaultPlayer, Step
-from tools.core_sim.reference import Reference
-from tools.core_sim.scheduler import NOBODY, Scheduler
-from tools.core_sim.texture import draw_config, draw_lease, draw_load
-from tools.core_sim.trace import Trace
+from tools.core_sim.node import Environment, Machine
+from tools.core_sim.options import draw_config, draw_lease, draw_load
+from tools.core_sim.scheduler import NO_HOST, Scheduler
+from tools.core_sim.snapshot_check import SnapshotCheck
+from tools.core_sim.state_machine import executed_once
 
 PROGRESS_SECONDS: Final = 20.0
 """The longest time, in virtual seconds, that a cluster may take to recover after the last fault."""
@@ -105,9 +111,9 @@ class CoreWorld:
         self._turns = 0
         self._before: Observation | None = None
         self._random = self._source("world")
-        texture = self._source("texture")
+        draw = self._source("texture")
         calm = profile == "calm"
-        self._jitter = 0.05 if calm else texture.choice((0.05, 0.3, 1.0))
+        self._jitter = 0.05 if calm else draw.choice((0.05, 0.3, 1.0))
         self.network: Final = CoreNetwork(
             self.scheduler,
             self._source("network"),
@@ -115,18 +121,18 @@ class CoreWorld:
             marks=self.marks,
         )
         plan = plan_of(options, self._source("operator"))
-        config = RaftConfig() if calm else draw_config(texture)
-        lease = None if calm or plan.needs_wild_clocks else draw_lease(self._source("leases"))
+        config = RaftConfig() if calm else draw_config(draw)
+        lease = None if calm or plan.breaks_lease_clocks else draw_lease(self._source("leases"))
         first = Configuration(voters=tuple(f"n{number + 1}" for number in range(nodes)))
         self.safety: Final = SafetyChecker(first)
-        self.around: Final = self._surroundings(first, config, lease, plan, fault_log)
+        self.environment: Final = self._make_environment(first, config, lease, plan, fault_log)
         self.machines: Final[list[Machine]] = []
         for _ in range(nodes):
             self._make_machine()
-        self._members = MemberWatch(first, self.marks)
-        self._reference = Reference(self.safety.applied, first)
+        self._members = MembershipTracker(first, self.marks)
+        self._snapshot_check = SnapshotCheck(self.safety.applied, first)
         self._history = History()
-        load = Load() if calm else draw_load(texture)
+        load = Load() if calm else draw_load(draw)
         self._clients = [self._make_client(i + 1, load) for i in range(load.clients)]
         steps = draw_schedule(self._source("schedule"), profile=profile, seconds=options.seconds)
         self._steps = dict(enumerate((*steps, *plan.steps)))
@@ -135,18 +141,18 @@ class CoreWorld:
         )
         self._spans = {step: _span(number, step) for number, step in self._steps.items()}
         fault_log.faults.extend(self._spans[self._steps[each.number]] for each in self.schedule)
-        self._player = FaultPlayer(self, ALL_KINDS)
+        self._injector = FaultInjector(self, ALL_KINDS)
 
-    def _surroundings(
+    def _make_environment(
         self,
         first: Configuration,
         config: RaftConfig,
         lease: float | None,
         plan: Plan,
         fault_log: FaultLog,
-    ) -> Surroundings:
+    ) -> Environment:
         reads = ReadKind.FOLLOW if plan.may_follow else ReadKind.QUORUM
-        return Surroundings(
+        return Environment(
             scheduler=self.scheduler,
             network=self.network,
             configuration=first,
@@ -163,7 +169,7 @@ class CoreWorld:
         return Random(f"{self.seed} {name}")
 
     def _make_machine(self) -> Machine:
-        number = len(self.around.machines)
+        number = len(self.environment.machines)
         node_id = f"n{number + 1}"
         disk = CoreDisk(
             self.scheduler,
@@ -175,12 +181,12 @@ class CoreWorld:
         machine = Machine(
             number,
             node_id,
-            self.around,
+            self.environment,
             disk,
             random=self._source(node_id),
             snapshot_random=self._source(f"snapshots {node_id}"),
         )
-        self.around.add(machine)
+        self.environment.add(machine)
         self.scheduler.add_host(machine)
         self.network.add_receiver(machine.receive)
         self.machines.append(machine)
@@ -207,9 +213,9 @@ class CoreWorld:
             machine.start()
         for client in self._clients:
             client.start()
-        self._player.schedule([self._steps[step.number] for step in self.schedule])
+        self._injector.schedule([self._steps[step.number] for step in self.schedule])
         self.scheduler.run(self._seconds)
-        self._player.end_all()
+        self._injector.end_all()
         self._finish()
         self._check_end()
         return self._result()
@@ -218,37 +224,37 @@ class CoreWorld:
         """Wait until all clients and a final write are answered and all members have caught up."""
         for client in self._clients:
             client.is_over = True
-        judge = self._make_client(len(self._clients) + 1, Load())
-        judge.is_over = True
-        judge.write(1)
+        last_client = self._make_client(len(self._clients) + 1, Load())
+        last_client.is_over = True
+        last_client.write(1)
         deadline = self.scheduler.now + PROGRESS_SECONDS
-        while not self._is_finished(judge):
+        while not self._is_finished(last_client):
             if self.scheduler.now > deadline:
-                raise InvariantViolated(f"progress: {self._what_is_missing(judge)}")
+                raise InvariantViolated(f"progress: {self._describe_missing_progress(last_client)}")
             self.scheduler.run(self.scheduler.now + 0.05)
 
-    def _is_finished(self, judge: Client) -> bool:
+    def _is_finished(self, last_client: Client) -> bool:
         return (
-            judge.is_idle
+            last_client.is_idle
             and all(client.is_idle for client in self._clients)
             and self._members.are_settled
             and all(
                 machine.process is not None
-                and machine.process.applied_index == len(self.safety.applied)
+                and machine.process.executor.applied_index == len(self.safety.applied)
                 for machine in self._member_machines()
             )
         )
 
     def _member_machines(self) -> list[Machine]:
         """Return the machines of the current members."""
-        around = self.around
+        environment = self.environment
         names = members(self._members.committed)
-        return [around.machines[around.number_of[name]] for name in names]
+        return [environment.machines[environment.number_of[name]] for name in names]
 
-    def _what_is_missing(self, judge: Client) -> str:
-        waiting = [client.number for client in (*self._clients, judge) if not client.is_idle]
+    def _describe_missing_progress(self, last_client: Client) -> str:
+        waiting = [client.number for client in (*self._clients, last_client) if not client.is_idle]
         applied = {
-            machine.node_id: machine.process.applied_index if machine.process else None
+            machine.node_id: machine.process.executor.applied_index if machine.process else None
             for machine in self._member_machines()
         }
         return (
@@ -319,13 +325,13 @@ class CoreWorld:
         self._members.note_crash(machine)
         machine.crash(why, is_silent=is_silent)
         self.safety.node_started(machine.node_id)
-        self.scheduler.at(self.scheduler.now + down, NOBODY, self._start, machine)
+        self.scheduler.at(self.scheduler.now + down, NO_HOST, self._start, machine)
 
     def _start(self, machine: Machine) -> None:
         if machine.process is None and not machine.is_retired:
             machine.start()
 
-    def hush(self, seconds: float) -> None:
+    def pause_clients(self, seconds: float) -> None:
         """Keep the clients from beginning new operations for `seconds`."""
         for client in self._clients:
             client.silent_until = self.scheduler.now + seconds
@@ -389,8 +395,8 @@ class CoreWorld:
         for observer in self._observers:
             observer.turn(machine.node_id, now, core, events, effects)
         self.safety.observe(machine.node_id, core, events, effects)
-        if self._reference.waiting:
-            self._reference.check_waiting()
+        if self._snapshot_check.waiting:
+            self._snapshot_check.check_waiting()
         if self._before is not None:
             before, self._before = self._before, None
             check_state(core)
@@ -413,7 +419,7 @@ class CoreWorld:
 
     def saw_snapshot(self, machine: Machine, snapshot: Snapshot, state: bytes) -> None:
         """Keep a snapshot until it can be checked against the applied entries."""
-        self._reference.waiting.append((machine.node_id, snapshot, state))
+        self._snapshot_check.waiting.append((machine.node_id, snapshot, state))
 
     def crashed(self, machine: Machine, why: str) -> None:
         """Restart a node that stopped after a disk failure or crashed at a chosen moment."""
@@ -424,3 +430,71 @@ class CoreWorld:
 def _span(number: int, step: Step) -> FaultSpan:
     family = FAMILY_OF.get(step.kind, "")
     return FaultSpan(number, step.kind, family, step.at, step.at + step.seconds)
+
+
+TRACE_CHUNK = 32
+"""The number of turns that are encoded and hashed together."""
+
+
+class Trace:
+    """Computes a digest of all events of a run, in chunks."""
+
+    def __init__(self) -> None:
+        self._hash = hashlib.blake2b(digest_size=16)
+        self._encode = msgspec.msgpack.Encoder().encode
+        self._waiting: list[tuple[object, ...]] = []
+
+    def add(self, event: tuple[object, ...]) -> None:
+        """Add an event, which must not be changed afterwards."""
+        waiting = self._waiting
+        waiting.append(event)
+        if len(waiting) >= TRACE_CHUNK:
+            self._hash.update(self._encode(waiting))
+            waiting.clear()
+
+    def digest(self) -> str:
+        """Return the digest of all added events."""
+        self._hash.update(self._encode(self._waiting))
+        self._waiting.clear()
+        return self._hash.hexdigest()
+
+
+class MembershipTracker:
+    """Records membership changes. `committed` is the latest committed configuration."""
+
+    def __init__(self, first: Configuration, marks: Marks) -> None:
+        self.committed = first
+        self._index = 0
+        self._joint_leader_crashed_at = 0
+        self._marks = marks
+
+    @property
+    def are_settled(self) -> bool:
+        """Whether no joint phase and no promotion of a learner is in progress."""
+        return not (self.committed.voters_outgoing or self.committed.promotions)
+
+    def note_crash(self, machine: Machine) -> None:
+        """Record whether a node that is about to crash leads a joint phase."""
+        if machine.process is None or machine.process.core.role != "leader":
+            return
+        configurations = machine.process.core.state.configurations
+        if configurations.latest.voters_outgoing:
+            self._joint_leader_crashed_at = configurations.latest_index
+
+    def learn(self, machine: Machine, effect: ConfigurationChanged) -> bool:
+        """Record a configuration that a node knows to be committed; return whether it is new."""
+        if effect.index <= self._index:
+            return False
+        before, self.committed, self._index = self.committed, effect.configuration, effect.index
+        now, marks = self.committed, self._marks
+        marks["change committed"] += 1
+        if set(before.learners) & set(now.voters):
+            marks["learner promoted"] += 1
+        assert machine.process is not None
+        if machine.node_id in now.retired and machine.process.role.role == "leader":
+            marks["leader removed itself"] += 1
+        if self._joint_leader_crashed_at and not now.voters_outgoing:
+            if before.voters_outgoing or effect.index > self._joint_leader_crashed_at:
+                marks["joint phase survived its leader's crash"] += 1
+            self._joint_leader_crashed_at = 0
+        return True

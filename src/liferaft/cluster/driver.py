@@ -5,11 +5,9 @@ the resulting effects in their order: writes to the log, messages to other nodes
 state machine. One pass is called a turn. Commands that arrive while the disk is busy share the next
 write, and each node gets one envelope per turn. So the batches grow with the load, without a timer.
 
-The driver also holds messages back until the log is synced as far as they require (Figure 2 of the
-Raft paper: "Updated on stable storage before responding to RPCs"). Everything else about Raft is
-decided by the core.
-
-`ApplyQueue` applies committed entries to the state machine.
+`executor.Executor` is the part of a turn that needs no event loop. This module adds the timer, the
+log, snapshots, and the requests that callers await. `ApplyQueue` applies committed entries to the
+state machine.
 """
 
 import asyncio
@@ -24,12 +22,12 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.event_log import EventLog
-from liferaft.cluster.pending import Changes, Proposal, Proposals, Read, ReadKind, Reads
+from liferaft.cluster.executor import CommandMachine, Deliver, Executor
+from liferaft.cluster.pending import Changes, Proposal, Read, ReadKind
 from liferaft.cluster.snapshots import Position, SnapshotMachine, Snapshots
 from liferaft.errors import CannotApply, ChangeRefused, LiferaftError, StorageError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import (
-    Accepted,
     Apply,
     ChangeAccepted,
     ChangeRejected,
@@ -39,12 +37,9 @@ from liferaft.raft.effects import (
     FetchSnapshot,
     Persist,
     ReadEntries,
-    ReadReady,
-    ReadRejected,
     Rejected,
     RestoreSnapshot,
     RoleChanged,
-    Send,
     TransferEnded,
 )
 from liferaft.raft.events import (
@@ -53,14 +48,11 @@ from liferaft.raft.events import (
     ChangeAsked,
     EntriesRead,
     Event,
-    Proposed,
-    Stored,
     TimePassed,
     TransferAsked,
 )
-from liferaft.raft.messages import Message
 from liferaft.raft.state import Follower
-from liferaft.raft.types import COMMAND, Configuration, Entry, EntryId, HardState, NodeId, Snapshot
+from liferaft.raft.types import Configuration, Entry, EntryId, HardState, NodeId, Snapshot
 
 SLICE: Final = 0.005
 """Seconds of one turn in which entries are applied. This is well below the shortest heartbeat
@@ -161,9 +153,6 @@ def _free_depth(depth: int) -> int:
         return depth
 
 
-Deliver = Callable[[NodeId, tuple[Message, ...]], None]
-"""Sends messages to a node, or drops them. Never blocks."""
-
 SnapshotsMaker = Callable[[Callable[[Event], None], Callable[[], Position]], Snapshots]
 """Makes the `Snapshots` of a driver. The parameters post an event to the driver, and return the
 position of the state machine."""
@@ -204,15 +193,8 @@ Observer = Callable[["Driver", Sequence[Event], Sequence[Effect]], None]
 """Called after each turn. The simulator checks the safety properties of Raft with it."""
 
 
-class StateMachine(SnapshotMachine, Protocol):
-    """Executes the commands of the log. Equal entries must give equal results on all nodes."""
-
-    def apply(self, entry: Entry) -> bytes:
-        """Execute the command of an entry and return its result.
-
-        Raises `CannotApply` if this node cannot execute the command but another node may be able
-        to. Any other exception stops the node, because its state would be wrong without the entry.
-        """
+class StateMachine(CommandMachine, SnapshotMachine, Protocol):
+    """A state machine that executes commands, and writes and restores snapshots."""
 
 
 class Halt(msgspec.Struct, frozen=True):
@@ -251,10 +233,7 @@ class Driver:
         virtual time stands at one value during an iteration.
         """
         self.core: Final = core
-        self.applied_index = core.commit_index
         self._log = log
-        self._machine = machine
-        self._deliver = deliver
         self._on_failure = on_failure
         self._event_log = event_log
         self._on_configuration = on_configuration
@@ -267,14 +246,8 @@ class Driver:
         self._applying = ApplyQueue(self._apply_one, work_clock)
         self.reads_answered: Final[Counter[str]] = Counter()
         """The number of answered queries by kind. The dispatchers count them."""
-        self._proposals = Proposals()
-        self._reads = Reads()
         self._changes = Changes()
         self._snapshots = snapshots(self.post, self._position)
-        self._events: list[Event] = []
-        self._stored_mark = 0
-        self._held: deque[Send] = deque()
-        self._outbox: dict[NodeId, list[Message]] = {}
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -284,16 +257,10 @@ class Driver:
         self._leader_waiters: list[asyncio.Future[None]] = []
         self._applied_waiters: list[tuple[int, asyncio.Future[None]]] = []
         self._disk_reads: set[asyncio.Task[None]] = set()
-        self._carry_out: Final[dict[type, Callable[..., object]]] = {
+        handlers: dict[type, Callable[..., object]] = {
             Persist: self._persist,
-            Send: self._send,
             Apply: lambda effect: self._applying.take(effect.entries),
             ReadEntries: self._read_entries,
-            Accepted: self._proposals.accepted,
-            Rejected: self._proposals.rejected,
-            ReadReady: self._read_ready,
-            ReadRejected: self._read_rejected,
-            RoleChanged: self._role_changed,
             ChangeAccepted: self._changes.accepted,
             ChangeRejected: self._changes.rejected,
             ConfigurationChanged: self._configuration_changed,
@@ -302,10 +269,19 @@ class Driver:
             RestoreSnapshot: self._restore_snapshot,
             Compact: self._compact,
         }
+        self._executor = Executor(
+            core, machine, deliver=deliver, on_role=self._role_changed, handlers=handlers
+        )
+        self._proposals, self._reads = self._executor.proposals, self._executor.reads
+
+    @property
+    def applied_index(self) -> int:
+        """The index of the last entry that the state machine has applied."""
+        return self._executor.applied_index
 
     def start(self) -> None:
         """Start to process events of the log and timeouts."""
-        self._log.start(on_stored=self._stored, on_failure=self._fail)
+        self._log.start(on_stored=self._stored, on_failure=self.fail)
         self._arm_timer()
 
     async def stop(self) -> None:
@@ -367,7 +343,7 @@ class Driver:
 
     def post(self, event: Event) -> None:
         """Queue an event for the next turn."""
-        self._events.append(event)
+        self._executor.events.append(event)
         self._schedule()
 
     def propose(self, command: bytes, proposal: Proposal) -> None:
@@ -459,31 +435,21 @@ class Driver:
         self._is_scheduled = False
         if self._is_stopped:
             return
-        events, self._events = self._events, []
-        commands = self._proposals.take()
-        if commands:
-            events.append(Proposed(commands))
-        now = self._loop.time()
-        events.extend(self._reads.take(now))
         try:
-            self._take_turn(events, now)
+            self._take_turn()
         except LiferaftError as error:
-            self._fail(error)
+            self.fail(error)
         except Exception as error:  # noqa: BLE001 - a bug must end the node, never skip an entry
             failure = LiferaftError(f"the node ends: {type(error).__name__}: {error}")
             failure.__cause__ = error
-            self._fail(failure)
+            self.fail(failure)
 
-    def _take_turn(self, events: Sequence[Event], now: float) -> None:
-        core = self.core
-        for event in events:
-            core.step(event, now)
-        effects = core.take_effects()
-        for effect in effects:
-            self._carry_out[type(effect)](effect)
-        self._flush()
+    def _take_turn(self) -> None:
+        events, effects = self._executor.run_turn(self._loop.time())
+        # Send first: the followers can write while this node applies entries.
+        self._executor.flush()
         self._applying.run_slice()
-        self._reads.answer(self.applied_index)
+        self._executor.answer_reads()
         if self._leader_waiters and not self._is_leader_silent():
             self._tell_leader_waiters()
         if self._applied_waiters:
@@ -493,7 +459,7 @@ class Driver:
         if self._applying:
             self._schedule()
         self._arm_timer()
-        self._event_log.turn_ended(core)
+        self._event_log.turn_ended(self.core)
         if self._observer is not None:
             self._observer(self, events, effects)
 
@@ -527,40 +493,16 @@ class Driver:
         self._log.append(effect.mark, effect.hard_state, effect.entries)
 
     def _stored(self, mark: int) -> None:
-        self._stored_mark = mark
         self._event_log.write_ended(mark)
-        while self._held and self._held[0].after <= mark:
-            self._put(self._held.popleft().message)
-        self.post(Stored(mark))
-
-    def _send(self, effect: Send) -> None:
-        if effect.after > self._stored_mark:
-            self._held.append(effect)
-        else:
-            self._put(effect.message)
-
-    def _put(self, message: Message) -> None:
-        self._outbox.setdefault(message.target, []).append(message)
-
-    def _flush(self) -> None:
-        if self._outbox:
-            outbox, self._outbox = self._outbox, {}
-            for target, messages in outbox.items():
-                self._deliver(target, tuple(messages))
+        self._executor.stored(mark)
+        self._schedule()
 
     def _apply_one(self, entry: Entry) -> bool:
-        if entry.kind == COMMAND:
-            try:
-                outcome = self._machine.apply(entry)
-            except CannotApply as error:
-                self._halt(Halt(entry.index, error))
-                return False
-            proposal = self._proposals.claim(entry)
-            if proposal is not None:
-                proposal.applied(outcome)
-        else:
-            self._proposals.claim(entry)
-        self.applied_index = entry.index
+        try:
+            self._executor.apply(entry)
+        except CannotApply as error:
+            self._halt(Halt(entry.index, error))
+            return False
         return True
 
     def _halt(self, halt: Halt) -> None:
@@ -596,20 +538,13 @@ class Driver:
         try:
             entries = await self._log.read(effect.first, effect.last, effect.bytes_max)
         except StorageError as error:
-            self._fail(error)
+            self.fail(error)
         else:
             self.post(EntriesRead(effect.first, entries))
-
-    def _read_ready(self, effect: ReadReady) -> None:
-        self._reads.confirmed(effect.read_ids, effect.index)
-
-    def _read_rejected(self, effect: ReadRejected) -> None:
-        self._reads.rejected(effect.read_ids, effect.leader)
 
     def _role_changed(self, effect: RoleChanged) -> None:
         self._event_log.role_changed()
         if effect.role != "leader":
-            self._proposals.lose_all(effect.leader)
             self._changes.lose_change()
         self._on_role(effect)
 
@@ -627,7 +562,7 @@ class Driver:
         self._applying.clear()
         self._snapshots.restore(snapshot)
         self.halt = None
-        self.applied_index = snapshot.index
+        self._executor.applied_index = snapshot.index
         if not effect.keeps_log:
             self._log.reset(EntryId(snapshot.term, snapshot.index))
 
@@ -637,10 +572,7 @@ class Driver:
         self._log.compact(min(effect.index, self._snapshots.store.covered))
 
     def fail(self, error: LiferaftError) -> None:
-        """Stop all work for a reason that was found outside of the driver."""
-        self._fail(error)
-
-    def _fail(self, error: LiferaftError) -> None:
+        """Stop all work and report the error. Only the first error is reported."""
         if not self._is_stopped:
             self._is_stopped = True
             self._on_failure(error)

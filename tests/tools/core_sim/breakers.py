@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 import pytest
 
+from liferaft.cluster.executor import Executor
 from liferaft.raft import core, election, reads, replication
 from liferaft.raft.effects import Outbox, ReadReady, Send
 from liferaft.raft.log import RaftLog
@@ -21,9 +22,8 @@ from liferaft.sim.options import SimulationOptions
 from tests.sim import breakers
 from tests.sim.breakers import Breaker
 from tools.core_sim.disk import CoreDisk
-from tools.core_sim.machine import Command, RegisterMachine, _Session
-from tools.core_sim.node import Process
 from tools.core_sim.options import CoreOptions
+from tools.core_sim.state_machine import Command, RegisterMachine, _Session
 
 DEFAULT: Final = CoreOptions(nodes=3, seconds=4.0, changes="no")
 SEARCH: Final[dict[str, SimulationOptions]] = {
@@ -56,25 +56,12 @@ def under(
 @under("process")
 def send_before_the_mark(patch: pytest.MonkeyPatch) -> None:
     """Trap 1, for votes and for entries."""
-    send = Process._send
+    send = Executor._send
 
-    def broken(self: Process, effect: Send) -> None:
+    def broken(self: Executor, effect: Send) -> None:
         send(self, msgspec.structs.replace(effect, after=0))
 
-    patch.setattr(Process, "_send", broken)
-    patch.setattr(
-        Process, "__init__", _with_handler(Process.__init__, Send, lambda self: self._send)
-    )
-
-
-def _with_handler(
-    init: Callable[..., None], kind: type, handler: Callable[[Process], Callable[..., None]]
-) -> Callable[..., None]:
-    def broken(self: Process, *args: Any, **named: Any) -> None:
-        init(self, *args, **named)
-        self._carry_out[kind] = handler(self)
-
-    return broken
+    patch.setattr(Executor, "_send", broken)
 
 
 @under("process")

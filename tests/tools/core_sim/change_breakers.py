@@ -18,10 +18,9 @@ from liferaft.raft.state import Leader, RaftState
 from liferaft.raft.types import Configuration, NodeId, Snapshot
 from liferaft.sim.options import SimulationOptions
 from tests.sim.breakers import Breaker
-from tools.core_sim.disk import CoreDisk
-from tools.core_sim.machine import RegisterMachine
+from tools.core_sim.disk import CoreDisk, SnapshotFiles, StoredSnapshot
 from tools.core_sim.options import CoreOptions
-from tools.core_sim.shelf import SnapshotShelf, StoredSnapshot
+from tools.core_sim.state_machine import RegisterMachine
 
 CHANGING: Final = CoreOptions(nodes=3, seconds=4.0, changes="all")
 
@@ -195,7 +194,7 @@ def end_the_joint_phase_before_it_is_committed(patch: pytest.MonkeyPatch) -> Non
 
 def trust_a_log_that_the_snapshot_does_not_meet(patch: pytest.MonkeyPatch) -> None:
     """A crash between the snapshot and the reset of the log leaves entries that are void."""
-    patch.setattr(CoreDisk, "_meets", lambda *_: True)
+    patch.setattr(CoreDisk, "_matches", lambda *_: True)
 
 
 def leave_the_log_as_it_was(patch: pytest.MonkeyPatch) -> None:
@@ -211,30 +210,30 @@ def leave_the_log_as_it_was(patch: pytest.MonkeyPatch) -> None:
 
 def report_a_snapshot_before_it_is_stored(patch: pytest.MonkeyPatch) -> None:
     """A snapshot that is reported as stored must survive a crash."""
-    crash = SnapshotShelf.crash
-    unsynced: list[tuple[SnapshotShelf, list[StoredSnapshot]]] = []
+    crash = SnapshotFiles.crash
+    unsynced: list[tuple[SnapshotFiles, list[StoredSnapshot]]] = []
 
     def broken_write(
-        self: SnapshotShelf, stored: StoredSnapshot, done: Callable[[bool], None]
+        self: SnapshotFiles, stored: StoredSnapshot, done: Callable[[bool], None]
     ) -> None:
         unsynced.append((self, list(self._held)))
         self._put(stored)
         self._scheduler.at(self._scheduler.now, self._host, done, True)
 
-    def broken_crash(self: SnapshotShelf) -> None:
+    def broken_crash(self: SnapshotFiles) -> None:
         crash(self)
         before = [held for shelf, held in unsynced if shelf is self]
         if before:
             self._held = before[-1]
 
-    patch.setattr(SnapshotShelf, "write", broken_write)
-    patch.setattr(SnapshotShelf, "crash", broken_crash)
+    patch.setattr(SnapshotFiles, "write", broken_write)
+    patch.setattr(SnapshotFiles, "crash", broken_crash)
 
 
 def start_with_the_older_snapshot(patch: pytest.MonkeyPatch) -> None:
     """The log behind it may be gone, and with the newer one it was acknowledged."""
     patch.setattr(
-        SnapshotShelf, "newest", property(lambda self: self._held[0] if self._held else None)
+        SnapshotFiles, "newest", property(lambda self: self._held[0] if self._held else None)
     )
 
 

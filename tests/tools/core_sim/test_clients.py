@@ -3,7 +3,7 @@
 from random import Random
 
 from tools.core_sim.clients import Client, History, Load, _Reply
-from tools.core_sim.marks import no_marks
+from tools.core_sim.coverage import no_marks
 from tools.core_sim.options import CoreOptions
 from tools.core_sim.world import CoreWorld
 

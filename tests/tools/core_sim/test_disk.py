@@ -7,10 +7,9 @@ from typing import Any
 from liferaft.raft.effects import Persist, ReadEntries
 from liferaft.raft.types import Configuration, Entry, HardState, Snapshot
 from tests.raft.harness import entries_of
-from tools.core_sim.disk import CoreDisk
-from tools.core_sim.marks import no_marks
+from tools.core_sim.coverage import no_marks
+from tools.core_sim.disk import CoreDisk, StoredSnapshot
 from tools.core_sim.scheduler import Scheduler
-from tools.core_sim.shelf import StoredSnapshot
 
 
 class User:

@@ -7,10 +7,9 @@ from collections import Counter
 import msgspec
 import pytest
 
-from tools.core_sim.faults import KINDS
-from tools.core_sim.marks import CHANGE_MARKS, CORE_MARKS
+from tools.core_sim.coverage import CHANGE_MARKS, CORE_MARKS
+from tools.core_sim.faults.schedule import CHANGES, KINDS
 from tools.core_sim.options import CoreOptions
-from tools.core_sim.plan import CHANGES
 from tools.core_sim.world import CoreWorld, simulate_core
 
 SEEDS = 3_000
@@ -28,7 +27,7 @@ SHORT = CoreOptions(nodes=5, seconds=1.0)
 NEVER_IN_A_FEW_SEEDS = frozenset({"entries to read were gone", "a read waited for a write"})
 """Marks that take more seeds than these: both need a truncation while the disk is being read."""
 
-NEVER_IN_A_FEW_CHANGES = frozenset({"snapshot installed under a log"})
+NEVER_IN_A_FEW_CHANGES = frozenset({"snapshot installed, log kept"})
 """It needs entries that arrive, uncommitted, while the snapshot that stands for them is fetched."""
 
 

@@ -1,6 +1,6 @@
 """The replicated registers and their snapshots."""
 
-from tools.core_sim.machine import OLD_COPY, Command, RegisterMachine, encode_command
+from tools.core_sim.state_machine import OLD_COPY, Command, RegisterMachine, encode_command
 
 
 def command(number: int, *, acked_below: int = 1, key: int = 1) -> bytes:

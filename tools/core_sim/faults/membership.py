@@ -14,8 +14,8 @@ from liferaft.raft.configuration import members
 from liferaft.raft.effects import ChangeAccepted, ChangeRejected
 from liferaft.raft.types import Configuration, NodeId, Promotion
 from liferaft.sim.triggers import CHANGE_MOMENTS, turns_after
-from tools.core_sim.host import Machine
-from tools.core_sim.player import FaultPlayer, Kind, Step, between, disarming
+from tools.core_sim.faults.injector import FaultInjector, Kind, Step, between, disarming
+from tools.core_sim.node import Machine
 
 MEMBERS_MAX: Final = 7
 
@@ -55,21 +55,21 @@ class Request:
     """
 
     def __init__(
-        self, player: FaultPlayer, step: Step, random: Random, make_target: MakeTarget
+        self, injector: FaultInjector, step: Step, random: Random, make_target: MakeTarget
     ) -> None:
-        self._player = player
+        self._injector = injector
         self._step = step
         self._random = random
         self._make_target = make_target
-        self._end = player.scheduler.now + max(step.seconds, 0.5)
+        self._end = injector.scheduler.now + max(step.seconds, 0.5)
         self.on_accepted: Callable[[Machine, Configuration], None] = lambda _leader, _target: None
 
     def ask(self) -> None:
         """Send the change to the leader or, occasionally, to a random node."""
-        player, random = self._player, self._random
-        machine = player.cluster.leader()
+        injector, random = self._injector, self._random
+        machine = injector.cluster.leader()
         if machine is not None and random.random() < 0.05:
-            machine = random.choice(player.machines)
+            machine = random.choice(injector.machines)
         if machine is None or machine.process is None:
             self._ask_again()
             return
@@ -79,8 +79,8 @@ class Request:
             return
         target = self._make_target(now, machine)
         if target is not None:
-            player.note(self._step, f"{machine.node_id}: {target}")
-            player.network.call(machine.number, lambda asked: self._reach(machine, asked), target)
+            injector.note(self._step, f"{machine.node_id}: {target}")
+            injector.network.call(machine.number, lambda asked: self._reach(machine, asked), target)
 
     def _reach(self, machine: Machine, target: Configuration) -> None:
         if machine.process is None:
@@ -98,30 +98,30 @@ class Request:
 
     def _ask_again(self) -> None:
         seconds = self._random.uniform(0.02, 0.15)
-        if self._player.scheduler.now + seconds < self._end:
-            self._player.after(seconds, self.ask)
+        if self._injector.scheduler.now + seconds < self._end:
+            self._injector.after(seconds, self.ask)
 
 
-class _Fresh:
+class _NewMachines:
     """The machines that one step adds. Every attempt uses the same ones."""
 
-    def __init__(self, player: FaultPlayer) -> None:
-        self._player = player
+    def __init__(self, injector: FaultInjector) -> None:
+        self._injector = injector
         self._names: list[NodeId] = []
 
     def names(self, count: int) -> list[NodeId]:
         """Return the names of `count` new machines."""
         while len(self._names) < count:
-            self._names.append(self._player.cluster.add_machine().node_id)
+            self._names.append(self._injector.cluster.add_machine().node_id)
         return self._names[:count]
 
 
 # Changes without faults.
 
 
-def add_node(player: FaultPlayer, step: Step, random: Random) -> None:
+def add_node(injector: FaultInjector, step: Step, random: Random) -> None:
     """Add a node as a learner to be promoted, as a permanent learner, or directly as a voter."""
-    fresh = _Fresh(player)
+    fresh = _NewMachines(injector)
     how = random.choice(("promoted", "promoted", "learner", "voter"))
 
     def target(now: Configuration, _: Machine) -> Configuration | None:
@@ -135,10 +135,10 @@ def add_node(player: FaultPlayer, step: Step, random: Random) -> None:
         promotions = (*now.promotions, Promotion(name)) if how == "promoted" else now.promotions
         return changed(now, learners=(*now.learners, name), promotions=promotions)
 
-    Request(player, step, random, target).ask()
+    Request(injector, step, random, target).ask()
 
 
-def remove_node(player: FaultPlayer, step: Step, random: Random) -> None:
+def remove_node(injector: FaultInjector, step: Step, random: Random) -> None:
     """Remove a random member or the leader."""
     voters_min = random.choice((1, 2, 2, 3, 3, 3))
 
@@ -154,12 +154,12 @@ def remove_node(player: FaultPlayer, step: Step, random: Random) -> None:
             learners=tuple(learner for learner in now.learners if learner != victim),
         )
 
-    Request(player, step, random, target).ask()
+    Request(injector, step, random, target).ask()
 
 
-def replace_node(player: FaultPlayer, step: Step, random: Random) -> None:
+def replace_node(injector: FaultInjector, step: Step, random: Random) -> None:
     """Replace a voter by a new node. The voter may have crashed for good."""
-    fresh = _Fresh(player)
+    fresh = _NewMachines(injector)
     victims: list[NodeId] = []
 
     def target(now: Configuration, _: Machine) -> Configuration | None:
@@ -177,20 +177,20 @@ def replace_node(player: FaultPlayer, step: Step, random: Random) -> None:
         )
 
     def kill(name: NodeId) -> None:
-        for machine in player.machines:
+        for machine in injector.machines:
             if machine.node_id == name and machine.process is not None:
-                player.cluster.crash(machine, down=FOR_EVER)
+                injector.cluster.crash(machine, down=FOR_EVER)
 
-    Request(player, step, random, target).ask()
+    Request(injector, step, random, target).ask()
 
 
-def exchange_many(player: FaultPlayer, step: Step, random: Random) -> None:
+def exchange_many(injector: FaultInjector, step: Step, random: Random) -> None:
     """Replace all voters except one or two."""
-    _exchange(player, step, random).ask()
+    _exchange(injector, step, random).ask()
 
 
-def _exchange(player: FaultPlayer, step: Step, random: Random) -> Request:
-    fresh = _Fresh(player)
+def _exchange(injector: FaultInjector, step: Step, random: Random) -> Request:
+    fresh = _NewMachines(injector)
 
     def target(now: Configuration, _: Machine) -> Configuration | None:
         kept = random.sample(now.voters, min(len(now.voters), random.choice((1, 1, 2))))
@@ -199,33 +199,33 @@ def _exchange(player: FaultPlayer, step: Step, random: Random) -> Request:
             return None
         return changed(now, voters=(*kept, *names))
 
-    return Request(player, step, random, target)
+    return Request(injector, step, random, target)
 
 
-def split_joint_phase(player: FaultPlayer, step: Step, random: Random) -> None:
+def split_joint_phase(injector: FaultInjector, step: Step, random: Random) -> None:
     """Replace most voters, and then leave the leader connected to the new voters only."""
 
     def split(leader: Machine, target: Configuration) -> None:
-        ours = [m for m in player.machines if m is leader or m.node_id in target.voters]
-        theirs = [m for m in player.machines if m not in ours]
-        player.cut_for(max(step.seconds, 0.3), between(ours, theirs))
+        ours = [m for m in injector.machines if m is leader or m.node_id in target.voters]
+        theirs = [m for m in injector.machines if m not in ours]
+        injector.cut_for(max(step.seconds, 0.3), between(ours, theirs))
 
-    request = _exchange(player, step, random)
+    request = _exchange(injector, step, random)
     request.on_accepted = split
     request.ask()
 
 
-def crash_in_joint_phase(player: FaultPlayer, step: Step, random: Random) -> None:
+def crash_in_joint_phase(injector: FaultInjector, step: Step, random: Random) -> None:
     """Replace most voters, and crash the leader soon after it begins the change."""
-    for machine in player.machines:
+    for machine in injector.machines:
         moment = CHANGE_MOMENTS["begins a change"]
         trigger = turns_after(moment, random.choice((0, 0, 1, 2, 3, 5)))
         machine.trigger = trigger
-        player.after(max(step.seconds, 0.5), disarming(machine, trigger))
-    exchange_many(player, step, random)
+        injector.after(max(step.seconds, 0.5), disarming(machine, trigger))
+    exchange_many(injector, step, random)
 
 
-def swap_roles(player: FaultPlayer, step: Step, random: Random) -> None:
+def swap_roles(injector: FaultInjector, step: Step, random: Random) -> None:
     """Promote a learner, demote a voter, or both."""
 
     def target(now: Configuration, _: Machine) -> Configuration | None:
@@ -241,36 +241,36 @@ def swap_roles(player: FaultPlayer, step: Step, random: Random) -> None:
             learners=(*(set(now.learners) - set(up)), *down),
         )
 
-    Request(player, step, random, target).ask()
+    Request(injector, step, random, target).ask()
 
 
-def prioritize(player: FaultPlayer, step: Step, random: Random) -> None:
+def prioritize(injector: FaultInjector, step: Step, random: Random) -> None:
     """Assign new leader priorities to some voters."""
 
     def target(now: Configuration, _: Machine) -> Configuration:
         chosen = [name for name in now.voters if random.random() < 0.6]
         return changed(now, priorities=tuple((name, random.randint(1, 3)) for name in chosen))
 
-    Request(player, step, random, target).ask()
+    Request(injector, step, random, target).ask()
 
 
-def transfer(player: FaultPlayer, step: Step, random: Random) -> None:
+def transfer(injector: FaultInjector, step: Step, random: Random) -> None:
     """Ask the leader to transfer leadership to a random node or to the best candidate."""
-    machine = player.cluster.leader() or random.choice(player.machines)
+    machine = injector.cluster.leader() or random.choice(injector.machines)
     if random.random() < 0.1:
-        machine = random.choice(player.machines)
-    targets = [None, *(each.node_id for each in player.machines)]
+        machine = random.choice(injector.machines)
+    targets = [None, *(each.node_id for each in injector.machines)]
     target = random.choice(targets)
-    player.note(step, f"{machine.node_id}: {target}")
+    injector.note(step, f"{machine.node_id}: {target}")
 
     def reach(asked: NodeId | None) -> None:
         if machine.process is not None:
             machine.process.transfer(asked)
 
-    player.network.call(machine.number, reach, target)
+    injector.network.call(machine.number, reach, target)
 
 
-DEEDS: Final[dict[str, Kind]] = {
+PLAIN_CHANGES: Final[dict[str, Kind]] = {
     "add a node": add_node,
     "remove a node": remove_node,
     "remove the leader": remove_node,
@@ -282,7 +282,7 @@ DEEDS: Final[dict[str, Kind]] = {
 }
 """Changes that inject no fault."""
 
-HARMS: Final[dict[str, Kind]] = {
+CHANGES_WITH_FAULTS: Final[dict[str, Kind]] = {
     "replace a dead node": replace_node,
     "split joint phase": split_joint_phase,
     "crash in a joint phase": crash_in_joint_phase,

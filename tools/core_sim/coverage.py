@@ -5,8 +5,11 @@ no run has hit.
 """
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Final
 
+from liferaft.raft.effects import Effect, ReadReady, ReadRejected, Rejected, RoleChanged, Send
+from liferaft.raft.messages import AppendEntriesReply, RequestVoteReply
 from liferaft.sim.options import SimulationOptions
 
 Marks = Counter[str]
@@ -16,7 +19,7 @@ CORE_MARKS: Final = (
     "election won",
     "vote refused",
     "pre-vote refused",
-    "campaign without a winner",
+    "election without a winner",
     "candidate yielded",
     "candidate yielded to a higher term",
     "pre-candidate yielded",
@@ -45,7 +48,7 @@ CORE_MARKS: Final = (
     "read refused",
     "read waited for the apply",
     "a client asked again",
-    "a client heard nothing",
+    "a client timed out",
     "a client's frame came twice",
     # the network
     "message cut off",
@@ -62,15 +65,15 @@ CHANGE_MARKS: Final = (
     "snapshot lost in a crash",
     "snapshot survived a crash, unreported",
     "snapshot installed",
-    "snapshot installed under a log",
+    "snapshot installed, log kept",
     "snapshot fetch resumed",
     "snapshot fetch replaced",
     "snapshot fetch lost",
-    "snapshot fetch outlived its wish",
-    "snapshot of no use any more",
+    "replaced snapshot fetch completed",
+    "fetched snapshot was outdated",
     "snapshot to fetch was gone",
     "log compacted",
-    "log void at a start",
+    "log discarded at a start",
     "log not reset before a crash",
     # members
     "change accepted",
@@ -97,3 +100,35 @@ def known_marks(options: SimulationOptions) -> tuple[str, ...]:
 def no_marks() -> Marks:
     """Return every mark at 0."""
     return Counter(dict.fromkeys((*CORE_MARKS, *CHANGE_MARKS), 0))
+
+
+def count_effects(marks: Marks, effects: Sequence[Effect], applied_index: int) -> None:
+    """Count the rejections and the delayed reads among the effects of one turn."""
+    for effect in effects:
+        if type(effect) is Send:
+            message = effect.message
+            if type(message) is AppendEntriesReply and not message.is_success:
+                marks["entries refused"] += 1
+            elif type(message) is RequestVoteReply and not message.is_granted:
+                marks["pre-vote refused" if message.is_prevote else "vote refused"] += 1
+        elif type(effect) is Rejected:
+            reason = "its queue is full" if effect.is_overloaded else "it does not lead"
+            marks[f"proposal refused: {reason}"] += 1
+        elif type(effect) is ReadRejected:
+            marks["read refused"] += 1
+        elif type(effect) is ReadReady and effect.index > applied_index:
+            marks["read waited for the apply"] += 1
+
+
+def mark_of_change(before: RoleChanged, after: RoleChanged) -> str | None:
+    """Return the mark that counts this change of role, or None."""
+    is_same_term = before.term == after.term
+    return {
+        ("leader", "follower", True): "leader stepped down without a quorum",
+        ("leader", "follower", False): "leader deposed by a higher term",
+        ("candidate", "pre-candidate", True): "election without a winner",
+        ("candidate", "follower", True): "candidate yielded",
+        ("candidate", "follower", False): "candidate yielded to a higher term",
+        ("pre-candidate", "follower", True): "pre-candidate yielded",
+        ("candidate", "leader", True): "election won",
+    }.get((before.role, after.role, is_same_term))

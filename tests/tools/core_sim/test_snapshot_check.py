@@ -5,8 +5,8 @@ import pytest
 from liferaft.errors import InvariantViolated
 from liferaft.raft.configuration import encoded
 from liferaft.raft.types import Configuration, Entry, EntryKind, Snapshot
-from tools.core_sim.machine import Command, RegisterMachine, encode_command
-from tools.core_sim.reference import Reference
+from tools.core_sim.snapshot_check import SnapshotCheck
+from tools.core_sim.state_machine import Command, RegisterMachine, encode_command
 
 FIRST = Configuration(voters=("a", "b", "c"))
 LATER = Configuration(voters=("a", "b", "c"), learners=("d",))
@@ -30,7 +30,7 @@ def state_at(index: int) -> bytes:
 
 
 def test_what_the_log_makes_is_right_in_any_order() -> None:
-    reference = Reference(log(), FIRST)
+    reference = SnapshotCheck(log(), FIRST)
     for index in (4, 2, 5, 4):
         members = FIRST if index < 3 else LATER
         reference.check("a", Snapshot(index, 1, members), state_at(index))
@@ -47,6 +47,6 @@ def test_what_the_log_makes_is_right_in_any_order() -> None:
     ids=["state", "members", "term", "index"],
 )
 def test_what_it_does_not_make_is_found(snapshot: Snapshot, state: int, says: str) -> None:
-    reference = Reference(log(), FIRST)
+    reference = SnapshotCheck(log(), FIRST)
     with pytest.raises(InvariantViolated, match=f"snapshot: a has .*{says}"):
         reference.check("a", snapshot, state_at(state))

@@ -18,7 +18,7 @@ from liferaft.storage.disk import Disk
 from liferaft.transport.memory import MemoryNetwork
 
 
-class Appended:
+class ListMachine:
     """A state machine whose state is the text of all commands, one per line."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Appended:
 class Lines:
     """A decoded state."""
 
-    def __init__(self, machine: Appended, applied_index: int, lines: list[bytes]) -> None:
+    def __init__(self, machine: ListMachine, applied_index: int, lines: list[bytes]) -> None:
         self._machine = machine
         self._state = (applied_index, lines)
 
@@ -77,7 +77,7 @@ class Lines:
         self._machine.applied_index, self._machine.lines = self._state
 
 
-class Waiting:
+class AwaitedProposal:
     """A proposal with a future for its outcome."""
 
     def __init__(self) -> None:
@@ -93,7 +93,7 @@ class Waiting:
         self.outcome.set_result(None)
 
 
-class Counting:
+class NodeCluster:
     """A cluster with one disk per node; all nodes run in this process."""
 
     def __init__(
@@ -110,7 +110,7 @@ class Counting:
         self.peers = {f"n{i}": f"memory:n{i}" for i in range(1, size + 1)}
         make_disk = disks or (lambda node_id: FaultyDisk(Random(node_id)))
         self.disks: dict[NodeId, Disk] = {node_id: make_disk(node_id) for node_id in self.peers}
-        self.machines: dict[NodeId, Appended] = {}
+        self.machines: dict[NodeId, ListMachine] = {}
         self.nodes: dict[NodeId, Node] = {}
         self.lives = 0
         self.policy = policy or SnapshotPolicy(entries=20)
@@ -126,7 +126,7 @@ class Counting:
         """
         for node_id in node_ids or tuple(self.peers):
             self.lives += 1
-            machine = self.machines[node_id] = Appended()
+            machine = self.machines[node_id] = ListMachine()
             config = NodeConfig(
                 node_id=node_id,
                 peers=self.given[node_id],
@@ -174,18 +174,18 @@ class Counting:
         """Let the leader apply this number of commands, one after the other."""
         for _ in range(count):
             while True:
-                waiting = Waiting()
+                waiting = AwaitedProposal()
                 (await self.leader()).driver.propose(data, waiting)
                 if await waiting.outcome is not None:
                     break
                 await asyncio.sleep(0.01)
 
-    def _are_apart(self) -> bool:
+    def _applied_indexes_differ(self) -> bool:
         return len({node.status().applied_index for node in self.nodes.values()}) > 1
 
     async def wait_equal(self) -> None:
         """Wait until all running nodes have applied the same commands as the leader."""
         async with asyncio.timeout(300):
-            while self._are_apart():  # noqa: ASYNC110 - virtual time
+            while self._applied_indexes_differ():  # noqa: ASYNC110 - virtual time
                 await asyncio.sleep(0.01)
         assert len({self.machines[node_id].digest() for node_id in self.nodes}) == 1

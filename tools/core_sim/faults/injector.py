@@ -6,12 +6,32 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.raft.effects import Accepted, Apply, Persist, RoleChanged
+from liferaft.raft.events import Stored
 from liferaft.raft.types import NodeId
 from liferaft.sim.triggers import Moment
-from tools.core_sim.host import Machine
-from tools.core_sim.moments import MOMENTS
 from tools.core_sim.network import CoreNetwork, Weather
-from tools.core_sim.scheduler import NOBODY, Scheduler
+from tools.core_sim.node import Machine
+from tools.core_sim.scheduler import NO_HOST, Scheduler
+
+MOMENTS: Final[dict[str, Moment]] = {
+    "votes": lambda _, effects: any(
+        isinstance(effect, Persist)
+        and effect.hard_state is not None
+        and effect.hard_state.voted_for
+        for effect in effects
+    ),
+    "has stored": lambda events, _: any(isinstance(event, Stored) for event in events),
+    "appends": lambda _, effects: any(
+        isinstance(effect, Persist) and effect.entries for effect in effects
+    ),
+    "applies": lambda _, effects: any(isinstance(effect, Apply) for effect in effects),
+    "accepts": lambda _, effects: any(isinstance(effect, Accepted) for effect in effects),
+    "leads": lambda _, effects: any(
+        isinstance(effect, RoleChanged) and effect.role == "leader" for effect in effects
+    ),
+}
+
 
 Pairs = list[tuple[int, int]]
 
@@ -46,7 +66,7 @@ class Cluster(Protocol):
     def crash(self, machine: Machine, *, down: float, is_silent: bool = False) -> None:
         """Crash the node on a machine, and restart it after `down` seconds."""
 
-    def hush(self, seconds: float) -> None:
+    def pause_clients(self, seconds: float) -> None:
         """Keep the clients from beginning new operations for `seconds`."""
 
     def add_machine(self) -> Machine:
@@ -56,7 +76,7 @@ class Cluster(Protocol):
         """Count an injected fault, add it to the trace, and add `shown` to the fault's notes."""
 
 
-class Nobody:
+class IgnoredOutcome:
     """Receives the outcome of a command or a read, and ignores it."""
 
     def applied(self, outcome: bytes) -> None:
@@ -72,7 +92,7 @@ class Nobody:
         """Ignore the rejection."""
 
 
-class FaultPlayer:
+class FaultInjector:
     """Carries out the steps of a schedule; `end_all` undoes all faults."""
 
     def __init__(self, cluster: Cluster, kinds: "Mapping[str, Kind]") -> None:
@@ -90,22 +110,22 @@ class FaultPlayer:
     def schedule(self, steps: Sequence[Step]) -> None:
         """Schedule these steps."""
         for step in steps:
-            self.scheduler.at(step.at, NOBODY, self._play, step)
+            self.scheduler.at(step.at, NO_HOST, self._inject, step)
 
     def end_all(self) -> None:
-        """Undo every fault: heal, calm, resume, start."""
+        """Undo every fault, and start all nodes that are down."""
         self._is_over = True
         self.network.heal()
         for machine in self.machines:
             machine.trigger = None
             machine.slowness = 0.0
-            machine.disk.calm()
+            machine.disk.heal()
             machine.resume_all()
             machine.set_clock(rate=1.0)
             if machine.process is None:
                 machine.start()
 
-    def _play(self, step: Step) -> None:
+    def _inject(self, step: Step) -> None:
         if not self._is_over:
             self._kinds[step.kind](self, step, Random(step.seed))
 
@@ -116,7 +136,7 @@ class FaultPlayer:
     def after(self, seconds: float, function: Callable[[], None]) -> None:
         """Call `function` later, unless all faults have ended by then."""
         now = self.scheduler.now
-        self.scheduler.at(now + seconds, NOBODY, self._call, function)
+        self.scheduler.at(now + seconds, NO_HOST, self._call, function)
 
     def _call(self, function: Callable[[], None]) -> None:
         if not self._is_over:
@@ -131,7 +151,7 @@ class FaultPlayer:
 
     # The network.
 
-    def foul_weather(self, step: Step, random: Random) -> None:
+    def disturb_messages(self, step: Step, random: Random) -> None:
         """Lose, duplicate, delay or reorder messages on all connections."""
         weather = {
             "loss": Weather(loss=random.uniform(0.02, 0.4)),
@@ -139,7 +159,7 @@ class FaultPlayer:
             "long delays": Weather(long_delay=random.uniform(0.01, 0.2)),
             "reordering": Weather(spread=random.uniform(0.005, 0.1)),
         }[step.kind]
-        self.note(step, f"{weather}", *weather.in_words())
+        self.note(step, f"{weather}", *weather.describe())
         self.network.begin(weather)
         self.after(step.seconds, lambda: self.network.end(weather))
 
@@ -181,7 +201,7 @@ class FaultPlayer:
     def cut_for(self, seconds: float, pairs: Pairs) -> None:
         """Cut these connections for `seconds`."""
         self.network.cut(pairs)
-        self.after(seconds, lambda: self.network.mend(pairs))
+        self.after(seconds, lambda: self.network.reconnect(pairs))
 
     def _shape(self, kind: str, random: Random) -> Pairs:  # noqa: PLR0911 - a row for each shape
         order = random.sample(self.machines, len(self.machines))
@@ -231,7 +251,7 @@ class FaultPlayer:
             self.cluster.crash(machine, down=down)
 
     def bounce(self, step: Step, random: Random) -> None:
-        """Crash some nodes and restart them immediately. Their promises must survive on disk."""
+        """Crash some nodes and restart them immediately. Their votes and entries must survive."""
         for machine in random.sample(self.machines, random.randint(1, len(self.machines))):
             self._crash(step, machine, random.choice((0.0, 0.01)))
 
@@ -285,13 +305,13 @@ class FaultPlayer:
         for machine in random.sample(self.machines, count):
             self.note(step, f"{machine.node_id} {latency_max}")
             machine.disk.latency_max = latency_max
-            self.after(step.seconds, machine.disk.be_quick)
+            self.after(step.seconds, machine.disk.reset_latency)
 
     def stuck_disk(self, step: Step, random: Random) -> None:
         """Block all writes of one node for a while."""
         machine = self.leader_or_any(random)
         self.note(step, machine.node_id)
-        machine.disk.stick()
+        machine.disk.block()
         self.after(step.seconds, machine.disk.release)
 
     def failing_disk(self, step: Step, random: Random) -> None:
@@ -319,7 +339,7 @@ class FaultPlayer:
             self.after(step.seconds, lambda: machine.set_clock(rate=1.0))
 
 
-Kind = Callable[[FaultPlayer, Step, Random], None]
+Kind = Callable[[FaultInjector, Step, Random], None]
 """Carries out a step."""
 
 

@@ -6,10 +6,10 @@ from typing import Final
 from liferaft.errors import InvariantViolated
 from liferaft.raft.configuration import decoded
 from liferaft.raft.types import COMMAND, CONFIGURATION, Configuration, Entry, NodeId, Snapshot
-from tools.core_sim.machine import RegisterMachine
+from tools.core_sim.state_machine import RegisterMachine
 
 
-class Reference:
+class SnapshotCheck:
     """Applies the applied entries again to compute the expected states, and caches these states.
 
     `applied` is append-only. `waiting` has the snapshots that were taken before the entries applied
@@ -36,16 +36,16 @@ class Reference:
         if index > len(self._applied) or self._applied[index - 1].term != snapshot.term:
             raise InvariantViolated(
                 f"snapshot: {node_id} has one up to {index} of term {snapshot.term}, and that "
-                "entry is applied nowhere"
+                "entry was not applied by any node"
             )
         if snapshot.configuration != self._members_at(index):
             raise InvariantViolated(
                 f"snapshot: {node_id} has one up to {index} with {snapshot.configuration}, and "
-                f"the log makes {self._members_at(index)}"
+                f"the log results in {self._members_at(index)}"
             )
         if state != self._state_at(index):
             raise InvariantViolated(
-                f"snapshot: {node_id} has another state at {index} than the log makes"
+                f"snapshot: {node_id} has another state at {index} than the log produces"
             )
 
     def _state_at(self, index: int) -> bytes:
