@@ -167,4 +167,4 @@ def test_recover_continues_with_one_node_after_the_majority_was_lost(tmp_path: P
     assert (0, 0, 0) == (done.returncode, added.returncode, joined.returncode), joined.stderr
     assert "milk" in items
     assert "salt" in items
-    assert "belongs to node" in old.stderr
+    assert "start the node with --cluster liferaft-2" in old.stderr

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -79,12 +80,21 @@ def test_the_identity_of_a_cluster_depends_on_its_name_disks_and_backup() -> Non
     assert 4 == len(identities)
 
 
-@pytest.mark.parametrize("other", [Identity("blue", "n2"), Identity("green", "n1")])
+@pytest.mark.parametrize(
+    ("other", "advice"),
+    [
+        (Identity("blue", "n2"), "--id n1"),
+        (Identity("green", "n1"), "--cluster blue"),
+        (Identity("green", "n2"), "--id n1 --cluster blue"),
+    ],
+)
 async def test_the_directory_of_another_node_or_cluster_is_refused(
-    disk: FaultyDisk, other: Identity
+    disk: FaultyDisk, other: Identity, advice: str
 ) -> None:
     (await open_directory(disk, "/data", NODE, disk_id="d1")).close()
-    with pytest.raises(DataDirectoryError, match="/data belongs to node n1 of cluster blue"):
+    with pytest.raises(
+        DataDirectoryError, match=f"/data belongs to node n1 of cluster blue.* with {advice}$"
+    ):
         await open_directory(disk, "/data", other, disk_id="d1")
 
     # The refused attempt has released the lock.
@@ -237,3 +247,20 @@ async def test_read_identity_refuses_other_directories(disk: FaultyDisk, tmp_pat
         read_identity(disk, "/data")
     with pytest.raises(DataDirectoryError, match="cannot be read as a data directory: No such"):
         read_identity(SystemDisk(), str(tmp_path / "absent"))
+
+
+async def test_another_process_may_create_the_parent_directory_at_the_same_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mkdir = Path.mkdir
+
+    def lose_the_race(path: Path, **options: Any) -> None:
+        mkdir(path)
+        mkdir(path, **options)
+
+    monkeypatch.setattr(Path, "mkdir", lose_the_race)
+    disk = SystemDisk()
+    (await open_directory(disk, str(tmp_path / "data" / "n1"), NODE, disk_id="d1")).close()
+    await disk.close()
+
+    assert (tmp_path / "data" / "n1" / "identity").exists()

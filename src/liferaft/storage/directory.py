@@ -187,11 +187,7 @@ def _bind(disk: Disk, path: str, identity: Identity, disk_id: str) -> _Content:
     content = _read(disk, path)
     found = Identity(content.cluster_id, content.node_id)
     if found != identity:
-        raise DataDirectoryError(
-            f"{path} belongs to node {found.node_id} of cluster {found.cluster_id}, not to node"
-            f" {identity.node_id} of cluster {identity.cluster_id}: correct --data, --id, or"
-            " --cluster"
-        )
+        raise _wrong_identity(path, content, identity)
     # If the process that renamed the file was killed before its sync, the name may be in the cache
     # only.
     disk.sync_directory(path)
@@ -335,6 +331,17 @@ def unreadable_directory(path: str, error: OSError) -> DataDirectoryError:
     return DataDirectoryError(
         f"{path} cannot be read as a data directory: {error.strerror}. Give the directory that was"
         " given to `liferaft node --data`"
+    )
+
+
+def _wrong_identity(path: str, found: _Content, wanted: Identity) -> DataDirectoryError:
+    options = [f"--id {found.node_id}"] if found.node_id != wanted.node_id else []
+    options += [f"--cluster {found.cluster_id}"] if found.cluster_id != wanted.cluster_id else []
+    restored = " (restored from a backup)" if found.origin else ""
+    return DataDirectoryError(
+        f"{path} belongs to node {found.node_id} of cluster {found.cluster_id}{restored}, not to"
+        f" node {wanted.node_id} of cluster {wanted.cluster_id}. To use this data, start the node"
+        f" with {' '.join(options)}"
     )
 
 

@@ -313,7 +313,8 @@ class SystemDisk(Disk):
         if missing.is_dir():
             return
         self.make_directory(str(missing.parent))
-        missing.mkdir(mode=0o700)
+        # Nodes that start at the same time create their common parent directory concurrently.
+        missing.mkdir(mode=0o700, exist_ok=True)
         # Everything in the new directory is lost if its own name is.
         self.sync_directory(str(missing.parent))
 
