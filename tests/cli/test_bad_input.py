@@ -129,7 +129,7 @@ def test_version_and_help() -> None:
 
 def test_missing_packages_are_reported_with_advice(tmp_path: Path) -> None:
     """A module that raises ImportError takes the place of cyclopts."""
-    (tmp_path / "cyclopts.py").write_text("raise ImportError('not installed')\n")
+    (tmp_path / "cyclopts.py").write_text("raise ImportError(name='cyclopts')\n")
     code = f"import sys; sys.path.insert(0, {str(tmp_path)!r}); import liferaft.__main__ as m"
     result = subprocess.run(
         [sys.executable, "-c", f"{code}; m.main()"],

@@ -1,13 +1,16 @@
 """The list of commands, and exceptions as exit statuses."""
 
+import os
 import subprocess
 import sys
 
 import pytest
 
+import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import NoLeader
+from liferaft.recipes.todo import Todo, TodoList
 from tests.running import output_of, running
 
 
@@ -70,12 +73,60 @@ def test_a_command_exits_silently_when_its_output_is_closed() -> None:
         assert process.stderr is not None
         errors = process.stderr.read()
 
-    assert (ExitStatus.NEGATIVE, "") == (status, errors)
+    assert (ExitStatus.OUTPUT_CLOSED, "") == (status, errors)
 
 
-@pytest.mark.parametrize("name", sorted(set(main.COMMANDS) - {"bench", "chaos"}))
+@pytest.mark.parametrize("name", main.COMMANDS)
 def test_each_command_exists_and_has_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     status = main.run([name, "--help"])
 
     assert 0 == status
     assert f"Usage: liferaft {name}" in capsys.readouterr().out
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("words", ["--help", "certs token", "call {address} items"])
+def test_a_short_output_into_a_closed_pipe_causes_no_message(words: str) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server, os.fdopen(writer, "w") as pipe:
+        done = subprocess.run(
+            [sys.executable, "-m", "liferaft", *words.format(address=server.address).split()],
+            env=os.environ | {"PYTHONUNBUFFERED": ""},
+            stdout=pipe,
+            stderr=subprocess.PIPE,
+            check=False,
+        )
+
+    assert (ExitStatus.OUTPUT_CLOSED, b"") == (done.returncode, done.stderr)
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("membr", "Did you mean member? See `liferaft --help`."),
+        ("help", "Did you mean --help?"),
+        ("--verison", "Did you mean --version?"),
+        ("member lst", "Did you mean list? See `liferaft member --help`."),
+        ("member list a --jsn", "Did you mean --json? See `liferaft member list --help`."),
+        ("node --idd n1", "Did you mean --id "),
+        ("node", "--id is missing"),
+        ("call {address} add --txt milk", "did you mean text?"),
+        ("call {address} add milk --timeot 1", "did you mean timeout?"),
+    ],
+)
+def test_a_wrong_word_is_answered_with_the_nearest_valid_one(
+    words: str, advice: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        status = main.run(words.format(address=server.address).split())
+
+    assert ExitStatus.USAGE == status
+    assert advice in capsys.readouterr().err
+
+
+def test_the_help_lists_every_exit_status(capsys: pytest.CaptureFixture[str]) -> None:
+    main.run(["--help"])
+    words = capsys.readouterr().out.partition("Exit status:")[2].split()
+
+    assert [str(status.value) for status in ExitStatus] == list(filter(str.isdigit, words))

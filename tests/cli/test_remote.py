@@ -16,7 +16,7 @@ from prompt_toolkit.output import DummyOutput
 import liferaft
 from liferaft.cli import main, shell
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.remote import Host
+from liferaft.cli.remote import RemoteServer
 from liferaft.cli.shell import Session, completions
 
 
@@ -210,8 +210,10 @@ def test_shell_stops_at_the_first_error_in_a_pipe(
     assert "! NoItem: no item 3\n" == capsys.readouterr().out
 
 
-async def session_at(address: str, shown: list[str]) -> tuple[Host, Session, dict[str, Any]]:
-    host = Host(address)
+async def session_at(
+    address: str, shown: list[str]
+) -> tuple[RemoteServer, Session, dict[str, Any]]:
+    host = RemoteServer(address)
     objects = {name: await host.object(name) for name in await host.names()}
     return host, Session(objects, timeout=10, show=shown.append), objects
 

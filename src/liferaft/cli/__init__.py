@@ -2,13 +2,15 @@
 
 `main` lists the subcommands, runs them and reports errors; `exits` defines the exit statuses.
 
-    call, describe, shell, http    for any server; they need no interface (remote)
-    node, member, demo             for clusters; `transfer` is in member
-    snapshot, wal, recover         for data directories and backups
-    sim, check, leaky              for tests
-    certs                          certificates and tokens
-    access                         the options of all commands that connect to a server
-    leader                         sends a request to the leader of a cluster
+    call, describe, shell, http    work with any server, without its interface
+    node, member, demo             run and change clusters; `transfer` is in member
+    snapshot, wal, recover         work with data directories and backups
+    sim, check, leaky              are for tests
+    certs                          creates certificates and tokens
 
-The package needs `liferaft[cli]`. Importing it does not import cyclopts or rich.
+Several commands share `connection` (TLS and token options, finding the leader) and `remote` (stubs
+made from a server's description, arguments parsed from text).
+
+The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package
+needs `liferaft[cli]`; importing it does not import cyclopts or rich.
 """

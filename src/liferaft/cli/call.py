@@ -8,9 +8,9 @@ from typing import Annotated, Any
 import msgspec
 from cyclopts import Parameter
 
-from liferaft.cli.access import Access
+from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.remote import Host, hint_of, is_stream, read_json
+from liferaft.cli.remote import RemoteServer, annotation_of, is_stream, read_json
 from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, RemoteError
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.protocol.reads import parse_reads
@@ -22,7 +22,7 @@ def call(
     method: str,
     /,
     *arguments: Annotated[str, Parameter(allow_leading_hyphen=True)],
-    access: Access | None = None,
+    connection: ConnectionOptions | None = None,
     reads: str = "linearizable",
 ) -> int:
     """Call a method and print its result as JSON.
@@ -43,24 +43,24 @@ def call(
     reads
         How to read a replicated object: linearizable, lease, follower, within:SECONDS or stale.
     """
-    asyncio.run(_call(Host(address, access, parse_reads(reads)), method, arguments))
+    asyncio.run(_call(RemoteServer(address, connection, parse_reads(reads)), method, arguments))
     return ExitStatus.OK
 
 
-async def _call(host: Host, path: str, arguments: Sequence[str]) -> None:
-    async with host:
-        remote, name = await host.find(path)
+async def _call(server: RemoteServer, path: str, arguments: Sequence[str]) -> None:
+    async with server:
+        remote, name = await server.find(path)
         method = remote.method(name)
         positional, named = read_arguments(method, arguments)
         try:
             if method.has_streams:
                 await _print(remote.call(name, positional, named))
             else:
-                with deadline(host.timeout):
+                with deadline(server.timeout):
                     await _print(remote.call(name, positional, named))
-        except LiferaftError:
+        except (LiferaftError, BrokenPipeError):
             raise
-        except Exception as error:
+        except Exception as error:  # an exception that the interface declares
             raise RemoteError(type(error).__name__, str(error)) from error
 
 
@@ -83,13 +83,13 @@ def read_arguments(
     while rest:
         text = rest.pop(0)
         if not text.startswith("--"):
-            place = len(positional)
-            where = f"{method.name}, argument {place + 1}"
-            positional.append(_read(text, hint_of(method, place), where))
+            position = len(positional)
+            where = f"{method.name}, argument {position + 1}"
+            positional.append(_read(text, annotation_of(method, position), where))
             continue
         name, has_value, value = text[2:].partition("=")
         name = name.replace("-", "_")
-        hint = hint_of(method, name)
+        hint = annotation_of(method, name)
         if not has_value:
             if not rest:
                 raise ConfigurationError(f"{text} needs a value: {text} VALUE")

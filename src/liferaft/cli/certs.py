@@ -5,7 +5,6 @@ from pathlib import Path
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.errors import ConfigurationError
 from liferaft.rpc.server.access import new_token
 
 certs = App(name="certs", help="Create certificates for development, and tokens.")
@@ -26,10 +25,8 @@ def authority(
     force
         Replace an existing authority. Its certificates become invalid.
     """
-    try:
-        from liferaft.ops.certificates import make_authority  # noqa: PLC0415 - an optional extra
-    except ImportError as error:
-        raise _missing() from error
+    from liferaft.ops.certificates import make_authority  # noqa: PLC0415 - an optional extra
+
     print(make_authority(directory, name=name, force=force))
     return ExitStatus.OK
 
@@ -59,22 +56,14 @@ def issue(
     force
         Replace an existing certificate. Running servers and clients load the new one.
     """
-    try:
-        from liferaft.ops.certificates import issue_certificate  # noqa: PLC0415 - as above
-    except ImportError as error:
-        raise _missing() from error
+    from liferaft.ops.certificates import issue_certificate  # noqa: PLC0415 - an optional extra
+
     print(issue_certificate(directory, name, hosts=host, days=days, force=force))
     return ExitStatus.OK
 
 
 @certs.command
 def token() -> int:
-    """Print a new random token, for a file with the tokens of a server."""
+    """Print a new random token for the token file of a server."""
     print(new_token())
     return ExitStatus.OK
-
-
-def _missing() -> ConfigurationError:
-    return ConfigurationError(
-        "certificates need an additional package: pip install 'liferaft[tls]'"
-    )

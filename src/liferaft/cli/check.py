@@ -33,7 +33,7 @@ _UNITS: Final = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12} | {
 }
 
 
-class Placed(msgspec.Struct, frozen=True):
+class ReportedOperation(msgspec.Struct, frozen=True):
     """An operation in the output of `--json`. `line` is the line of its invocation."""
 
     process: int | str
@@ -56,7 +56,7 @@ class Report(msgspec.Struct, frozen=True):
     reason: str
     key: object = None
     prefix: int | None = None
-    stuck: tuple[Placed, ...] = ()
+    stuck: tuple[ReportedOperation, ...] = ()
     states: tuple[str, ...] = ()
 
 
@@ -74,7 +74,7 @@ def check(
     """Check whether a history of operations is linearizable.
 
     The exit status is 0 if it is linearizable, 1 if it is not, 2 if the file or an option is
-    invalid, and 3 if time or memory were not sufficient.
+    invalid, and 3 if the time limit or the memory limit was reached.
 
     Parameters
     ----------
@@ -95,7 +95,7 @@ def check(
     """
     try:
         checked = _model(model, initial)
-        memory_bytes = _bytes(memory)
+        memory_bytes = _parse_size(memory)
         operations = read_history(file)
         verdict = _search(checked, operations, file, timeout=timeout, memory_bytes=memory_bytes)
     except HistoryError as error:
@@ -118,19 +118,19 @@ def _model(name: str, initial: str | None) -> Model:
     if initial is None:
         return make()
     try:
-        return make(initial=_value(initial))
+        return make(initial=_parse_value(initial))
     except HistoryError as error:
         raise ConfigurationError(f"--initial: {error}") from error
 
 
-def _value(text: str) -> object:
+def _parse_value(text: str) -> object:
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, RecursionError, UnicodeError):
         return None if text == "nil" else text
 
 
-def _bytes(text: str) -> int:
+def _parse_size(text: str) -> int:
     match = re.fullmatch(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([KMGT]I?)?B?", text.strip().upper())
     size = int(float(match[1]) * _UNITS[match[2] or ""]) if match else 0
     if size < 1:
@@ -168,13 +168,13 @@ def _report(verdict: Verdict, operations: Sequence[Operation]) -> Report:
         report,
         key=violation.key,
         prefix=len(violation.prefix),
-        stuck=tuple(_placed(operations[index]) for index in violation.unplaceable),
+        stuck=tuple(_reported(operations[index]) for index in violation.unplaceable),
         states=violation.states,
     )
 
 
-def _placed(operation: Operation) -> Placed:
-    return Placed(
+def _reported(operation: Operation) -> ReportedOperation:
+    return ReportedOperation(
         process=operation.process,
         function=operation.function,
         key=operation.key,
@@ -195,19 +195,19 @@ def _lines(verdict: Verdict, operations: Sequence[Operation]) -> list[str]:
     if violation is None:
         return lines
     on = _on(violation.key)
-    lines.append(f"The longest linearizable prefix{on} has {_counted(len(violation.prefix))}")
+    lines.append(f"The longest linearizable prefix{on} has {_operations(len(violation.prefix))}")
     last = violation.prefix[-PREFIX_SHOWN_MAX:]
     if last:
         lines[-1] += ". A possible order of them ends with:"
-        lines += [f"  {_located(operations[index])}" for index in last]
+        lines += [f"  {_with_location(operations[index])}" for index in last]
     else:
         lines[-1] += "."
     lines.append("After these, no order allows:")
-    lines += [f"  {_located(operations[index])}" for index in violation.unplaceable]
+    lines += [f"  {_with_location(operations[index])}" for index in violation.unplaceable]
     return lines
 
 
-def _located(operation: Operation) -> str:
+def _with_location(operation: Operation) -> str:
     location = location_of(operation)
     return f"{location}: {describe(operation)}" if location else describe(operation)
 
@@ -216,5 +216,5 @@ def _on(key: Hashable) -> str:
     return "" if key is None else f" on {key!r}"
 
 
-def _counted(count: int) -> str:
+def _operations(count: int) -> str:
     return f"{count} operation{'' if count == 1 else 's'}"

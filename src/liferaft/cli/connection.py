@@ -1,24 +1,32 @@
-"""`Access`: the options for time limit, TLS and token of all commands that connect to a server.
+"""How commands connect: the options for timeout, TLS and token, and the search for the leader.
 
 A token is never a command-line option, because other users can list the arguments of processes.
 """
 
+import asyncio
 import os
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 from cyclopts import Parameter
+from msgspec.structs import replace
 
+from liferaft.api import aclose, aconnect
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
+from liferaft.errors import ConnectionLost, DeadlineExceeded, NoLeader
 from liferaft.rpc.server.access import read_token
 from liferaft.transport.tls import Tls
+
+ResultT = TypeVar("ResultT")
 
 TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
 """The environment variable with the token, used without `--token-file`."""
 
 
-@Parameter(name="*")
+@Parameter(name="*", group="Connection options")
 @dataclass(frozen=True)
-class Access:
+class ConnectionOptions:
     """The options of all commands that connect to a server."""
 
     timeout: float = 10.0
@@ -62,3 +70,73 @@ def tls_from(certificate: str, key: str, authority: str, name: str = "") -> Tls 
     if not (certificate or key or authority or name):
         return None
     return Tls(certificate=certificate, key=key, authority=authority, name=name)
+
+
+async def ask_leader(
+    addresses: str,
+    connection: ConnectionOptions | None,
+    work: Callable[[NodeAdmin], Awaitable[ResultT]],
+) -> ResultT:
+    """Call `work` with a connection to the leader, and return its result.
+
+    Raises `NoLeader` if none of the nodes at `addresses` knows the leader.
+    """
+    connection = connection or ConnectionOptions()
+    admin = await _connect(await _leader_address(addresses, connection), connection)
+    try:
+        return await work(admin)
+    finally:
+        await aclose(admin)
+
+
+async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
+    """Ask all nodes at the same time, and return the first answer that names the leader."""
+    asked = [each.strip() for each in addresses.split(",")]
+    requests = [asyncio.create_task(_status(each, connection)) for each in asked]
+    answers: list[NodeStatus] = []
+    errors: list[str] = []
+    try:
+        for answered in asyncio.as_completed(requests):
+            try:
+                status = await answered
+            except (ConnectionLost, DeadlineExceeded) as error:
+                errors.append(str(error))
+                continue
+            if status.leader_address:
+                return status.leader_address
+            answers.append(status)
+    finally:
+        for task in requests:
+            task.cancel()
+        await asyncio.gather(*requests, return_exceptions=True)
+    if not answers:
+        raise NoLeader(f"no node answers at {addresses}: {'; '.join(errors)}")
+    names = ", ".join(sorted(each.node_id for each in answers))
+    members = ", ".join(max(answers, key=lambda each: each.last_index).members)
+    others = f". The others did not answer: {'; '.join(errors)}" if errors else ""
+    raise NoLeader(
+        f"the cluster has no leader at present: {names} answered, and a majority of its members"
+        f" ({members or 'none known'}) must run and reach each other{others}"
+    )
+
+
+async def _status(address: str, connection: ConnectionOptions) -> NodeStatus:
+    """Return the status of a node. If it is the leader, its address is the leader's address."""
+    admin = await _connect(address, connection)
+    try:
+        status = await admin.status()
+    finally:
+        await aclose(admin)
+    return replace(status, leader_address=address) if status.role == "leader" else status
+
+
+async def _connect(address: str, connection: ConnectionOptions) -> NodeAdmin:
+    return await aconnect(
+        NodeAdmin,
+        address,
+        name=ADMIN_OBJECT,
+        timeout=connection.timeout,
+        tls=connection.credentials(),
+        token=connection.token(),
+        is_insecure=connection.insecure,
+    )

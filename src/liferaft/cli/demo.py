@@ -39,7 +39,7 @@ def demo(
     delay
         Maximum delay of a frame in seconds.
     duration
-        Time in seconds in which the clients write.
+        Number of seconds for which the clients write.
     seed
         Random seed. The same seed gives the same sequence of faults.
     keep
@@ -86,7 +86,7 @@ async def _wait_for_ctrl_c(cluster: LocalCluster) -> None:
     print(
         f"The cluster is still running at {cluster.address}\n"
         f"Its data and logs are in {cluster.directory}\n"
-        f"Try: {sys.executable} examples/todo_rpc/client.py {cluster.address}\n"
+        f"Try: liferaft call {cluster.address} add milk\n"
         "Ctrl-C stops the cluster and deletes its data.",
         file=sys.stderr,
         flush=True,

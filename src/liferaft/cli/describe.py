@@ -4,9 +4,9 @@ import asyncio
 
 import msgspec
 
-from liferaft.cli.access import Access
+from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.remote import Host
+from liferaft.cli.remote import RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.generation import python_source
@@ -17,7 +17,7 @@ def describe(
     object: str = "",  # noqa: A002 - shown as OBJECT in the help
     /,
     *,
-    access: Access | None = None,
+    connection: ConnectionOptions | None = None,
     json: bool = False,
 ) -> int:
     """Print the interface of an object as Python source, with its docstrings.
@@ -31,7 +31,7 @@ def describe(
     json
         Print each description as one line of JSON.
     """
-    described = asyncio.run(_describe(Host(address, access), object))
+    described = asyncio.run(_describe(RemoteServer(address, connection), object))
     if json:
         for each in described:
             print(msgspec.json.encode(each).decode())
@@ -43,11 +43,11 @@ def describe(
     return ExitStatus.OK
 
 
-async def _describe(host: Host, name: str) -> list[Description]:
-    async with host:
+async def _describe(server: RemoteServer, name: str) -> list[Description]:
+    async with server:
         if name:
-            return [(await host.object(name)).description]
-        names = await host.names()
+            return [(await server.object(name)).description]
+        names = await server.names()
         if not names:
-            raise NoSuchObject(f"the server at {host.address} has no objects")
-        return [await host.describe(each) for each in names]
+            raise NoSuchObject(f"the server at {server.address} has no objects")
+        return [await server.describe(each) for each in names]

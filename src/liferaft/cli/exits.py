@@ -42,10 +42,13 @@ class ExitStatus(IntEnum):
     UNKNOWN = 4
     """There was no reply in time. It is unknown whether the call was executed."""
     REFUSED = 5
+    """The server refused the request. Nothing was executed."""
     DAMAGED = 6
     """The data on disk is damaged, differs from the other nodes, or the disk failed."""
     INTERRUPTED = 130
     """Ctrl-C, with the status that shells use."""
+    OUTPUT_CLOSED = 141
+    """The reader of the output has exited, for example `head`. Shells report SIGPIPE like this."""
 
 
 STATUS_BY_ERROR: Final[tuple[tuple[type[LiferaftError], ExitStatus], ...]] = (
@@ -77,7 +80,7 @@ def status_of(error: LiferaftError) -> ExitStatus:
 def message_of(error: Exception) -> str:
     """Return the error message for the user, on one line.
 
-    It does not contain a remote traceback, which belongs into logs.
+    It does not contain a remote traceback, which belongs in logs.
     """
     if isinstance(error, RemoteError):
         return one_line(f"{error.remote_type}: {error.remote_message}")

@@ -38,7 +38,7 @@ def leaky(
 ) -> int:
     """Forward connections, and delay, throttle and drop their traffic.
 
-    Works with any TCP server. For servers of liferaft, --frames also allows to drop, duplicate and
+    Works with any TCP server. For a liferaft server, --frames can also drop, duplicate and
     reorder frames. With --control the faults can be changed while the proxy runs:
     `liferaft call CONTROL leaky.set --delay 0.5`, and leaky.cut, leaky.heal, leaky.reset,
     leaky.refuse and leaky.status.
@@ -90,7 +90,7 @@ async def _forward_bytes(
     listen: Address, target: Address, conditions: Conditions, seed: int, control: str
 ) -> None:
     proxy = ByteProxy(listen, target, conditions=conditions, seed=seed)
-    async with proxy, _controlled(ByteProxyControl(proxy), control):
+    async with proxy, _serve_control(ByteProxyControl(proxy), control):
         await _wait_for_signal(f"{proxy.address} forwards bytes to {target}")
 
 
@@ -98,17 +98,17 @@ async def _forward_frames(
     listen: Address, target: Address, leak: Leak, seed: int, control: str
 ) -> None:
     proxy = FrameProxy(listen, target, leak=leak, seed=seed)
-    async with proxy, _controlled(FrameProxyControl(proxy, leak), control):
+    async with proxy, _serve_control(FrameProxyControl(proxy, leak), control):
         await _wait_for_signal(f"{proxy.address} forwards frames to {target}")
 
 
 @contextlib.asynccontextmanager
-async def _controlled(implementation: object, address: str) -> AsyncIterator[None]:
+async def _serve_control(implementation: object, address: str) -> AsyncIterator[None]:
     if not address:
         yield
         return
-    async with await aserve(implementation, ProxyControl, address, name=CONTROL_OBJECT) as host:
-        print(f"control at {host.address}", flush=True)
+    async with await aserve(implementation, ProxyControl, address, name=CONTROL_OBJECT) as server:
+        print(f"control at {server.address}", flush=True)
         yield
 
 

@@ -6,14 +6,18 @@ Each subcommand is imported only when it is used. It returns its exit status, an
 To add a subcommand, write a function in a module of this package and add a row to `COMMANDS`.
 """
 
+import difflib
 import os
 import sys
 from collections.abc import Sequence
 from importlib.metadata import version
-from typing import Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from liferaft.cli.exits import ExitStatus, message_of, status_of
 from liferaft.errors import LiferaftError
+
+if TYPE_CHECKING:
+    from cyclopts import App, CycloptsError
 
 OBJECTS: Final = "Remote objects"
 CLUSTERS: Final = "Clusters"
@@ -39,10 +43,37 @@ COMMANDS: Final = {
 }
 """Group and summary of each subcommand. Its function has the name of the subcommand."""
 
+EXTRAS: Final = {
+    "cyclopts": "cli",
+    "prompt_toolkit": "cli",
+    "rich": "cli",
+    "uvicorn": "http",
+    "cryptography": "tls",
+}
+"""The extra that installs each optional package."""
+
+EPILOGUE: Final = """\
+`liferaft COMMAND --help` describes a command and its options.
+
+Exit status: 0 success, 1 negative result, 2 invalid arguments, 3 no server or no leader, 4 outcome
+unknown, 5 refused, 6 damaged data, 130 interrupted, 141 output closed."""
+
 
 def main() -> NoReturn:
     """Run the command line of this process and exit."""
-    sys.exit(run(sys.argv[1:]))
+    try:
+        status = run(sys.argv[1:])
+        # A pipe is buffered, so a short output meets a closed pipe only here.
+        print(end="", flush=True)
+    except (BrokenPipeError, SystemExit) as error:
+        # rich converts BrokenPipeError to SystemExit.
+        if isinstance(error, SystemExit) and not isinstance(error.__context__, BrokenPipeError):
+            raise
+        # Without this redirection, the interpreter would fail again when it flushes at exit.
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+        status = ExitStatus.OUTPUT_CLOSED
+    sys.exit(status)
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -51,26 +82,30 @@ def run(arguments: Sequence[str]) -> int:
         return _run(arguments)
     except LiferaftError as error:
         return _fail(message_of(error), status_of(error))
+    except ImportError as error:
+        # cyclopts wraps the error if it occurs while a subcommand is imported.
+        cause = error.__cause__ if isinstance(error.__cause__, ImportError) else error
+        package = (cause.name or "").partition(".")[0]
+        if package not in EXTRAS:
+            raise
+        advice = f"pip install 'liferaft[{EXTRAS[package]}]'"
+        return _fail(f"this command needs the package {package}: {advice}", ExitStatus.USAGE)
     except BrokenPipeError:
-        # The reader of our output has exited, for example `head`. Without this redirection, the
-        # interpreter would fail again when it flushes stdout at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return ExitStatus.NEGATIVE
+        raise
     except OSError as error:
         return _fail(message_of(error), ExitStatus.USAGE)
     except KeyboardInterrupt:
         return ExitStatus.INTERRUPTED
 
 
-def _run(arguments: Sequence[str]) -> int:
-    try:
-        from cyclopts import App, CycloptsError, Group, Parameter  # noqa: PLC0415 - an optional extra
-    except ImportError:
-        message = "the command line needs additional packages: pip install 'liferaft[cli]'"
-        return _fail(message, ExitStatus.USAGE)
+def create_app(command: str) -> "App":
+    """Return the parser for a command line whose first word is `command`."""
+    from cyclopts import App, Group, Parameter  # noqa: PLC0415 - an optional extra
+
     app = App(
         name="liferaft",
         help="Remote objects for Python, and Raft consensus that keeps them available.",
+        help_epilogue=None if command in COMMANDS else EPILOGUE,
         version=f"liferaft {version('liferaft')}",
         default_parameter=Parameter(negative=(), show_default=_shown_default),
         result_action="return_value",
@@ -78,6 +113,7 @@ def _run(arguments: Sequence[str]) -> int:
         print_error=False,
     )
     groups = {name: Group.create_ordered(name) for name in (OBJECTS, CLUSTERS, DATA, TESTS)}
+    app["--help"].group = app["--version"].group = Group.create_ordered("Options")
     for name, (group, summary) in COMMANDS.items():
         module = "member" if name == "transfer" else name
         app.command(
@@ -86,14 +122,38 @@ def _run(arguments: Sequence[str]) -> int:
             group=groups[group],
             # The help of a subcommand itself is its whole docstring, so the summary must not
             # replace that.
-            help=None if name in arguments[:1] else summary,
+            help=None if name == command else summary,
         )
+    return app
+
+
+def _run(arguments: Sequence[str]) -> int:
+    from cyclopts import CycloptsError  # noqa: PLC0415 - an optional extra
+
+    app = create_app(arguments[0] if arguments else "")
     try:
         status = app(arguments)
     except CycloptsError as error:
-        return _fail(f"{message_of(error).rstrip('.')}: see liferaft --help", ExitStatus.USAGE)
+        return _fail(_usage_message(app, arguments, error), ExitStatus.USAGE)
     # cyclopts itself prints help and version, and then returns None.
     return ExitStatus.OK if status is None else int(status)
+
+
+def _usage_message(app: "App", arguments: Sequence[str], error: "CycloptsError") -> str:
+    """Describe an invalid command line, with the nearest valid word and the help to read."""
+    from cyclopts import MissingArgumentError, UnknownCommandError  # noqa: PLC0415 - as above
+
+    words, apps, rest = app.parse_commands(arguments)
+    message = message_of(error)
+    if isinstance(error, UnknownCommandError):
+        # cyclopts truncates its list of commands, and never suggests --help or --version.
+        nearest = difflib.get_close_matches(rest[0], list(apps[-1]), n=1)
+        message = f'Unknown command "{rest[0]}".'
+        message += f" Did you mean {nearest[0]}?" if nearest else ""
+    elif isinstance(error, MissingArgumentError):
+        # cyclopts uses these words also for an option that is missing altogether.
+        message = message.replace("requires an argument", "is missing or has no value")
+    return f"{message} See `{' '.join(('liferaft', *words))} --help`."
 
 
 def _shown_default(value: Any) -> Any:

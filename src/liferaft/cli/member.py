@@ -9,26 +9,27 @@ from functools import partial
 import msgspec
 from cyclopts import App
 
-from liferaft.cli.access import Access
+from liferaft.cli.connection import ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.leader import ask_leader
 from liferaft.cluster.admin.interface import Member, Membership, NodeAdmin
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 
 
 @member.command(name="list")
-def show(addresses: str, /, *, access: Access | None = None, json: bool = False) -> int:
+def show(
+    addresses: str, /, *, connection: ConnectionOptions | None = None, json: bool = False
+) -> int:
     """List the members with their state, and how many more voters may fail.
 
     Parameters
     ----------
     addresses
-        Addresses of nodes of the cluster, separated by commas. One that answers is sufficient.
+        Addresses of nodes of the cluster, separated by commas. One reachable node is enough.
     json
         Print one line of JSON.
     """
-    membership = asyncio.run(ask_leader(addresses, access, lambda admin: admin.members()))
+    membership = asyncio.run(ask_leader(addresses, connection, lambda admin: admin.members()))
     if json:
         print(msgspec.json.encode(membership).decode())
         return ExitStatus.OK
@@ -44,7 +45,7 @@ def add(
     /,
     *,
     learner: bool = False,
-    access: Access | None = None,
+    connection: ConnectionOptions | None = None,
 ) -> int:
     """Add a node that was started with --join. It votes as soon as it has the whole log.
 
@@ -59,7 +60,7 @@ def add(
     learner
         Add it as a learner, which receives the log but never votes.
     """
-    asyncio.run(ask_leader(addresses, access, partial(_add, node, address, is_learner=learner)))
+    asyncio.run(ask_leader(addresses, connection, partial(_add, node, address, is_learner=learner)))
     role = (
         "a learner" if learner else "a member; it becomes a voter as soon as it has the whole log"
     )
@@ -69,9 +70,15 @@ def add(
 
 @member.command
 def replace(
-    addresses: str, old: str, node: str, address: str, /, *, access: Access | None = None
+    addresses: str,
+    old: str,
+    node: str,
+    address: str,
+    /,
+    *,
+    connection: ConnectionOptions | None = None,
 ) -> int:
-    """Replace a voter, running or not, by a new node as soon as that has the whole log.
+    """Replace a voter, running or not, with a new node once the new node has caught up.
 
     Parameters
     ----------
@@ -84,14 +91,19 @@ def replace(
     address
         Address at which other nodes and clients reach the new node.
     """
-    asyncio.run(ask_leader(addresses, access, partial(_add, node, address, replaces=old)))
+    asyncio.run(ask_leader(addresses, connection, partial(_add, node, address, replaces=old)))
     print(f"{node} was added, and replaces {old} as soon as it has the whole log")
     return ExitStatus.OK
 
 
 @member.command
 def remove(
-    addresses: str, node: str, /, *, force: bool = False, access: Access | None = None
+    addresses: str,
+    node: str,
+    /,
+    *,
+    force: bool = False,
+    connection: ConnectionOptions | None = None,
 ) -> int:
     """Remove a member, which may be the leader. Its name cannot be used again.
 
@@ -104,13 +116,15 @@ def remove(
     force
         Remove it even if one further failure could then stop the cluster.
     """
-    asyncio.run(ask_leader(addresses, access, lambda admin: admin.remove(node, is_forced=force)))
+    asyncio.run(
+        ask_leader(addresses, connection, lambda admin: admin.remove(node, is_forced=force))
+    )
     print(f"{node} was removed")
     return ExitStatus.OK
 
 
 @member.command
-def promote(addresses: str, node: str, /, *, access: Access | None = None) -> int:
+def promote(addresses: str, node: str, /, *, connection: ConnectionOptions | None = None) -> int:
     """Make a learner a voter as soon as it has the whole log.
 
     Parameters
@@ -120,13 +134,15 @@ def promote(addresses: str, node: str, /, *, access: Access | None = None) -> in
     node
         Name of the learner.
     """
-    asyncio.run(ask_leader(addresses, access, lambda admin: admin.promote(node)))
+    asyncio.run(ask_leader(addresses, connection, lambda admin: admin.promote(node)))
     print(f"{node} becomes a voter as soon as it has the whole log")
     return ExitStatus.OK
 
 
 @member.command
-def prioritize(addresses: str, node: str, priority: int, /, *, access: Access | None = None) -> int:
+def prioritize(
+    addresses: str, node: str, priority: int, /, *, connection: ConnectionOptions | None = None
+) -> int:
     """Set the priority of a voter. The voter with the highest priority leads while it is available.
 
     Parameters
@@ -138,12 +154,14 @@ def prioritize(addresses: str, node: str, priority: int, /, *, access: Access | 
     priority
         A number of at least 0. New members have priority 0.
     """
-    asyncio.run(ask_leader(addresses, access, lambda admin: admin.prioritize(node, priority)))
+    asyncio.run(ask_leader(addresses, connection, lambda admin: admin.prioritize(node, priority)))
     print(f"{node} has priority {priority}")
     return ExitStatus.OK
 
 
-def transfer(addresses: str, /, *, to: str = "", access: Access | None = None) -> int:
+def transfer(
+    addresses: str, /, *, to: str = "", connection: ConnectionOptions | None = None
+) -> int:
     """Transfer leadership to another node, without waiting for an election timeout.
 
     Parameters
@@ -151,9 +169,9 @@ def transfer(addresses: str, /, *, to: str = "", access: Access | None = None) -
     addresses
         Addresses of nodes of the cluster, separated by commas.
     to
-        Name of the new leader; by default the most suitable voter.
+        Name of the new leader; by default the current leader chooses a voter.
     """
-    asyncio.run(ask_leader(addresses, access, lambda admin: admin.transfer(to)))
+    asyncio.run(ask_leader(addresses, connection, lambda admin: admin.transfer(to)))
     print(f"{to} is the leader" if to else "another node is the leader")
     return ExitStatus.OK
 

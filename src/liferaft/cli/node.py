@@ -18,7 +18,7 @@ from cyclopts.validators import Number
 from msgspec.structs import replace
 from typing_extensions import override
 
-from liferaft.cli.access import tls_from
+from liferaft.cli.connection import tls_from
 from liferaft.cli.exits import ExitStatus
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT, NodeConfig, checked, parse_peers
 from liferaft.cluster.divergence import COMPARE_INTERVAL
@@ -77,8 +77,8 @@ def node(
         Name of this node.
     peers
         Names and addresses of all nodes, including this one, for example
-        n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400. At the first start these nodes found the
-        cluster, as soon as all of them run. Later the list only supplies addresses; use
+        n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400. At the first start these nodes form the
+        cluster as soon as all of them run. Later the list only supplies addresses; use
         `liferaft member` to add and remove members.
     data
         Data directory of this node. It is created if it does not exist.
@@ -91,7 +91,8 @@ def node(
         Join a running cluster: wait until `liferaft member add` adds this node. --peers then
         contains this node and some members. Only the first start needs this option.
     cluster
-        Name of the cluster. Nodes of clusters with different names refuse each other.
+        Name of the cluster. After `liferaft snapshot restore` or `liferaft recover`, pass the new
+        name.
     segment_bytes
         Size of a log file in bytes.
     snapshot_entries
@@ -129,9 +130,10 @@ def node(
         For tests: random seed of --loss, --delay-max and --duplicate.
     control
         For tests: address, such as unix:/tmp/n1.sock, at which other processes can change the
-        faults of this node's connections (liferaft.ops.network_control.ConnectionControl).
+        faults of this node's connections.
     tls_certificate
-        File with the certificate of this node (PEM), which enables TLS. Changes are loaded.
+        File with the certificate of this node (PEM), which enables TLS. The node reloads it when it
+        changes.
     tls_key
         File with the key of the certificate (PEM).
     tls_authority
@@ -143,8 +145,8 @@ def node(
     token_file
         File with the token that this node sends to the other nodes.
     insecure
-        Allow listening on an address of other machines without TLS. Every process there can then
-        read the traffic and make calls.
+        Allow listening without TLS on an address that other machines can reach. They can then read
+        the traffic and make calls.
     accept_changed_code
         Execute log entries that no node has executed yet, although the hosted classes have changed
         since. Use it only if a log message asks for it. See docs/guides/upgrades.md.
@@ -236,8 +238,8 @@ class NodeThread(threading.Thread):
         self._must_stop: asyncio.Event | None = None
         self._error: BaseException | None = None
         self._has_ended = False
-        self._waker, self._wakened = socket.socketpair()
-        self._waker.setblocking(False)
+        self._wakeup_writer, self._wakeup_reader = socket.socketpair()
+        self._wakeup_writer.setblocking(False)
 
     def run_until_stopped(self) -> None:
         """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
@@ -245,12 +247,12 @@ class NodeThread(threading.Thread):
             signal.signal(number, self._request_stop)
         # The system may deliver a signal to any thread. That wakes the main thread only where it
         # waits for this socket, and not in join().
-        signal.set_wakeup_fd(self._waker.fileno())
+        signal.set_wakeup_fd(self._wakeup_writer.fileno())
         self.start()
         while not self._has_ended:
             try:
-                select.select([self._wakened], [], [])
-                self._wakened.recv(4096)
+                select.select([self._wakeup_reader], [], [])
+                self._wakeup_reader.recv(4096)
             except BaseException:  # noqa: BLE001 - a handler of the application may raise anything
                 _log.exception("a signal handler of the application raised an exception; ignored")
         self.join()
@@ -267,7 +269,7 @@ class NodeThread(threading.Thread):
             self._error = error
         finally:
             self._has_ended = True
-            self._waker.send(b"\0")
+            self._wakeup_writer.send(b"\0")
 
     async def _host(self) -> None:
         self._must_stop = asyncio.Event()

@@ -13,8 +13,8 @@ def recover(data: Path, /, *, cluster: str, yes: bool = False) -> int:
     """Start a new cluster from one node, after its cluster has lost a majority permanently.
 
     Everything that this node has not received is lost, even if it was acknowledged. If several
-    nodes are left, run this command on each of them without --yes, and choose the one with the last
-    log entry of the highest term, and among these the one with the highest index. The other nodes
+    nodes are left, run this command on each of them without --yes, and choose the node whose last
+    log entry has the highest term, and then the highest index. The other nodes
     join the new cluster with empty data directories.
 
     The exit status is 0 after the recovery, and 1 without --yes.
@@ -27,16 +27,16 @@ def recover(data: Path, /, *, cluster: str, yes: bool = False) -> int:
         Name of the new cluster. It must differ from the old one, so that lost nodes that return
         cannot take part.
     yes
-        Do it. Without this option the command only prints what would happen.
+        Change the data directory. Without this option the command only prints what would happen.
     """
     disk, path = SystemDisk(), str(data)
     work = recover_alone(disk, path, cluster) if yes else survey(disk, path)
-    survivor = asyncio.run(_with(disk, work))
+    survivor = asyncio.run(_run_and_close(disk, work))
     print(_report(survivor, cluster, is_done=yes))
     return ExitStatus.OK if yes else ExitStatus.NEGATIVE
 
 
-async def _with(disk: SystemDisk, work: Coroutine[object, object, Survivor]) -> Survivor:
+async def _run_and_close(disk: SystemDisk, work: Coroutine[object, object, Survivor]) -> Survivor:
     try:
         return await work
     finally:

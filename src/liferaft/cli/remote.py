@@ -5,6 +5,7 @@ which the stub is made. Arguments are parsed as JSON or Python literals. They ar
 and nothing is imported by a name that came over the network.
 """
 
+import dataclasses
 import difflib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
@@ -14,7 +15,7 @@ from typing import Any, Self
 import msgspec
 
 from liferaft.api import aclose, aconnect
-from liferaft.cli.access import Access
+from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
 from liferaft.rpc.protocol.reads import Reads
 from liferaft.rpc.schema.description import Description, MethodDescription, Stream
@@ -60,22 +61,25 @@ class RemoteObject:
             yield item
 
 
-class Host:
+class RemoteServer:
     """The objects at one address. Each is connected when it is first used."""
 
     def __init__(
-        self, address: str, access: Access | None = None, reads: Reads = "linearizable"
+        self,
+        address: str,
+        connection: ConnectionOptions | None = None,
+        reads: Reads = "linearizable",
     ) -> None:
-        access = access or Access()
+        connection = connection or ConnectionOptions()
         self.address = address
-        self.timeout = access.timeout
+        self.timeout = connection.timeout
         self._reads = reads
         self._connect = partial(
             aconnect,
-            timeout=access.timeout,
-            tls=access.credentials(),
-            token=access.token(),
-            is_insecure=access.insecure,
+            timeout=connection.timeout,
+            tls=connection.credentials(),
+            token=connection.token(),
+            is_insecure=connection.insecure,
         )
         self._objects: dict[str, RemoteObject] = {}
 
@@ -115,18 +119,18 @@ class Host:
         `NoSuchObject`.
         """
         if name not in self._objects:
-            self._objects[name] = await self._connected(name)
+            self._objects[name] = await self._connect_object(name)
         return self._objects[name]
 
-    async def _connected(self, name: str) -> RemoteObject:
+    async def _connect_object(self, name: str) -> RemoteObject:
         try:
             described = await self.describe(name)
         except NoSuchObject:
-            alike = [each for each in await self.names() if each.lower() == name.lower()]
-            if len(alike) != 1 or alike[0] == name:
+            matches = [each for each in await self.names() if each.lower() == name.lower()]
+            if len(matches) != 1 or matches[0] == name:
                 raise
-            described = await self.describe(alike[0])
-        cls = interface_class(_awaited(described))
+            described = await self.describe(matches[0])
+        cls = interface_class(_async_description(described))
         stub: object = await self._connect(
             cls, self.address, name=described.object, reads=self._reads
         )
@@ -138,14 +142,14 @@ class Host:
         return await self.object(name), method
 
 
-def _awaited(description: Description) -> Description:
+def _async_description(description: Description) -> Description:
     """Return the description with all methods made async; the signatures stay the same."""
-    methods = [_awaited_method(method) for method in description.methods]
+    methods = [_async_method(method) for method in description.methods]
     return msgspec.structs.replace(description, methods=methods)
 
 
-def _awaited_method(method: MethodDescription) -> MethodDescription:
-    def awaited(described: Any) -> Any:
+def _async_method(method: MethodDescription) -> MethodDescription:
+    def as_async(described: Any) -> Any:
         if isinstance(described, Stream):
             return msgspec.structs.replace(described, is_async=True)
         return described
@@ -153,29 +157,33 @@ def _awaited_method(method: MethodDescription) -> MethodDescription:
     return msgspec.structs.replace(
         method,
         parameters=[
-            msgspec.structs.replace(each, type=awaited(each.type)) for each in method.parameters
+            msgspec.structs.replace(each, type=as_async(each.type)) for each in method.parameters
         ],
-        result=awaited(method.result),
+        result=as_async(method.result),
         is_async=not isinstance(method.result, Stream),
     )
 
 
-def hint_of(method: MethodSignature, place: int | str) -> Any:
+def annotation_of(method: MethodSignature, position: int | str) -> Any:
     """Return the annotation of a parameter, given by position or name.
 
     Raises `InvalidArgument` if there is no such parameter.
     """
     parameters = method.signature.parameters
     names = [p.name for p in parameters.values() if p.kind is not p.KEYWORD_ONLY]
-    if isinstance(place, int):
-        if place >= len(names):
+    if isinstance(position, int):
+        if position >= len(names):
             raise InvalidArgument(
                 f"{method.name} takes {len(names)} positional arguments: {method.text}"
             )
-        return parameters[names[place]].annotation
-    if place not in parameters:
-        raise InvalidArgument(f"{method.name} has no parameter {place!r}: {method.text}")
-    return parameters[place].annotation
+        return parameters[names[position]].annotation
+    if position not in parameters:
+        # `liferaft call` passes each option that it does not know to the method.
+        options = [field.name for field in dataclasses.fields(ConnectionOptions)]
+        nearest = difflib.get_close_matches(position, [*parameters, *options, "reads"], n=1)
+        guess = f" (did you mean {nearest[0]}?)" if nearest else ""
+        raise InvalidArgument(f"{method.name} has no parameter {position!r}{guess}: {method.text}")
+    return parameters[position].annotation
 
 
 def is_stream(hint: Any) -> bool:
@@ -217,8 +225,8 @@ def _items(value: object, hint: Any, where: str) -> AsyncIterator[Any]:
         raise InvalidArgument(f"{where}: pass the items of a stream as a list")
     items = [read_literal(item, stream.item, where) for item in value]
 
-    async def give() -> AsyncIterator[Any]:
+    async def iterate() -> AsyncIterator[Any]:
         for item in items:
             yield item
 
-    return give()
+    return iterate()

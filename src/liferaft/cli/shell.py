@@ -11,9 +11,9 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from liferaft.cli.access import Access
+from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus, message_of, one_line
-from liferaft.cli.remote import Host, RemoteObject, hint_of, read_literal
+from liferaft.cli.remote import RemoteObject, RemoteServer, annotation_of, read_literal
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.protocol.reads import parse_reads
@@ -29,7 +29,9 @@ help todo.add                  show the signature and description of a method
 exit                           exit; Ctrl-D does the same"""
 
 
-def shell(address: str, /, *, access: Access | None = None, reads: str = "linearizable") -> int:
+def shell(
+    address: str, /, *, connection: ConnectionOptions | None = None, reads: str = "linearizable"
+) -> int:
     """Call methods interactively, with completion of names and parameters.
 
     Lines can also be read from a pipe. Then there is no prompt, and the first line that fails ends
@@ -42,16 +44,16 @@ def shell(address: str, /, *, access: Access | None = None, reads: str = "linear
     reads
         How to read a replicated object: linearizable, lease, follower, within:SECONDS or stale.
     """
-    return asyncio.run(_shell(Host(address, access, parse_reads(reads))))
+    return asyncio.run(_shell(RemoteServer(address, connection, parse_reads(reads))))
 
 
-async def _shell(host: Host) -> int:
-    async with host:
-        objects = {name: await host.object(name) for name in await host.names()}
-        session = Session(objects, timeout=host.timeout, show=print)
+async def _shell(server: RemoteServer) -> int:
+    async with server:
+        objects = {name: await server.object(name) for name in await server.names()}
+        session = Session(objects, timeout=server.timeout, show=print)
         if sys.stdin.isatty():
             names = ", ".join(objects) or "no objects"
-            print(f"{host.address}: {names}. Type help for help, Ctrl-D to exit.")
+            print(f"{server.address}: {names}. Type help for help, Ctrl-D to exit.")
             await session.run(prompt(objects).prompt_async, ignore_errors=True)
             return ExitStatus.OK
         has_succeeded = await session.run(_piped_line, ignore_errors=False)
@@ -155,15 +157,19 @@ class Session:
         remote, name = self._target(tree.func)
         method = remote.method(name)
         positional = [
-            read_literal(_literal(node), hint_of(method, place), f"{name}, argument {place + 1}")
-            for place, node in enumerate(tree.args)
+            read_literal(
+                _literal(node), annotation_of(method, position), f"{name}, argument {position + 1}"
+            )
+            for position, node in enumerate(tree.args)
         ]
         named: dict[str, Any] = {}
         for node in tree.keywords:
             if node.arg is None:
                 raise ConfigurationError("** is not supported: name each argument")
             where = f"{name}({node.arg})"
-            named[node.arg] = read_literal(_literal(node.value), hint_of(method, node.arg), where)
+            named[node.arg] = read_literal(
+                _literal(node.value), annotation_of(method, node.arg), where
+            )
         return remote, name, positional, named
 
     def _target(self, node: ast.expr) -> tuple[RemoteObject, str]:
@@ -176,11 +182,11 @@ class Session:
     def _object(self, name: str) -> RemoteObject:
         if name in self._objects:
             return self._objects[name]
-        alike = [each for each in self._objects if each.lower() == name.lower()]
-        if len(alike) != 1:
+        matches = [each for each in self._objects if each.lower() == name.lower()]
+        if len(matches) != 1:
             known = ", ".join(self._objects)
             raise ConfigurationError(f"there is no object {name!r}: the objects are {known}")
-        return self._objects[alike[0]]
+        return self._objects[matches[0]]
 
     def _help(self, topic: str) -> str:
         if not topic:

@@ -9,9 +9,8 @@ from typing import Final
 
 from cyclopts import App
 
-from liferaft.cli.access import Access
+from liferaft.cli.connection import ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.leader import ask_leader
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.config import parse_peers
 from liferaft.errors import ConfigurationError, DamagedSnapshot, Unreachable
@@ -22,7 +21,7 @@ from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
 from liferaft.transport.address import parse_address
 
-PIECE_BYTES: Final = 512 * 1024
+CHUNK_BYTES: Final = 512 * 1024
 
 _NEW_SUFFIX: Final = ".new"
 
@@ -30,7 +29,7 @@ snapshot = App(name="snapshot", help="Save, verify and restore backups of a clus
 
 
 @snapshot.command
-def save(addresses: str, file: Path, /, *, access: Access | None = None) -> int:
+def save(addresses: str, file: Path, /, *, connection: ConnectionOptions | None = None) -> int:
     """Save a backup of a running cluster, with all commands acknowledged until now.
 
     FILE is created or replaced when the backup is complete and verified.
@@ -38,14 +37,14 @@ def save(addresses: str, file: Path, /, *, access: Access | None = None) -> int:
     Parameters
     ----------
     addresses
-        Addresses of nodes of the cluster, separated by commas. One that answers is enough.
+        Addresses of nodes of the cluster, separated by commas. One reachable node is enough.
     file
         The path of the backup. An existing file is replaced.
     """
     partial_file = file.with_name(file.name + _NEW_SUFFIX)
     try:
         with partial_file.open("wb") as target:
-            asyncio.run(ask_leader(addresses, access, partial(_save, write=target.write)))
+            asyncio.run(ask_leader(addresses, connection, partial(_save, write=target.write)))
             target.flush()
             os.fsync(target.fileno())
         content = verify_snapshot(SystemDisk(is_read_only=True), str(partial_file))
@@ -115,13 +114,13 @@ async def _save(admin: NodeAdmin, *, write: Callable[[bytes], object]) -> None:
     taken = await admin.take_snapshot()
     offset = 0
     while offset < taken.size_bytes:
-        piece = await admin.read_snapshot(taken.index, taken.term, offset, PIECE_BYTES)
-        if not piece:
+        chunk = await admin.read_snapshot(taken.index, taken.term, offset, CHUNK_BYTES)
+        if not chunk:
             raise Unreachable(
                 "the node has removed the snapshot before all of it was read: repeat the command"
             )
-        write(piece)
-        offset += len(piece)
+        write(chunk)
+        offset += len(chunk)
     if offset != taken.size_bytes:
         raise DamagedSnapshot(
             "the node has sent more bytes than the snapshot has: repeat the command"

@@ -41,7 +41,7 @@ wal = App(name="wal", help="Inspect, verify or repair the log in a node's data d
 def inspect(directory: Path, /, *, entries: str = "") -> int:
     """Print the content of a data directory, up to the first damage. Changes nothing.
 
-    Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is no data
+    Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
     directory.
 
     Parameters
@@ -59,7 +59,7 @@ def inspect(directory: Path, /, *, entries: str = "") -> int:
         _print_entries(read_entries(disk, inspection, *wanted), inspection, *wanted)
     if inspection.error is not None:
         raise inspection.error
-    print(_intact(inspection))
+    print(_intact_message(inspection))
     return ExitStatus.OK
 
 
@@ -67,9 +67,9 @@ def inspect(directory: Path, /, *, entries: str = "") -> int:
 def verify(directory: Path, /) -> int:
     """Check all checksums in a data directory. Changes nothing.
 
-    Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is no data
-    directory. A last write that a crash has interrupted is no damage, because it was never reported
-    as stored.
+    Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
+    directory. A final write that a crash interrupted does not count as damage, because it was never
+    acknowledged.
 
     Parameters
     ----------
@@ -79,13 +79,13 @@ def verify(directory: Path, /) -> int:
     inspection = _inspect(SystemDisk(is_read_only=True), directory)
     if inspection.error is not None:
         raise inspection.error
-    print(_intact(inspection))
+    print(_intact_message(inspection))
     return ExitStatus.OK
 
 
 @wal.command
 def repair(directory: Path, /, *, yes: bool = False) -> int:
-    """Cut a damaged log before the damage. The node must not be running.
+    """Truncate a damaged log at the first damaged record. The node must not be running.
 
     The lost part may contain acknowledged entries and votes, so the repaired node can harm its
     cluster. If other members have the data, let the node rejoin as a new member instead. Exits with
@@ -97,7 +97,7 @@ def repair(directory: Path, /, *, yes: bool = False) -> int:
     directory
         The directory that was given to `liferaft node --data`.
     yes
-        Do the repair. Without it, only print what would be lost.
+        Truncate the log. Without this option the command only prints which entries would be lost.
     """
     disk, path = SystemDisk(), str(directory)
     read_identity(disk, path)
@@ -105,7 +105,7 @@ def repair(directory: Path, /, *, yes: bool = False) -> int:
     try:
         inspection = inspect_directory(disk, path)
         if inspection.damage is None:
-            print(f"There is nothing to repair. {_intact(inspection)}")
+            print(f"There is nothing to repair. {_intact_message(inspection)}")
             return ExitStatus.OK
         lost = inspect_after_damage(disk, inspection)
         if not yes:
@@ -227,7 +227,7 @@ def _shortened(data: bytes) -> str:
     return repr(data[:DATA_SHOWN_MAX]) + ("..." if len(data) > DATA_SHOWN_MAX else "")
 
 
-def _intact(inspection: Inspection) -> str:
+def _intact_message(inspection: Inspection) -> str:
     held = _entries(inspection.first, inspection.last)
     state = _hard_state(inspection.hard_state)
     sentence = f"The log in {inspection.directory} is intact: {held}, {state}."
@@ -241,7 +241,7 @@ def _intact(inspection: Inspection) -> str:
     )
 
 
-def _safe_way(directory: str) -> str:
+def _alternatives(directory: str) -> str:
     return f"A repair is the last resort. {rejoin_advice(directory)}."
 
 
@@ -250,7 +250,7 @@ def _warning(inspection: Inspection, lost: AfterDamage, backup: str) -> list[str
         _damage(inspection),
         f"A repair would cut the log there. {_loss(inspection, lost)}",
         f"The original files would be kept in {backup}. Nothing was changed.",
-        f"{_safe_way(inspection.directory)} Give --yes only if neither is possible.",
+        f"{_alternatives(inspection.directory)} Give --yes only if neither is possible.",
     ]
 
 
@@ -261,7 +261,7 @@ def _repaired(inspection: Inspection, lost: AfterDamage, backup: str) -> list[st
         f"The log was cut there and is intact again: it has {held}.",
         f"The original files are in {backup}.",
         _loss(inspection, lost),
-        _safe_way(inspection.directory),
+        _alternatives(inspection.directory),
     ]
 
 
