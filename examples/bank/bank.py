@@ -1,7 +1,7 @@
-"""A bank that several clients share, and what `liferaft sim` needs to try it.
+"""A replicated bank, with a workload and an invariant for `liferaft sim`.
 
-`Bank` is a plain class: nothing in it knows that it is replicated. `workload` is what a client of
-it does, `no_money_lost` what must hold on every node at any time.
+`Bank` is a plain class. `workload` is one step of a client, and `no_money_lost` is the invariant
+that must always hold on every node.
 """
 
 import random as random_module
@@ -13,7 +13,7 @@ ACCOUNTS = ("alice", "bob", "carol")
 
 
 class InsufficientFunds(Exception):
-    """The account has less than what was to be taken from it."""
+    """The account has less than the requested amount."""
 
     account: str
     balance: int
@@ -25,14 +25,14 @@ class InsufficientFunds(Exception):
 
 
 class Bank:
-    """Accounts with whole amounts of one currency, none below zero."""
+    """Accounts whose balances are never negative."""
 
     def __init__(self) -> None:
         self.accounts: dict[str, int] = {}
         self.deposited = 0
 
     def deposit(self, account: str, amount: int) -> int:
-        """Add to an account, opening it where needed, and return its balance."""
+        """Add an amount to a new or existing account, and return its balance."""
         self.accounts[account] = self.accounts.get(account, 0) + amount
         self.deposited += amount
         return self.accounts[account]
@@ -53,7 +53,7 @@ class Bank:
 
 
 async def workload(bank: Any, random: random_module.Random) -> None:
-    """Do one thing, as one of several clients; `random` makes every run repeatable."""
+    """Make one random call. All random values come from `random`, so a seed repeats the run."""
     choice = random.random()
     if choice < 0.3:
         await bank.deposit(random.choice(ACCOUNTS), random.randint(1, 100))
@@ -66,5 +66,5 @@ async def workload(bank: Any, random: random_module.Random) -> None:
 
 
 def no_money_lost(bank: Bank) -> None:
-    """Look at one node's bank: what was deposited is there, wherever it was moved to."""
+    """Check on one node that the balances add up to the sum of all deposits."""
     assert sum(bank.accounts.values()) == bank.deposited, bank.accounts

@@ -34,7 +34,7 @@ def main() -> None:
         for node in addresses:
             command = node_command(node, peers, options.data)
             print(shlex.join(command), flush=True)
-            process = stack.enter_context(subprocess.Popen(command))  # noqa: S603 - our own words
+            process = stack.enter_context(subprocess.Popen(command))  # noqa: S603 - no untrusted input
             stack.callback(process.terminate)
         print(f"clients may use {','.join(addresses.values())}; Ctrl-C stops", flush=True)
         with contextlib.suppress(KeyboardInterrupt):

@@ -40,7 +40,7 @@ def watch(todo: Todo) -> None:
             time.sleep(WATCH_INTERVAL)
 
 
-def carry_out(todo: Todo, words: Sequence[str]) -> None:
+def execute(todo: Todo, words: Sequence[str]) -> None:
     """Execute one command; raises `ValueError` if it is unknown."""
     match words:
         case ["add", _, *_]:
@@ -54,11 +54,11 @@ def carry_out(todo: Todo, words: Sequence[str]) -> None:
         case ["watch"]:
             watch(todo)
         case _:
-            raise ValueError(f"{' '.join(words)!r} is no command; there are: {COMMANDS}")
+            raise ValueError(f"{' '.join(words)!r} is not a command; use one of: {COMMANDS}")
 
 
-def converse(todo: Todo) -> None:
-    """Carry out the commands that are typed, until quit or the end of the input."""
+def interact(todo: Todo) -> None:
+    """Execute the commands that the user types, until quit or the end of the input."""
     print(COMMANDS)
     while True:
         try:
@@ -69,23 +69,23 @@ def converse(todo: Todo) -> None:
             return
         try:
             if words:
-                carry_out(todo, words)
+                execute(todo, words)
         except (liferaft.LiferaftError, NoSuchItem, ValueError) as error:
             print(error)
 
 
 def main() -> None:
-    """Connect, and do what the command line says."""
+    """Connect, and execute the command in the arguments or prompt for commands."""
     if len(sys.argv) < 2:
-        raise SystemExit(f"usage: client.py ADDRESS[,ADDRESS...] [COMMAND], of {COMMANDS}")
+        raise SystemExit(f"usage: client.py ADDRESS[,ADDRESS...] [COMMAND]; commands: {COMMANDS}")
     address, *words = sys.argv[1:]
     try:
         todo = liferaft.connect(Todo, address, name="Todo")
         try:
             if words:
-                carry_out(todo, words)
+                execute(todo, words)
             else:
-                converse(todo)
+                interact(todo)
         finally:
             liferaft.close(todo)
     except (liferaft.LiferaftError, NoSuchItem, ValueError) as error:

@@ -16,7 +16,7 @@ from liferaft.transport.system import SystemNetwork
 
 def main() -> None:
     """Serve the list until Ctrl-C or SIGTERM."""
-    parser = argparse.ArgumentParser(description="Host a shared to-do list.")
+    parser = argparse.ArgumentParser(description="Serve a shared to-do list.")
     parser.add_argument("--address", default="127.0.0.1:7400")
     parser.add_argument("--loss", type=float, default=0.0, help="frames lost, 0 to 1")
     parser.add_argument("--duplicate", type=float, default=0.0, help="frames repeated, 0 to 1")
@@ -28,11 +28,13 @@ def main() -> None:
     leak = Leak(loss=options.loss, duplicate=options.duplicate, delay_max=options.delay)
     network = LeakyNetwork(SystemNetwork(), seed=options.seed, outgoing=leak, incoming=leak)
     try:
-        with liferaft.serve(TodoList(), Todo, options.address, network=network) as stub:
-            print(f"the list is served at {stub.address}; Ctrl-C stops it", flush=True)
+        with liferaft.serve(
+            TodoList(), Todo, options.address, is_serial=True, network=network
+        ) as server:
+            print(f"the list is served at {server.address}; Ctrl-C stops it", flush=True)
             with contextlib.suppress(KeyboardInterrupt):
                 signal.pause()
-            print(f"{stub.calls_served} calls were served")
+            print(f"{server.calls_served} calls were served")
     except liferaft.AddressError as error:
         raise SystemExit(f"server.py: {error}") from None
 

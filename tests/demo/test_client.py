@@ -5,7 +5,7 @@ import random
 import msgspec
 import pytest
 
-from liferaft.demo.client import (
+from liferaft.demo.clients import (
     Added,
     AddStarted,
     Client,
@@ -39,7 +39,7 @@ def run(todo: TodoList, steps: int) -> list[Report]:
     reports: list[Report] = []
     client = Client("client 1", todo, random=random.Random(1), report=reports.append)
     for _ in range(steps):
-        client.act()
+        client.make_call()
     return reports
 
 

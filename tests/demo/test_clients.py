@@ -1,7 +1,6 @@
 """The record of all clients' calls."""
 
-from liferaft.demo.client import Added, AddStarted, Completed, Failed, Listed
-from liferaft.demo.clients import Record, Tally
+from liferaft.demo.clients import Added, AddStarted, CallCounts, Completed, Failed, Listed, Record
 from liferaft.ops.verification import Witness
 
 
@@ -39,8 +38,8 @@ def test_each_client_has_its_own_tally() -> None:
     record.add("client 2", Listed(1, 1), 3.0)
 
     expected = {
-        "client 1": Tally(added=1),
-        "client 2": Tally(completed=1, seen_items=1, seen_done=1),
+        "client 1": CallCounts(added=1),
+        "client 2": CallCounts(completed=1, seen_items=1, seen_done=1),
     }
 
-    assert expected == record.tallies
+    assert expected == record.call_counts

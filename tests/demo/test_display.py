@@ -6,7 +6,7 @@ import pytest
 from rich.console import Console
 
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.demo.clients import Tally
+from liferaft.demo.clients import CallCounts
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, State
 
 STATUS = NodeStatus(
@@ -27,7 +27,7 @@ def state(elapsed: float) -> State:
         duration=20.0,
         nodes={"n1": STATUS, "n2": None},
         faults={"n2": "killed"},
-        clients={"client 1": Tally(added=5, completed=2, failed=1, seen_items=9, seen_done=4)},
+        clients={"client 1": CallCounts(added=5, completed=2, failed=1, seen_items=9, seen_done=4)},
     )
 
 

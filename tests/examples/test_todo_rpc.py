@@ -55,7 +55,7 @@ def test_the_interactive_client_continues_after_an_invalid_command(address: str)
     result = run("client.py", address, typed="bogus\ndone 7\nadd buy milk\nlist\nquit\n")
 
     assert 0 == result.returncode
-    assert "'bogus' is no command" in result.stdout
+    assert "'bogus' is not a command" in result.stdout
     assert "the list has no item 7" in result.stdout
     assert "1 items, 0 done" in result.stdout
 

@@ -21,11 +21,9 @@ from liferaft.errors import (
     Overloaded,
     RemoteError,
 )
-from liferaft.interceptors.logs import log_calls
-from liferaft.interceptors.metrics import measure
+from liferaft.interceptors import log_calls, measure, trace
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
-from liferaft.interceptors.tracing import trace
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.leaky import Leak, LeakyNetwork
@@ -111,8 +109,8 @@ async def test_a_cancelled_call_is_logged_as_such(caplog: pytest.LogCaptureFixtu
 async def test_calls_are_counted_and_timed() -> None:
     registry = CollectorRegistry()
     async with working(
-        at_host=[measure("host", registry=registry)],
-        at_caller=[measure("caller", registry=registry)],
+        at_host=[measure("server", registry=registry)],
+        at_caller=[measure("client", registry=registry)],
     ) as (stub, work, _):
         for _ in range(3):
             await stub.do("x")
@@ -121,12 +119,12 @@ async def test_calls_are_counted_and_timed() -> None:
         hanging = asyncio.ensure_future(stub.hang())
         await work.hanging.wait()
         labels = {"interface": "Work", "method": "hang"}
-        assert 1 == registry.get_sample_value("liferaft_host_calls_in_progress", labels)
+        assert 1 == registry.get_sample_value("liferaft_server_calls_in_progress", labels)
         hanging.cancel()
         await asyncio.sleep(0.1)
-        assert 0 == registry.get_sample_value("liferaft_host_calls_in_progress", labels)
+        assert 0 == registry.get_sample_value("liferaft_server_calls_in_progress", labels)
 
-    for side in ("host", "caller"):
+    for side in ("server", "client"):
         for outcome, count in (("ok", 3), ("ValueError", 1)):
             labels = {"interface": "Work", "method": "do", "outcome": outcome}
             assert count == registry.get_sample_value(f"liferaft_{side}_calls_total", labels)
@@ -138,7 +136,7 @@ async def test_the_spans_of_client_and_server_belong_to_one_trace() -> None:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     async with working(
-        at_host=[trace("host", provider=provider)], at_caller=[trace("caller", provider=provider)]
+        at_host=[trace("server", provider=provider)], at_caller=[trace("client", provider=provider)]
     ) as (stub, _, _):
         await stub.do("hunter2")
         with pytest.raises(RemoteError):
@@ -173,14 +171,14 @@ async def test_traces_are_complete_over_a_leaky_socket() -> None:
         Work,
         "memory:host",
         network=network,
-        interceptors=[trace("host", provider=provider)],
+        interceptors=[trace("server", provider=provider)],
     ):
         stub = await liferaft.aconnect(
             Work,
             "memory:host",
             network=network,
             timeout=60,
-            interceptors=[trace("caller", provider=provider)],
+            interceptors=[trace("client", provider=provider)],
         )
         for _ in range(20):
             await stub.do("x")

@@ -9,7 +9,7 @@ import liferaft
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
 from liferaft.recipes.todo import Todo, TodoList
-from liferaft.testing.local import LocalClusterFactory, described
+from liferaft.testing.local import LocalClusterFactory, object_options
 
 
 @pytest.mark.slow
@@ -59,8 +59,8 @@ def test_a_class_that_the_nodes_cannot_import_is_refused() -> None:
         def method(self) -> None: ...
 
     with pytest.raises(ConfigurationError, match="at the top level of a module"):
-        described(Inner)
+        object_options(Inner)
 
 
 def test_described_returns_the_form_of_the_command_line() -> None:
-    assert ["Todo=liferaft.recipes.todo:TodoList"] == described({"Todo": TodoList})
+    assert ["Todo=liferaft.recipes.todo:TodoList"] == object_options({"Todo": TodoList})

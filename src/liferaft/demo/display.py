@@ -1,4 +1,4 @@
-"""What `liferaft demo` shows: live tables on a terminal, plain lines for logs and pipes."""
+"""The output of `liferaft demo`: live tables on a terminal, plain lines for logs and pipes."""
 
 from collections.abc import Mapping
 from typing import Final, Protocol, TextIO
@@ -12,7 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.demo.clients import Tally
+from liferaft.demo.clients import CallCounts
 from liferaft.raft.types import NodeId
 
 STATE_INTERVAL: Final = 4.0
@@ -32,7 +32,7 @@ class State(msgspec.Struct, frozen=True):
     duration: float
     nodes: Mapping[NodeId, NodeStatus | None]
     faults: Mapping[NodeId, str]
-    clients: Mapping[str, Tally]
+    clients: Mapping[str, CallCounts]
 
 
 class Display(Protocol):
@@ -89,8 +89,8 @@ class PlainDisplay:
             for node, status in state.nodes.items()
         ]
         self.event(state.elapsed, f"{percent} % done; commit index: {', '.join(indexes)}")
-        for client, tally in state.clients.items():
-            self.event(state.elapsed, f"  {client}: {_describe(tally)}")
+        for client, call_counts in state.clients.items():
+            self.event(state.elapsed, f"  {client}: {_describe(call_counts)}")
 
     def finish(self, lines: tuple[str, ...], *, is_ok: bool) -> None:
         """Write the result."""
@@ -146,12 +146,12 @@ def _result(*, is_ok: bool) -> str:
     return "Result: all checks passed." if is_ok else "Result: CHECKS FAILED."
 
 
-def _describe(tally: Tally) -> str:
-    failed = f", {tally.failed} failed" if tally.failed else ""
-    calls = f"{tally.added} items added, {tally.completed} completed{failed}"
-    if not tally.seen_items:
+def _describe(call_counts: CallCounts) -> str:
+    failed = f", {call_counts.failed} failed" if call_counts.failed else ""
+    calls = f"{call_counts.added} items added, {call_counts.completed} completed{failed}"
+    if not call_counts.seen_items:
         return calls  # it has not listed the items yet
-    return f"{calls}; sees {tally.seen_items} items, {tally.seen_done} of them done"
+    return f"{calls}; sees {call_counts.seen_items} items, {call_counts.seen_done} of them done"
 
 
 def _node_table(state: State) -> Table:
@@ -170,8 +170,8 @@ def _node_cells(status: NodeStatus | None, fault: str) -> tuple[Text | str, ...]
 
 def _client_table(state: State) -> Table:
     table = Table("client", "added", "completed", "failed", "sees", expand=True)
-    for client, tally in state.clients.items():
-        sees = f"{tally.seen_items} items, {tally.seen_done} done"
-        counts = (str(tally.added), str(tally.completed), str(tally.failed))
+    for client, call_counts in state.clients.items():
+        sees = f"{call_counts.seen_items} items, {call_counts.seen_done} done"
+        counts = (str(call_counts.added), str(call_counts.completed), str(call_counts.failed))
         table.add_row(client, *counts, sees)
     return table

@@ -234,7 +234,7 @@ class Demo:
                     duration=self._options.duration,
                     nodes=self._statuses,
                     faults=self._faults,
-                    clients=self._clients.record.tallies,
+                    clients=self._clients.record.call_counts,
                 )
             )
             await asyncio.sleep(STATUS_INTERVAL)

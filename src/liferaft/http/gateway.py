@@ -37,16 +37,16 @@ TIMEOUT_MIN: Final = 1e-3
 TIMEOUT_MAX: Final = 1e6
 GRACE: Final = 0.25
 """Seconds after the deadline in which a stub may still raise an error that is more specific than
-the time-out of the gateway."""
+the timeout of the gateway."""
 DOCUMENT_PATH: Final = "/openapi.json"
 
 
-class _Answered(Exception):
-    """Ends a request with an error response; caught inside of this module."""
+class _ErrorResponse(Exception):
+    """Ends a request with an error response; caught inside this module."""
 
-    def __init__(self, answer: Problem, headers: dict[str, str] | None = None) -> None:
-        super().__init__(answer)
-        self.answer = answer
+    def __init__(self, details: Problem, headers: dict[str, str] | None = None) -> None:
+        super().__init__(details)
+        self.details = details
         self.headers = headers or {}
 
 
@@ -148,9 +148,9 @@ class Gateway:
                 await _send(send, 200, "application/json", document)
                 return
             await self._call(route, scope, receive, send)
-        except _Answered as answered:
-            body = msgspec.json.encode(answered.answer)
-            await _send(send, answered.answer.status, CONTENT_TYPE, body, answered.headers)
+        except _ErrorResponse as response:
+            body = msgspec.json.encode(response.details)
+            await _send(send, response.details.status, CONTENT_TYPE, body, response.headers)
 
     def _route(self, scope: Scope) -> Route | None:
         """Return the route of a method, or None for the OpenAPI document."""
@@ -161,30 +161,32 @@ class Gateway:
         route = self._routes.get(path)
         allowed = "GET" if path == DOCUMENT_PATH else "POST"
         if route is None and path != DOCUMENT_PATH:
-            raise _Answered(problem(404, f"no method has the path {path}: see {DOCUMENT_PATH}"))
+            raise _ErrorResponse(
+                problem(404, f"no method has the path {path}: see {DOCUMENT_PATH}")
+            )
         if scope["method"] != allowed:
-            raise _Answered(problem(405, f"use {allowed} for this path"), {"Allow": allowed})
+            raise _ErrorResponse(problem(405, f"use {allowed} for this path"), {"Allow": allowed})
         return route
 
     async def _call(self, route: Route, scope: Scope, receive: Receive, send: Send) -> None:
         headers = {name.lower(): value for name, value in scope["headers"]}
-        seconds = self._seconds(headers)
+        seconds = self._timeout_of(headers)
         body = await self._body(headers, receive)
         _check_content_type(route, headers, body)
         try:
             arguments = route.decode(body)
         except InvalidArgument as error:
-            raise _Answered(problem(422, str(error))) from error
+            raise _ErrorResponse(problem(422, str(error))) from error
         work = asyncio.ensure_future(self._execute(route, arguments, seconds, send))
-        leaving = asyncio.ensure_future(_disconnected(receive))
+        disconnect = asyncio.ensure_future(_wait_for_disconnect(receive))
         try:
-            await asyncio.wait((work, leaving), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((work, disconnect), return_when=asyncio.FIRST_COMPLETED)
             if work.done():
                 await work
         finally:
-            for task in (work, leaving):
+            for task in (work, disconnect):
                 task.cancel()
-            await asyncio.gather(work, leaving, return_exceptions=True)
+            await asyncio.gather(work, disconnect, return_exceptions=True)
 
     async def _execute(
         self, route: Route, arguments: tuple[Any, ...], seconds: float, send: Send
@@ -202,7 +204,7 @@ class Gateway:
         else:
             await _send(send, 200, "application/json", body)
 
-    def _seconds(self, headers: dict[bytes, bytes]) -> float:
+    def _timeout_of(self, headers: dict[bytes, bytes]) -> float:
         text = headers.get(TIMEOUT_HEADER.lower().encode())
         if text is None:
             return self._timeout
@@ -215,22 +217,22 @@ class Gateway:
                 f"{TIMEOUT_HEADER} must be a number of seconds"
                 f" from {TIMEOUT_MIN:g} to {TIMEOUT_MAX:g}"
             )
-            raise _Answered(problem(400, detail))
+            raise _ErrorResponse(problem(400, detail))
         return seconds
 
     async def _body(self, headers: dict[bytes, bytes], receive: Receive) -> bytes:
         length = headers.get(b"content-length", b"0")
         too_large = problem(413, f"the limit for the request body is {self._body_bytes_max} bytes")
         if length.isdigit() and int(length) > self._body_bytes_max:
-            raise _Answered(too_large)
+            raise _ErrorResponse(too_large)
         body = bytearray()
         while True:
             message = await receive()
             if message["type"] == "http.disconnect":
-                raise _Answered(problem(400, "the client disconnected"))
+                raise _ErrorResponse(problem(400, "the client disconnected"))
             body += message.get("body", b"")
             if len(body) > self._body_bytes_max:
-                raise _Answered(too_large)
+                raise _ErrorResponse(too_large)
             if not message.get("more_body", False):
                 return bytes(body)
 
@@ -248,18 +250,18 @@ def _check_content_type(route: Route, headers: dict[bytes, bytes], body: bytes) 
     wanted = LINES if route.takes_lines else "application/json"
     given = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
     if body and given != wanted.encode():
-        raise _Answered(problem(415, f"use the content type {wanted}"))
+        raise _ErrorResponse(problem(415, f"use the content type {wanted}"))
 
 
-def _error_response(error: Exception, route: Route) -> _Answered:
-    answer = problem_of(error, route.method)
-    if answer.status == 500:
+def _error_response(error: Exception, route: Route) -> _ErrorResponse:
+    details = problem_of(error, route.method)
+    if details.status == 500:
         logger.error("%s raised", route.path, exc_info=error)
     seconds = retry_after(error)
-    return _Answered(answer, {} if seconds is None else {"Retry-After": str(seconds)})
+    return _ErrorResponse(details, {} if seconds is None else {"Retry-After": str(seconds)})
 
 
-async def _disconnected(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
 

@@ -44,8 +44,8 @@ def describe(
 def _body_type(route: Route) -> Any:
     if not route.takes_lines:
         return route.arguments_type
-    (place,) = route.method.argument_items
-    parameter = list(route.method.signature.parameters.values())[place - 1]
+    (position,) = route.method.argument_items
+    parameter = list(route.method.signature.parameters.values())[position - 1]
     return item_type(parameter.annotation)
 
 
@@ -100,13 +100,13 @@ _TIMEOUT: Final[Mapping[str, Any]] = {
 
 
 def _problem(status: int, schema: Any) -> dict[str, Any]:
-    answer: dict[str, Any] = {
+    response: dict[str, Any] = {
         "description": TITLES[status],
         "content": {CONTENT_TYPE: {"schema": schema}},
     }
     if status == 503:
         seconds = {"schema": {"type": "integer"}, "description": "Pause in seconds."}
-        answer["headers"] = {"Retry-After": seconds}
+        response["headers"] = {"Retry-After": seconds}
     if status == 405:
-        answer["headers"] = {"Allow": {"schema": {"type": "string"}}}
-    return answer
+        response["headers"] = {"Allow": {"schema": {"type": "string"}}}
+    return response

@@ -87,8 +87,8 @@ class Route:
 
     def _items(self, body: bytes) -> Any:
         """Return the items of a body that has one item on each line."""
-        (place,) = self.method.argument_items
-        parameter = list(self.method.signature.parameters.values())[place - 1]
+        (position,) = self.method.argument_items
+        parameter = list(self.method.signature.parameters.values())[position - 1]
         hint = item_type(parameter.annotation)
         try:
             items = [msgspec.json.decode(line, type=hint) for line in body.splitlines() if line]

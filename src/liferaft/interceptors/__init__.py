@@ -1,27 +1,17 @@
 """Interceptors that are ready to use, for clients and servers.
 
 An interceptor is called around each call, like ASGI middleware around each request. Pass them to
-`connect` or `serve` as `interceptors=[...]`. `rpc.interception` defines how they work.
+`connect` or `serve` as `interceptors=[...]`. docs/guides/interceptors.md shows how to write one.
 
-    log_calls    logs each call (logs)
-    measure      Prometheus metrics; needs liferaft[prometheus] (metrics)
-    trace        OpenTelemetry spans; needs liferaft[otel] (tracing)
-    retry        for clients: repeats calls that were refused (retries)
-    rate_limit   for servers: refuses calls above a rate (rate_limits)
-
-Each module is imported on first use, so the optional packages are needed only for what is used.
+    telemetry     `log_calls`, `measure` (Prometheus) and `trace` (OpenTelemetry)
+    retries       `retry`, for clients: repeats calls that were refused
+    rate_limits   `rate_limit`, for servers: refuses calls above a rate
 """
 
-import importlib
-from typing import TYPE_CHECKING, Any, Final
-
-if TYPE_CHECKING:
-    from liferaft.interceptors.logs import log_calls
-    from liferaft.interceptors.metrics import measure
-    from liferaft.interceptors.rate_limits import rate_limit
-    from liferaft.interceptors.retries import retry
-    from liferaft.interceptors.tracing import trace
-    from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.interceptors.rate_limits import rate_limit
+from liferaft.interceptors.retries import retry
+from liferaft.interceptors.telemetry import log_calls, measure, trace
+from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 
 __all__ = [
     "Interceptor",
@@ -33,20 +23,3 @@ __all__ = [
     "retry",
     "trace",
 ]
-
-_MODULES: Final = {
-    "Interceptor": "liferaft.rpc.protocol.interception",
-    "Invocation": "liferaft.rpc.protocol.interception",
-    "Proceed": "liferaft.rpc.protocol.interception",
-    "log_calls": "liferaft.interceptors.logs",
-    "measure": "liferaft.interceptors.metrics",
-    "rate_limit": "liferaft.interceptors.rate_limits",
-    "retry": "liferaft.interceptors.retries",
-    "trace": "liferaft.interceptors.tracing",
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
-        raise AttributeError(f"module 'liferaft.interceptors' has no attribute {name!r}")
-    return getattr(importlib.import_module(_MODULES[name]), name)

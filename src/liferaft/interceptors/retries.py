@@ -42,11 +42,11 @@ def retry(
             try:
                 return await proceed(invocation)
             except (Refused, OutcomeUnknown, Unreachable) as error:
-                share = source.random() / 2
-                wait = max(pause * (0.5 + share), _hint(error) * (1.0 + share))
+                jitter = source.random() / 2
+                wait = max(pause * (0.5 + jitter), _retry_after(error) * (1.0 + jitter))
                 if isinstance(error, OutcomeUnknown):
                     unknown = error
-                if not left or not _may_repeat(error, invocation) or _is_too_late(wait):
+                if not left or not _may_repeat(error, invocation) or _exceeds_deadline(wait):
                     if unknown is None or unknown is error:
                         raise
                     # The last error says that nothing was executed, but an earlier attempt may
@@ -59,7 +59,7 @@ def retry(
     return intercept
 
 
-def _hint(error: Exception) -> float:
+def _retry_after(error: Exception) -> float:
     return (error.retry_after or 0.0) if isinstance(error, Overloaded) else 0.0
 
 
@@ -71,6 +71,6 @@ def _may_repeat(error: Exception, invocation: Invocation) -> bool:
     return isinstance(error, Unreachable) or not isinstance(error, LookupError)
 
 
-def _is_too_late(wait: float) -> bool:
+def _exceeds_deadline(wait: float) -> bool:
     left = ambient.time_left()
     return left is not None and wait >= left

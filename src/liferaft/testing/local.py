@@ -160,14 +160,14 @@ class LocalClusterFactory:
         self._count += 1
         return LocalCluster(
             size,
-            objects=described(objects),
+            objects=object_options(objects),
             directory=self._directory / f"cluster-{self._count}",
             leak=leak,
             seed=seed,
         )
 
 
-def described(objects: Objects) -> list[str]:
+def object_options(objects: Objects) -> list[str]:
     """Return the objects in the form of `liferaft node --object`.
 
     Raises `ConfigurationError` for a class that another process cannot import.

@@ -13,11 +13,16 @@ ANY_PORT = "127.0.0.1:0"
 class LeakyProxy:
     """A TCP proxy that runs in the background; see `liferaft.ops.proxy`."""
 
-    def __init__(self, target: str, *, listen: str = ANY_PORT, seed: int = 0, **how: Any) -> None:
-        """`how` holds fields of `Conditions`. Raises `AddressError` if it cannot listen."""
+    def __init__(
+        self, target: str, *, listen: str = ANY_PORT, seed: int = 0, **conditions: Any
+    ) -> None:
+        """Start the proxy with these fields of `Conditions`; raises `AddressError`."""
         self._bridge = Bridge.acquire()
         self._proxy = ByteProxy(
-            parse_address(listen), parse_address(target), conditions=Conditions(**how), seed=seed
+            parse_address(listen),
+            parse_address(target),
+            conditions=Conditions(**conditions),
+            seed=seed,
         )
         try:
             self._bridge.run(self._proxy.start())
@@ -36,9 +41,9 @@ class LeakyProxy:
         address: Address = self._proxy.address
         return address.port
 
-    def set(self, **how: Any) -> None:
+    def set(self, **conditions: Any) -> None:
         """Replace all conditions by the given ones."""
-        self._bridge.run(self._change(Conditions(**how)))
+        self._bridge.run(self._change(Conditions(**conditions)))
 
     def reset(self) -> int:
         """Break all connections and return their number."""
@@ -72,9 +77,9 @@ class LeakyProxyFactory:
         self._stack = stack
 
     def __call__(
-        self, target: str, *, listen: str = ANY_PORT, seed: int = 0, **how: Any
+        self, target: str, *, listen: str = ANY_PORT, seed: int = 0, **conditions: Any
     ) -> LeakyProxy:
         """Start a proxy to `target`, such as "127.0.0.1:5432"; see `LeakyProxy`."""
-        proxy = LeakyProxy(target, listen=listen, seed=seed, **how)
+        proxy = LeakyProxy(target, listen=listen, seed=seed, **conditions)
         self._stack.callback(proxy.close)
         return proxy

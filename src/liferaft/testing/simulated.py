@@ -35,7 +35,7 @@ POLL_INTERVAL: Final = 0.01
 class SimulatedCluster:
     """The running nodes n1, n2, ...; as a context manager, it stops them at the end.
 
-    Methods that are not coroutines can be called from the test and also inside of `run`.
+    Methods that are not coroutines can be called from the test and also inside `run`.
     `lease_clock_error` is the setting of `RaftConfig`. Methods raise `ConfigurationError` if a node
     does not exist or is not in the required state.
     """
@@ -52,18 +52,18 @@ class SimulatedCluster:
         """Create the nodes with the given settings; by default `seed` determines them."""
         if not 1 <= size <= 15:
             raise ConfigurationError(f"a cluster of {size} nodes is not possible: use 1 to 15")
-        makers = {objects.__name__: objects} if isinstance(objects, type) else dict(objects)
-        if not makers:
+        factories = {objects.__name__: objects} if isinstance(objects, type) else dict(objects)
+        if not factories:
             raise ConfigurationError("the cluster has no object to host: pass a class")
         self.seed: Final = seed
-        self._names: Final = tuple(makers)
+        self._names: Final = tuple(factories)
         self._connections: list[ClientConnection] = []
         self._runner = asyncio.Runner(loop_factory=VirtualLoop)
         self._is_closed = False
         self.world: Final = World(
             seed,
             size,
-            lambda: {name: make() for name, make in makers.items()},
+            lambda: {name: make() for name, make in factories.items()},
             settings=settings,
             lease_clock_error=lease_clock_error,
         )
@@ -110,7 +110,7 @@ class SimulatedCluster:
             self.check()
 
     def sleep(self, seconds: float) -> None:
-        """Let virtual time pass. Inside of `run`, use `asyncio.sleep` instead."""
+        """Let virtual time pass. Inside `run`, use `asyncio.sleep` instead."""
         self.run(asyncio.sleep(seconds))
 
     @property
@@ -148,7 +148,7 @@ class SimulatedCluster:
         """
         creator = CallerStubCreator(Interface.of(interface))
         for node_id in nodes:
-            self._check_named(node_id)
+            self._check_exists(node_id)
         return self._on_loop(lambda: self._connect(creator, name, timeout, reads, nodes))
 
     # Nodes.
@@ -194,9 +194,9 @@ class SimulatedCluster:
         states differ.
         """
         deadline = self.now + within
-        while late := self._late():
+        while lagging := self._lagging():
             if self.now > deadline:
-                names = ", ".join(late)
+                names = ", ".join(lagging)
                 raise InvariantViolated(f"progress: {names} did not catch up in {within:g} s")
             await asyncio.sleep(POLL_INTERVAL)
         digests = self.digests()
@@ -206,22 +206,22 @@ class SimulatedCluster:
 
     def crash(self, *node_ids: NodeId) -> None:
         """Cut the power of the nodes at the same time. Any part of unsynced data may be lost."""
-        self._strike(node_ids, is_power_cut=True)
+        self._crash(node_ids, is_power_cut=True)
 
     def kill(self, *node_ids: NodeId) -> None:
         """Kill the processes of the nodes at the same time. All written data remains."""
-        self._strike(node_ids, is_power_cut=False)
+        self._crash(node_ids, is_power_cut=False)
 
     def lose_disk(self, node_id: NodeId) -> None:
         """Kill a node and delete its data directory."""
-        self._strike([node_id], is_power_cut=False)
+        self._crash([node_id], is_power_cut=False)
         self.world.disks[node_id].restore({})
         self.world.safety.disk_lost(node_id)
         self.world.damage.mark_rolled_back(node_id)
 
     async def restart(self, node_id: NodeId) -> None:
         """Start a node with its existing disk; a running node is stopped first."""
-        self._check_named(node_id)
+        self._check_exists(node_id)
         if node_id in self.world.nodes:
             await self.world.stop_cleanly(node_id)
         await self.world.start(node_id)
@@ -234,7 +234,7 @@ class SimulatedCluster:
 
     def resume(self, node_id: NodeId) -> None:
         """Continue a paused node. It does not notice how much time has passed."""
-        self._check_named(node_id)
+        self._check_exists(node_id)
         self._on_loop(lambda: self.world.resume(node_id))
 
     # The network.
@@ -247,7 +247,7 @@ class SimulatedCluster:
         parts = [tuple(group) for group in groups]
         named = [node_id for part in parts for node_id in part]
         for node_id in named:
-            self._check_named(node_id)
+            self._check_exists(node_id)
         if len(set(named)) != len(named):
             raise ConfigurationError(f"a node is in more than one group: {groups}")
         parts.append(tuple(node_id for node_id in self.nodes if node_id not in named))
@@ -279,20 +279,20 @@ class SimulatedCluster:
         return loop
 
     def _on_loop(self, work: Callable[[], ResultT]) -> ResultT:
-        """Call `work` while the virtual event loop runs; inside of `run` it is already running."""
-        if _running() is self._loop:
+        """Call `work` while the virtual event loop runs; inside `run` it is already running."""
+        if _running_loop() is self._loop:
             return work()
 
-        async def worked() -> ResultT:
+        async def call() -> ResultT:
             return work()
 
-        return self.run(worked)
+        return self.run(call)
 
     def _check_outside(self) -> None:
-        if _running() is not None:
+        if _running_loop() is not None:
             raise ConfigurationError(
                 "a simulated cluster has its own event loop: write the test as a def and pass "
-                "coroutines to `run`; inside of `run`, await them"
+                "coroutines to `run`; inside `run`, await them"
             )
 
     def _connect(
@@ -324,31 +324,31 @@ class SimulatedCluster:
             )
         return self._names[0]
 
-    def _check_named(self, node_id: NodeId) -> None:
+    def _check_exists(self, node_id: NodeId) -> None:
         if node_id not in self.nodes:
             raise ConfigurationError(f"there is no node {node_id!r}: the nodes are {self.nodes}")
 
     def _check_running(self, node_id: NodeId) -> None:
-        self._check_named(node_id)
+        self._check_exists(node_id)
         if node_id not in self.world.nodes:
             raise ConfigurationError(
                 f"{node_id} is not running: start it with `await cluster.restart({node_id!r})`"
             )
 
-    def _strike(self, node_ids: Iterable[NodeId], *, is_power_cut: bool) -> None:
-        struck = tuple(node_ids)
-        for node_id in struck:
+    def _crash(self, node_ids: Iterable[NodeId], *, is_power_cut: bool) -> None:
+        crashed = tuple(node_ids)
+        for node_id in crashed:
             self._check_running(node_id)
 
         def crash() -> None:
-            for node_id in struck:
+            for node_id in crashed:
                 self.world.crash(node_id, is_power_cut=is_power_cut)
 
         self._on_loop(crash)
 
-    def _late(self) -> list[NodeId]:
-        late = behind(self.world)
-        return [node_id for node_id in late if node_id in self.world.nodes]
+    def _lagging(self) -> list[NodeId]:
+        lagging = behind(self.world)
+        return [node_id for node_id in lagging if node_id in self.world.nodes]
 
     async def _start_all(self) -> None:
         for node_id in self.nodes:
@@ -380,7 +380,7 @@ class SimulatedClusterFactory:
         )
 
 
-def _running() -> asyncio.AbstractEventLoop | None:
+def _running_loop() -> asyncio.AbstractEventLoop | None:
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

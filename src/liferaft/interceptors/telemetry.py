@@ -1,0 +1,187 @@
+"""Interceptors that observe calls: `log_calls`, `measure` (Prometheus) and `trace` (OpenTelemetry).
+
+None of them records arguments or results, because these may be secret.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Literal, get_args
+
+from liferaft.errors import ConfigurationError, RemoteError
+from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import TracerProvider
+    from prometheus_client import CollectorRegistry
+
+Side = Literal["client", "server"]
+
+BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0)
+"""Seconds. A call on loopback takes about 30 microseconds, the default timeout is 10 s."""
+
+
+def log_calls(
+    logger: logging.Logger | None = None,
+    *,
+    level: int = logging.INFO,
+    failure_level: int = logging.WARNING,
+) -> Interceptor:
+    """Return an interceptor that logs each call at its end.
+
+    The record has the attributes `rpc_interface`, `rpc_object`, `rpc_method`, `rpc_peer`,
+    `rpc_outcome` ("ok", "cancelled" or the name of an exception class) and `rpc_seconds`. Failed
+    calls are logged at `failure_level`. The default logger is "liferaft.calls".
+    """
+    target = logger or logging.getLogger("liferaft.calls")
+
+    async def intercept(invocation: Invocation, proceed: Proceed) -> Any:
+        started_at = time.perf_counter()
+        error: BaseException | None = None
+        try:
+            return await proceed(invocation)
+        except BaseException as raised:
+            error = raised
+            raise
+        finally:
+            seconds = time.perf_counter() - started_at
+            outcome = _outcome(error)
+            target.log(
+                level if error is None else failure_level,
+                "%s.%s: %s in %.3f ms",
+                invocation.interface,
+                invocation.method,
+                outcome,
+                1000 * seconds,
+                extra={
+                    "rpc_interface": invocation.interface,
+                    "rpc_object": invocation.object,
+                    "rpc_method": invocation.method,
+                    "rpc_peer": invocation.peer,
+                    "rpc_outcome": outcome,
+                    "rpc_seconds": seconds,
+                },
+            )
+
+    return intercept
+
+
+def measure(side: Side, *, registry: "CollectorRegistry | None" = None) -> Interceptor:
+    """Return an interceptor that counts and times calls. Needs `liferaft[prometheus]`.
+
+    The metrics are `liferaft_SIDE_calls_total` (labels interface, method, outcome),
+    `liferaft_SIDE_call_seconds` and `liferaft_SIDE_calls_in_progress` (labels interface, method).
+    Create one interceptor per side and registry, and use it for all stubs or servers. `registry` is
+    by default the global one.
+    """
+    _check_side(side)
+    with _needs_extra("prometheus"):
+        from prometheus_client import REGISTRY, Counter, Gauge, Histogram  # noqa: PLC0415
+    registry = REGISTRY if registry is None else registry
+    # The peer is not a label, because each new value would create another time series.
+    names = ("interface", "method")
+    calls = Counter(
+        f"liferaft_{side}_calls", "Finished calls.", (*names, "outcome"), registry=registry
+    )
+    seconds = Histogram(
+        f"liferaft_{side}_call_seconds",
+        "Duration of calls.",
+        names,
+        registry=registry,
+        buckets=BUCKETS,
+    )
+    in_progress = Gauge(
+        f"liferaft_{side}_calls_in_progress", "Running calls.", names, registry=registry
+    )
+
+    async def intercept(invocation: Invocation, proceed: Proceed) -> Any:
+        labels = (invocation.interface, invocation.method)
+        error: BaseException | None = None
+        running = in_progress.labels(*labels)
+        running.inc()
+        started_at = time.perf_counter()
+        try:
+            return await proceed(invocation)
+        except BaseException as raised:
+            error = raised
+            raise
+        finally:
+            running.dec()
+            seconds.labels(*labels).observe(time.perf_counter() - started_at)
+            calls.labels(*labels, _outcome(error)).inc()
+
+    return intercept
+
+
+def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Interceptor:
+    """Return an interceptor that creates a span for each call. Needs `liferaft[otel]`.
+
+    The client's interceptor sends the trace context in the call's metadata, in the format of the
+    configured propagator. The server's span continues that trace. `provider` is by default the
+    global one. Names and attributes follow OpenTelemetry's conventions for RPC.
+    """
+    _check_side(side)
+    with _needs_extra("otel"):
+        from opentelemetry import propagate  # noqa: PLC0415 - an optional extra
+        from opentelemetry.trace import SpanKind, StatusCode, get_tracer  # noqa: PLC0415
+    tracer = get_tracer("liferaft", tracer_provider=provider)
+    is_client = side == "client"
+
+    async def intercept(invocation: Invocation, proceed: Proceed) -> Any:
+        metadata = dict(invocation.metadata)
+        with tracer.start_as_current_span(
+            f"{invocation.interface}/{invocation.method}",
+            context=None if is_client else propagate.extract(metadata),
+            kind=SpanKind.CLIENT if is_client else SpanKind.SERVER,
+            attributes={
+                "rpc.system": "liferaft",
+                "rpc.service": invocation.interface,
+                "rpc.method": invocation.method,
+                "network.peer.address": invocation.peer,
+            },
+            # Both would record the text of the exception, which may contain arguments.
+            record_exception=False,
+            set_status_on_exception=False,
+        ) as span:
+            if is_client:
+                propagate.inject(metadata)
+                invocation = invocation.replace(metadata=metadata)
+            try:
+                return await proceed(invocation)
+            except BaseException as error:
+                span.set_attribute("error.type", _outcome(error))
+                span.set_status(StatusCode.ERROR)
+                raise
+
+    return intercept
+
+
+def _outcome(error: BaseException | None) -> str:
+    """Return "ok", "cancelled" or the name of the exception's class.
+
+    For a `RemoteError` it is the class of the exception on the server, without its module.
+    """
+    if error is None:
+        return "ok"
+    if isinstance(error, asyncio.CancelledError):
+        return "cancelled"
+    if isinstance(error, RemoteError):
+        return error.remote_type.rpartition(".")[2]
+    return type(error).__name__
+
+
+def _check_side(side: str) -> None:
+    if side not in get_args(Side):
+        raise ConfigurationError(f"side is {side!r}: it must be 'client' or 'server'")
+
+
+@contextmanager
+def _needs_extra(extra: str) -> Iterator[None]:
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise ConfigurationError(
+            f"this interceptor needs the package {error.name}: pip install 'liferaft[{extra}]'"
+        ) from error
