@@ -40,9 +40,9 @@ def test_what_the_log_makes_is_right_in_any_order() -> None:
     ("snapshot", "state", "says"),
     [
         (Snapshot(4, 1, LATER), 2, "another state at 4"),
-        (Snapshot(4, 1, FIRST), 4, "and the log makes"),
-        (Snapshot(4, 2, LATER), 4, "applied nowhere"),
-        (Snapshot(6, 1, LATER), 5, "applied nowhere"),
+        (Snapshot(4, 1, FIRST), 4, "and the log results in"),
+        (Snapshot(4, 2, LATER), 4, "not applied by any node"),
+        (Snapshot(6, 1, LATER), 5, "not applied by any node"),
     ],
     ids=["state", "members", "term", "index"],
 )
