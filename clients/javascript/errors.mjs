@@ -1,4 +1,4 @@
-// One tree of errors, named as Python's are.
+// The error classes, with the same names as in Python.
 
 export class LiferaftError extends Error {
   constructor(message = "") {
@@ -33,7 +33,7 @@ export class DeclaredError extends LiferaftError {
   }
 }
 
-/** Any other exception, with the traceback where the host sends one. */
+/** An undeclared exception, with its traceback if the server sent one. */
 export class RemoteError extends LiferaftError {
   constructor(type, message, traceback) {
     super(`${type}: ${message}`);

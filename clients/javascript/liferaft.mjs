@@ -1,6 +1,6 @@
-// A client for objects that liferaft hosts, written from docs/reference/wire.md. Calls are executed once at
-// most, whatever the network does: they have numbers in a session, are repeated until they are
-// answered, and the host answers a repeat with what it answered first.
+// A JavaScript client for liferaft's wire protocol (docs/reference/wire.md). Calls are executed at
+// most once: the client numbers them within a session and resends them until they are answered, and
+// the server answers a duplicate with the stored reply.
 
 import { randomBytes } from "node:crypto";
 import { Addresses } from "./addresses.mjs";
@@ -8,7 +8,7 @@ import {
   DeadlineExceeded, InterfaceMismatch, NoSuchObject, OutcomeUnknown, ProtocolError, Refused,
   SessionExpired, StubClosed, Unauthenticated, Unreachable, errorOf, isRefusal, ourError,
 } from "./errors.mjs";
-import { openLink } from "./link.mjs";
+import { openSocket } from "./transport.mjs";
 import { Incoming, Outgoing, Stream, checkChunk } from "./streams.mjs";
 import { KIND, Splitter, decodeFrame, framed, prepared } from "./wire.mjs";
 
@@ -23,18 +23,18 @@ const TICK_MS = 50;
 const SILENCE_MAX_MS = 3_000;
 const IDLE_PING_MS = 5_000;
 const BUSY_PING_MS = 500;
-const GROWS_AFTER_MS = 1_000; // the next part of a large answer comes within it
+const PART_GAP_MAX_MS = 1_000; // the longest expected gap between parts of a large reply
 const LARGE_BYTES = 64 * 1024;
-const BYTES_PER_MS_MIN = 128; // how fast a large call travels at least
-// A younger call, whose session the host does not know, was not executed: hosts keep a session for
-// 60 s after its last call.
+const BYTES_PER_MS_MIN = 128; // the lowest assumed transfer rate of a large call
+// If the session is unknown, a call more recent than this was not executed: servers keep a session
+// for 60 s after its last call.
 const CERTAIN_WITHIN_MS = 50_000;
 
-/** A connection to one object, kept up while it is open. */
+/** A connection to one object. It reconnects until it is closed. */
 export class Connection {
   #addresses;
   #socket = null;
-  #givenUpAt = 0;
+  #connectDeadline = 0;
   #isGone = true;
   #state = "down";
   #session = randomBytes(16);
@@ -44,18 +44,18 @@ export class Connection {
   #incarnation = null;
   #isDurable = false;
   #name = null;
-  #heardAt = 0;
+  #lastReceivedAt = 0;
   #pingedAt = 0;
-  #grewAt = 0; // a part of a large frame came
-  #askedAt = 0; // first, after a time in which nothing was asked of the host
-  #asksAt = 0;
-  #trouble = new Unreachable("no connection was made yet");
+  #partReceivedAt = 0; // when a part of a large frame last arrived
+  #askedAt = 0; // when the first request after an idle period was sent
+  #handshakeResendAt = 0;
+  #lastError = new Unreachable("no connection was made yet");
   #waiting = [];
   #timer;
   #isClosed = false;
 
   /**
-   * Options: object, signatures {method: text}, timeout (seconds), token, tls (see openLink),
+   * Options: object, signatures {method: text}, timeout (seconds), token, tls (see openSocket),
    * metadata {text: text} that goes with every call.
    */
   constructor(addresses, {
@@ -72,7 +72,7 @@ export class Connection {
     this.#connect();
   }
 
-  /** Wait until the object is bound; throws what the host says, or Unreachable. */
+  /** Wait until the object is bound; throws the server's error or Unreachable. */
   bound(timeout = this.timeout) {
     if (this.#state === "bound") return Promise.resolve(this);
     return new Promise((resolve, reject) => {
@@ -82,8 +82,8 @@ export class Connection {
 
   /**
    * Call a method with its arguments, one for each parameter, and wait for the result. Options:
-   * timeout (seconds), signal (an AbortSignal), idempotent (it does no harm twice).
-   * Throws RangeError or TypeError for arguments that cannot travel; nothing was sent then.
+   * timeout (seconds), signal (an AbortSignal), idempotent (safe to execute twice).
+   * Throws RangeError or TypeError for arguments that cannot be encoded; nothing was sent then.
    */
   async call(method, args = [], options = {}) {
     return this.#begin(method, args, options).outcome;
@@ -101,12 +101,12 @@ export class Connection {
     if (this.#state === "bound") this.#send([KIND.NOTIFY, this.#name, method, args, this.metadata]);
   }
 
-  /** End the connection; calls that are under way fail with StubClosed. */
+  /** End the connection; pending calls fail with StubClosed. */
   close() {
     if (this.#isClosed) return;
     this.#isClosed = true;
     clearInterval(this.#timer);
-    if (this.#state === "bound") this.#send([KIND.GOODBYE, "closed by the caller", true]);
+    if (this.#state === "bound") this.#send([KIND.GOODBYE, "closed by the client", true]);
     this.#socket?.end();
     const error = new StubClosed("the connection was closed");
     for (const call of [...this.#pending.values()]) this.#settle(call, error);
@@ -132,7 +132,7 @@ export class Connection {
     }
     this.#pending.set(number, call);
     signal?.addEventListener("abort", () => this.#cancel(call, signal.reason), { once: true });
-    if (this.#pending.size === 1) this.#hostIsAsked();
+    if (this.#pending.size === 1) this.#expectResponse();
     if (this.#state === "bound") this.#sendCall(call, RESEND_FIRST_MS);
     for (const stream of outgoing) {
       stream.run(number, (frame) => this.#sendIfBound(frame)).catch((error) => this.#cancel(call, error));
@@ -140,13 +140,13 @@ export class Connection {
     return call;
   }
 
-  /** Whether a question would wait behind what is on its way, or its answer is coming. */
-  #isHeldUp(now) {
-    return this.#socket?.writableLength > LARGE_BYTES || now - this.#grewAt < GROWS_AFTER_MS;
+  /** Whether a large frame is being sent or received, so that resending would not help. */
+  #isTransferring(now) {
+    return this.#socket?.writableLength > LARGE_BYTES || now - this.#partReceivedAt < PART_GAP_MAX_MS;
   }
 
-  #hostIsAsked() {
-    if (this.#askedAt <= this.#heardAt) this.#askedAt = Date.now();
+  #expectResponse() {
+    if (this.#askedAt <= this.#lastReceivedAt) this.#askedAt = Date.now();
   }
 
   #ackedBelow() {
@@ -182,60 +182,60 @@ export class Connection {
     const now = Date.now();
     for (const waiter of this.#waiting.filter((each) => each.until <= now)) {
       this.#waiting.splice(this.#waiting.indexOf(waiter), 1);
-      waiter.reject(this.#trouble);
+      waiter.reject(this.#lastError);
     }
     for (const call of [...this.#pending.values()]) {
       if (call.until <= now) {
         const text = `${call.method}: no answer within the deadline; it may have been executed`;
-        this.#cancel(call, call.sent ? new DeadlineExceeded(text) : this.#trouble);
+        this.#cancel(call, call.sent ? new DeadlineExceeded(text) : this.#lastError);
       } else if (this.#state === "bound" || (this.#state === "leaving" && call.sent)) {
-        if (call.resendAt <= now && this.#isHeldUp(now)) call.resendAt = now + call.interval;
+        if (call.resendAt <= now && this.#isTransferring(now)) call.resendAt = now + call.interval;
         else if (call.resendAt <= now) this.#sendCall(call, Math.min(2 * call.interval, RESEND_MAX_MS));
         for (const stream of call.outgoing) stream.repeat(call.number, (frame) => this.#sendIfBound(frame), now);
       }
     }
     if (this.#state === "down") {
       const address = this.#addresses.current;
-      if (this.#socket && this.#givenUpAt <= now) this.#leave(new Unreachable(`${address} does not answer`));
+      if (this.#socket && this.#connectDeadline <= now) this.#leave(new Unreachable(`${address} does not answer`));
       return;
     }
-    if (this.#state !== "bound" && this.#state !== "leaving" && this.#asksAt <= now) this.#ask();
+    if (this.#state !== "bound" && this.#state !== "leaving" && this.#handshakeResendAt <= now) this.#sendHandshake();
     const isBusy = this.#pending.size > 0 || this.#state !== "bound";
-    // An idle host may have been silent for long because it was not asked.
-    const isAsking = isBusy || this.#pingedAt > this.#heardAt;
+    // Silence counts only while the client expects a response.
+    const isAsking = isBusy || this.#pingedAt > this.#lastReceivedAt;
     const arriving = [...this.#pending.values()].map((call) => call.arrivesAt);
-    const silentSince = isBusy ? Math.max(this.#heardAt, this.#askedAt, ...arriving) : this.#heardAt;
+    const silentSince = isBusy ? Math.max(this.#lastReceivedAt, this.#askedAt, ...arriving) : this.#lastReceivedAt;
     if (now - silentSince > (isBusy ? SILENCE_MAX_MS : 3 * IDLE_PING_MS)) {
-      this.#leave(new Unreachable("the host no longer answers"));
-    } else if (now - Math.max(this.#heardAt, this.#pingedAt) > (isAsking ? BUSY_PING_MS : IDLE_PING_MS)) {
+      this.#leave(new Unreachable("the server no longer answers"));
+    } else if (now - Math.max(this.#lastReceivedAt, this.#pingedAt) > (isAsking ? BUSY_PING_MS : IDLE_PING_MS)) {
       this.#pingedAt = now;
-      if (!this.#pending.size) this.#hostIsAsked();
+      if (!this.#pending.size) this.#expectResponse();
       this.#send([KIND.PING, this.#ackedBelow()]);
     }
   }
 
-  // The link.
+  // The connection.
 
   #connect() {
-    const socket = openLink(this.#addresses.current, this.tls, () => {
-      // A session is opened over one link only: a late copy of its Bind must not open it again.
+    const socket = openSocket(this.#addresses.current, this.tls, () => {
+      // A session is opened over one connection only: a late copy of its Bind must not open it again.
       if (this.#bound === null) this.#session = randomBytes(16);
       this.#state = "greeting";
-      this.#heardAt = this.#pingedAt = Date.now();
-      this.#ask();
+      this.#lastReceivedAt = this.#pingedAt = Date.now();
+      this.#sendHandshake();
     });
     const splitter = new Splitter();
     this.#socket = socket;
     this.#isGone = true;
-    this.#givenUpAt = Date.now() + this.#addresses.connectTimeout;
+    this.#connectDeadline = Date.now() + this.#addresses.connectTimeout;
     socket.on("data", (data) => {
       if (socket !== this.#socket) return;
       try {
-        this.#heardAt = Date.now();
+        this.#lastReceivedAt = Date.now();
         const frames = splitter.feed(data);
-        if (!frames.length) this.#grewAt = this.#heardAt;
+        if (!frames.length) this.#partReceivedAt = this.#lastReceivedAt;
         for (const bytes of frames) {
-          if (socket.destroyed) break; // what else came may be for calls of a session that has ended
+          if (socket.destroyed) break; // the remaining frames may belong to an ended session
           this.#receive(decodeFrame(bytes), bytes);
         }
       } catch (error) {
@@ -243,7 +243,7 @@ export class Connection {
         this.#leave(error);
       }
     });
-    socket.on("error", (error) => { this.#trouble = new Unreachable(error.message); });
+    socket.on("error", (error) => { this.#lastError = new Unreachable(error.message); });
     socket.on("close", () => { if (socket === this.#socket) this.#lost(); });
   }
 
@@ -252,13 +252,13 @@ export class Connection {
     for (const call of this.#pending.values()) call.arrivesAt = 0;
     this.#socket = null;
     if (this.#isClosed) return;
-    const pause = this.#addresses.turn(Date.now(), this.#isGone);
+    const pause = this.#addresses.chooseNext(Date.now(), this.#isGone);
     setTimeout(() => { if (!this.#isClosed && !this.#socket) this.#connect(); }, pause);
   }
 
-  /** `isGone` says that the host may be. */
+  /** Close the socket. `isGone` is true if the server may be down. */
   #leave(error, isGone = true) {
-    this.#trouble = error;
+    this.#lastError = error;
     this.#isGone = isGone;
     this.#socket?.destroy();
   }
@@ -274,8 +274,8 @@ export class Connection {
     if (this.#state === "bound" || this.#state === "leaving") this.#send(frame);
   }
 
-  #ask() {
-    this.#asksAt = Date.now() + RESEND_FIRST_MS;
+  #sendHandshake() {
+    this.#handshakeResendAt = Date.now() + RESEND_FIRST_MS;
     if (this.#state === "greeting") {
       this.#send([KIND.HELLO, "liferaft", 1, this.#session, this.token]);
     } else {
@@ -288,7 +288,7 @@ export class Connection {
   #receive(frame, bytes) {
     switch (frame[0]) {
       case KIND.WELCOME: return this.#welcome(frame);
-      case KIND.BOUND: return this.#isBound(frame);
+      case KIND.BOUND: return this.#onBound(frame);
       case KIND.UNBOUND: return this.#unbound(frame);
       case KIND.REPLY: return this.#answered(frame, null);
       case KIND.FAILURE:
@@ -298,25 +298,25 @@ export class Connection {
       case KIND.WORKING: return this.#working(frame[1]);
       case KIND.CHUNK: return this.#chunk(frame, bytes);
       case KIND.CREDIT: return this.#credit(frame);
-      case KIND.GOODBYE: return this.#leave(new Unreachable(`the host ended the connection: ${frame[1]}`));
-      case KIND.LEAVING: return this.#hostLeaves();
+      case KIND.GOODBYE: return this.#leave(new Unreachable(`the server ended the connection: ${frame[1]}`));
+      case KIND.LEAVING: return this.#leaveDrainingServer();
       case KIND.PONG: return undefined;
-      default: throw new ProtocolError(`a host does not send frames of kind ${frame[0]}`);
+      default: throw new ProtocolError(`a server does not send frames of kind ${frame[0]}`);
     }
   }
 
   #welcome([, version, incarnation]) {
     if (this.#state !== "greeting") return;
-    if (version !== 1) throw new ProtocolError(`the host speaks version ${version}`);
+    if (version !== 1) throw new ProtocolError(`the server speaks version ${version}`);
     this.#incarnation = Buffer.from(incarnation);
     if (this.#bound && !this.#bound.equals(this.#incarnation) && !this.#isDurable) {
-      this.#giveUp(new OutcomeUnknown("the host restarted; the call may have been executed"));
+      this.#giveUp(new OutcomeUnknown("the server restarted; the call may have been executed"));
     }
     this.#state = "binding";
-    this.#ask();
+    this.#sendHandshake();
   }
 
-  /** Fail the calls that were sent, which another host knows nothing of. */
+  /** Fail the calls that were sent, because the server has lost their session. */
   #giveUp(error) {
     this.#bound = null;
     for (const call of [...this.#pending.values()]) {
@@ -325,13 +325,13 @@ export class Connection {
     }
   }
 
-  #isBound([, asked, name, isDurable]) {
+  #onBound([, asked, name, isDurable]) {
     if (this.#state !== "binding" || asked !== this.object) return;
     this.#state = "bound";
     this.#name = name;
     this.#isDurable = isDurable;
     this.#bound = this.#incarnation;
-    this.#addresses.helped();
+    this.#addresses.connected();
     for (const call of this.#pending.values()) this.#sendCall(call, RESEND_FIRST_MS);
     for (const waiter of this.#waiting.splice(0)) waiter.resolve();
   }
@@ -348,7 +348,7 @@ export class Connection {
     return this.#leave(error, false);
   }
 
-  /** Begin a new session over another link: the host does not know this one any more. */
+  /** Begin a new session over another connection: the server does not know this one any more. */
   #expired(message) {
     for (const call of this.#pending.values()) {
       // One of the clocks stands still while the machine is suspended, the other may be set back.
@@ -364,7 +364,7 @@ export class Connection {
       this.#pending.set(call.number, call);
     }
     this.#state = "down";
-    this.#leave(new Refused(`the host has forgotten the session: ${message}`), false);
+    this.#leave(new Refused(`the server has forgotten the session: ${message}`), false);
   }
 
   #answered(frame, error) {
@@ -372,20 +372,20 @@ export class Connection {
     if (!call) return;
     if (error && call.sent > 1 && isRefusal(frame[2], frame[3])) return; // an earlier copy may run
     this.#settle(call, error, error ? undefined : frame[2]);
-    if (this.#state === "leaving") this.#hostLeaves();
+    if (this.#state === "leaving") this.#leaveDrainingServer();
   }
 
   #redirected([, number, address]) {
     if (number ? !this.#pending.has(number) : this.#state !== "binding") return;
     if (address !== null) this.#addresses.redirected(address);
-    this.#leave(new Unreachable("the host sent this caller elsewhere"), false);
+    this.#leave(new Unreachable("the server redirected this client"), false);
   }
 
   #working(number) {
     const call = this.#pending.get(number);
     if (!call) return;
     call.resendAt = Date.now() + (call.interval = WORKING_MS);
-    call.arrivesAt = -1; // it is there
+    call.arrivesAt = -1; // the server has received the call
   }
 
   #chunk(frame, bytes) {
@@ -401,17 +401,17 @@ export class Connection {
     call?.outgoing.find((stream) => stream.channel === frame[2])?.credit(frame);
   }
 
-  #hostLeaves() {
+  #leaveDrainingServer() {
     if (this.#state !== "bound" && this.#state !== "leaving") return;
     this.#state = "leaving";
     if ([...this.#pending.values()].some((call) => call.sent)) return;
-    this.#send([KIND.GOODBYE, "the host stops", true]);
+    this.#send([KIND.GOODBYE, "the server stops", true]);
     const socket = this.#socket;
-    socket?.end(() => { if (socket === this.#socket) this.#leave(new Unreachable("the host stops")); });
+    socket?.end(() => { if (socket === this.#socket) this.#leave(new Unreachable("the server stops")); });
   }
 }
 
-/** Connect to an object of which no interface is known: the host describes it. */
+/** Connect to an object, and build a stub from the server's description of its interface. */
 export async function connect(addresses, { object = "", ...options } = {}) {
   const directory = new Connection(addresses, { ...options, object: "_directory" });
   let description;

@@ -1,11 +1,11 @@
-// MessagePack, as far as the protocol has it: of the extension types the Timestamp, which becomes a
-// string, in full precision, and numpy's arrays. Source: the MessagePack specification. 64-bit integers
-// are numbers where that is exact, BigInt where it is not.
+// The subset of MessagePack that the protocol uses. Two extension types are supported: timestamps,
+// which become strings with full precision, and NumPy arrays. A 64-bit integer becomes a Number if
+// that is exact, and a BigInt otherwise.
 
 const text = new TextEncoder();
 const fatal = new TextDecoder("utf-8", { fatal: true });
 
-/** A value that was encoded before. */
+/** An already encoded value. */
 export class Encoded {
   constructor(value) {
     this.bytes = encode(value);
@@ -13,7 +13,7 @@ export class Encoded {
 }
 
 /**
- * An array of numpy's: the element's type as numpy writes it ("<f8"), the shape, and the elements'
+ * A NumPy array: the element type in NumPy's notation ("<f8"), the shape, and the elements'
  * bytes, row by row.
  */
 export class NdArray {
@@ -23,8 +23,8 @@ export class NdArray {
 }
 
 /**
- * Return `value` as bytes; throws RangeError or TypeError for what cannot travel. A BigInt travels as
- * an integer, a number without a fraction, too; a Date as a string.
+ * Encode `value`; throws RangeError or TypeError if it is unsupported. A BigInt or a whole Number is
+ * encoded as an integer, and a Date as a string.
  */
 export function encode(value) {
   const parts = [];
@@ -55,7 +55,7 @@ function write(value, parts) {
   } else throw new TypeError(`a ${typeof value} cannot be sent`);
 }
 
-/** The first bytes of something with a length: in one byte up to `fix[1]`, else 8, 16 or 32 bits. */
+/** The header of a sized value: one byte for lengths up to `fix[1]`, else 8, 16 or 32 bits more. */
 function head(length, fix, byte8, byte16, byte32) {
   if (fix && length <= fix[1]) return Buffer.from([fix[0] | length]);
   if (byte8 !== null && length <= 0xff) return Buffer.from([byte8, length]);
@@ -104,7 +104,7 @@ function integer(value) {
   return bytes;
 }
 
-/** Return the value in `bytes`, all of them; throws RangeError or TypeError where there is none. */
+/** Decode `bytes`; throws RangeError or TypeError unless they hold exactly one value. */
 export function decode(bytes) {
   const reader = new Reader(bytes);
   const value = reader.value(0);
@@ -169,7 +169,7 @@ class Reader {
       case 0xdd: return this.array(this.size(32), depth);
       case 0xde: return this.map(this.size(16), depth);
       case 0xdf: return this.map(this.size(32), depth);
-      default: throw new TypeError(`the byte ${byte} begins no value that this protocol has`);
+      default: throw new TypeError(`the byte ${byte} starts no supported value`);
     }
   }
 
@@ -177,7 +177,7 @@ class Reader {
     const type = this.take(1).readInt8(0);
     if (type === ARRAY) return ndArray(this.take(length));
     if (type === TIMESTAMP && [4, 8, 12].includes(length)) return this.timestamp(length);
-    throw new TypeError(`an extension of type ${type} with ${length} bytes is no value of this protocol`);
+    throw new TypeError(`an extension of type ${type} with ${length} bytes is not supported`);
   }
 
   timestamp(length) {
@@ -198,7 +198,7 @@ class Reader {
     for (let entry = 0; entry < length; entry += 1) {
       entries.push([this.value(depth + 1), this.value(depth + 1)]);
     }
-    // Object.fromEntries makes own properties, whatever their names are.
+    // Object.fromEntries creates own properties, even for a key such as "__proto__".
     return entries.every(([key]) => typeof key === "string") ? Object.fromEntries(entries) : new Map(entries);
   }
 }
@@ -209,7 +209,7 @@ function ndArray(data) {
   const [element, shape] = decode(data.subarray(2, begin));
   const size = shape.reduce((product, each) => product * each, elementBytes(element));
   const padding = data.length - begin - size;
-  if (!(padding >= 0 && padding <= PADDING_MAX)) throw new RangeError("the array's shape is another");
+  if (!(padding >= 0 && padding <= PADDING_MAX)) throw new RangeError("the array's data does not match its shape");
   return new NdArray(element, shape, data.subarray(begin + padding));
 }
 
@@ -219,9 +219,9 @@ function elementBytes(element) {
   return kind === "U" ? 4 * count : Number(count);
 }
 
-/** A point in time as RFC 3339 has it, in UTC. */
+/** Format a timestamp as RFC 3339 text in UTC. */
 function moment(seconds, nanoseconds) {
-  if (!(Math.abs(seconds) <= 8.64e12) || nanoseconds >= 1e9) throw new RangeError("no point in time");
+  if (!(Math.abs(seconds) <= 8.64e12) || nanoseconds >= 1e9) throw new RangeError("invalid timestamp");
   const digits = nanoseconds % 1000 ? String(nanoseconds).padStart(9, "0")
     : String(nanoseconds / 1000).padStart(6, "0");
   const whole = new Date(1000 * seconds).toISOString().slice(0, -5);

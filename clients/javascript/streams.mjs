@@ -1,4 +1,4 @@
-// The streams of one call: what comes in, with credit, and what goes out, with repeats.
+// The streams of one call: flow control for incoming items, and retransmission of outgoing ones.
 
 import { ProtocolError } from "./errors.mjs";
 import { KIND, chunkItems, decodeValue, prepared } from "./wire.mjs";
@@ -7,7 +7,7 @@ const WINDOW = 65_536;
 const CHUNK_BYTES = 32_768;
 const REPEAT_MS = 250;
 
-/** An argument that is a stream: give it in the place of the parameter. */
+/** Wraps an iterable, so that it can be passed as a stream argument. */
 export class Stream {
   constructor(items) {
     this.items = items;
@@ -74,7 +74,7 @@ export class Incoming {
   }
 }
 
-/** An argument that is a stream, on its way to the host. */
+/** Sends the items of a stream argument to the server. */
 export class Outgoing {
   #sent = []; // [sequence, items, is_last], not acknowledged yet
   #sentItems = 0;
@@ -104,7 +104,7 @@ export class Outgoing {
     this.#wake();
   }
 
-  /** Read the iterator and send what the credit allows; ends when the host wants no more. */
+  /** Send the iterator's items as credit allows, until it ends or the server closes the stream. */
   async run(number, send) {
     let chunk = [];
     let chunkBytes = 0;
@@ -127,7 +127,7 @@ export class Outgoing {
       chunk.push(encoded);
       chunkBytes += encoded.bytes.length;
       this.#sentBytes += encoded.bytes.length;
-      // What comes together travels together; what comes alone does not wait for the next.
+      // Batch items that are ready together, but never delay an item to wait for the next.
       if (chunk.length === 1) setImmediate(() => flush(false));
       if (chunkBytes >= CHUNK_BYTES) flush(false);
     }
@@ -137,7 +137,7 @@ export class Outgoing {
   repeat(number, send, now) {
     if (now - this.#sentAt < REPEAT_MS || this.#closed) return;
     for (const entry of this.#sent) this.#send(number, send, entry);
-    // The credit that it waits for may have been lost: a repeat of nothing asks for it.
+    // The credit frame may have been lost. An empty chunk asks the server to send it again.
     const isHeld = this.#sentBytes >= this.#until && this.#sentItems > 0;
     if (!this.#sent.length && isHeld) this.#send(number, send, [this.#sentItems - 1, [], false]);
   }

@@ -1,4 +1,4 @@
-// Frames to bytes and back, as docs/reference/wire.md tells. Nothing here knows of sockets or calls.
+// Encodes and decodes frames (docs/reference/wire.md). This module does no I/O.
 
 import { ProtocolError } from "./errors.mjs";
 import { Encoded, decode, encode } from "./msgpack.mjs";
@@ -13,10 +13,10 @@ const FIELDS_MIN = {
   1: 3, 2: 3, 3: 3, 4: 3, 5: 3, 6: 6, 7: 2, 8: 6, 9: 2, 10: 1, 11: 1, 12: 3, 13: 1, 14: 0, 15: 2,
   16: 0, 18: 5, 19: 5,
 };
-const HEAD_BYTES_MAX = 64 * 1024; // of a frame, beside its arguments or items
+const HEAD_BYTES_MAX = 64 * 1024; // the size of a frame without its arguments or items
 export const encodeValue = encode;
 
-/** A value encoded once, so that what cannot travel is known before anything of it was sent. */
+/** Encode a value in advance, so that an unsupported value fails before anything is sent. */
 export function prepared(value) {
   const encoded = new Encoded(value);
   if (encoded.bytes.length > FRAME_BYTES_MAX - HEAD_BYTES_MAX) {
@@ -33,7 +33,7 @@ export function decodeValue(bytes) {
   }
 }
 
-/** One frame as the array that it is: its kind, then its fields. */
+/** Decode a frame into an array: its kind, then its fields. */
 export function decodeFrame(bytes) {
   const frame = decodeValue(bytes);
   if (!Array.isArray(frame) || !(frame[0] in FIELDS_MIN) || frame.length <= FIELDS_MIN[frame[0]]) {
@@ -42,7 +42,7 @@ export function decodeFrame(bytes) {
   return frame;
 }
 
-/** A frame with its length before it. */
+/** Encode a frame with its length prefix. */
 export function framed(frame) {
   const body = encodeValue(frame);
   const bytes = Buffer.allocUnsafe(4 + body.length);
@@ -51,7 +51,7 @@ export function framed(frame) {
   return bytes;
 }
 
-/** Splits what a socket reads into frames. */
+/** Splits the bytes from a socket into frames. */
 export class Splitter {
   #held = Buffer.alloc(0);
 
@@ -71,7 +71,7 @@ export class Splitter {
   }
 }
 
-/** The items of a Chunk frame as bytes: what counts for credit is how long they were on the wire. */
+/** The encoded items of a Chunk frame. Flow control counts their size on the wire. */
 export function chunkItems(bytes) {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   let [, at] = header(view, 0);
@@ -87,13 +87,13 @@ export function chunkItems(bytes) {
   return items;
 }
 
-/** How many members the array at `at` has, and where the first begins. */
+/** Return the length of the array at offset `at`, and the offset of its first element. */
 function header(view, at) {
   const byte = view.getUint8(at);
   if (byte >= 0x90 && byte <= 0x9f) return [byte & 0x0f, at + 1];
   if (byte === 0xdc) return [view.getUint16(at + 1), at + 3];
   if (byte === 0xdd) return [view.getUint32(at + 1), at + 5];
-  throw new ProtocolError("there is no array where one must be");
+  throw new ProtocolError("expected an array");
 }
 
 const FIXED = {
@@ -101,7 +101,7 @@ const FIXED = {
   0xd2: 5, 0xd3: 9, 0xd4: 3, 0xd5: 4, 0xd6: 6, 0xd7: 10, 0xd8: 18,
 };
 
-/** Where the value after the one at `at` begins. Source: the MessagePack specification. */
+/** Return the offset just after the MessagePack value at offset `at`. */
 function skip(view, at) {
   const byte = view.getUint8(at);
   if (byte <= 0x7f || byte >= 0xe0) return at + 1;

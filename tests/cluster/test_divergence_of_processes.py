@@ -35,7 +35,7 @@ async def test_processes_that_depend_on_the_order_of_a_set_stop_with_the_reason(
         stub = await aconnect(AsyncCareless, cluster.address, timeout=5.0)
         writing = asyncio.create_task(_write(stub))
         statuses = [await cluster.wait_ended(node) for node in cluster.nodes]
-        words = [cluster.last_words(node) for node in cluster.nodes]
+        words = [cluster.last_log_line(node) for node in cluster.nodes]
         writing.cancel()
         await asyncio.gather(writing, return_exceptions=True)
         await aclose(stub)

@@ -1,7 +1,7 @@
 """The record of all clients' calls."""
 
 from liferaft.demo.clients import Added, AddStarted, CallCounts, Completed, Failed, Listed, Record
-from liferaft.ops.verification import Witness
+from liferaft.ops.verification import ClientResults
 
 
 def test_an_item_without_an_acknowledgement_is_unknown() -> None:
@@ -11,14 +11,14 @@ def test_an_item_without_an_acknowledgement_is_unknown() -> None:
     record.add("client 1", AddStarted("bread"), 1.2)
     record.add("client 1", Failed("add 'bread'", "DeadlineExceeded"), 11.2)
 
-    assert Witness({"milk": 1}, ("bread",), ()) == record.witness()
+    assert ClientResults({"milk": 1}, ("bread",), ()) == record.client_results()
 
 
 def test_an_item_is_unknown_if_its_client_died_during_the_call() -> None:
     record = Record(["client 1"])
     record.add("client 1", AddStarted("milk"), 1.0)
 
-    assert ("milk",) == record.witness().unknown
+    assert ("milk",) == record.client_results().unknown
 
 
 def test_acknowledged_at_contains_only_writes() -> None:

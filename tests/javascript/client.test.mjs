@@ -19,27 +19,27 @@ async function collect(items) {
   return found;
 }
 
-test("a method is called, defaults filled in", async () => {
+test("omitted arguments get their defaults", async () => {
   assert.deepEqual(await things.item("milk"), { id: 1, text: "milk", priority: 1 });
   assert.deepEqual(await things.item("milk", 3), { id: 1, text: "milk", priority: 3 });
   assert.throws(() => things.item(), /item\(\) misses text/);
 });
 
-test("values come back as they went", async () => {
+test("values survive a round trip", async () => {
   for (const value of [null, true, 1.5, "é☃", [1, [2]], { a: { b: null } }, 2n ** 62n]) {
     assert.deepEqual(await things.echo(value), value);
   }
   assert.deepEqual(Buffer.from(await things.bytes(new Uint8Array([0, 255]))), Buffer.from([0, 255]));
 });
 
-test("arrays of numpy's are taken and given", async () => {
+test("NumPy arrays work as arguments and results", async () => {
   const numbers = new NdArray("<f8", [2, 2], new Float64Array([1, -2, 0.5, 3]));
   const { element, shape, bytes } = await things.twice(numbers);
   assert.deepEqual([element, shape], ["<f8", [2, 2]]);
   assert.deepEqual([0, 8, 16, 24].map((at) => bytes.readDoubleLE(at)), [2, -4, 1, 6]);
 });
 
-test("moments come as text, in full precision, with and without a time zone", async () => {
+test("timestamps arrive as text with full precision, with and without a time zone", async () => {
   for (const [sent, received] of [
     ["2026-11-25T18:27:08.054832Z", "2026-11-26T18:27:08.054832Z"],
     ["2026-11-25T18:27:08+02:00", "2026-11-26T16:27:08Z"],
@@ -51,7 +51,7 @@ test("moments come as text, in full precision, with and without a time zone", as
   ]) assert.equal(await things.next_day(sent), received);
 });
 
-test("what cannot travel fails its own call, and no other", async () => {
+test("an unsupported value fails only its own call", async () => {
   const other = things.echo("meanwhile");
   await assert.rejects(things.echo(2n ** 64n), RangeError);
   await assert.rejects(things.echo(() => 1), TypeError);
@@ -72,7 +72,7 @@ test("an item does not wait for the next one", async () => {
   release();
 });
 
-test("each call is executed once, whatever the network does", async () => {
+test("each call is executed once despite network faults", async () => {
   const before = await things.total();
   for (let number = 1; number <= CALLS; number += 1) {
     assert.equal(await things.add(1), before + number);
@@ -90,12 +90,12 @@ test("a declared exception has its fields", async () => {
   });
 });
 
-test("any other exception is a RemoteError, and what does not fit is said", async () => {
+test("an undeclared exception is a RemoteError, and a wrong argument an InvalidArgument", async () => {
   await assert.rejects(things.fail(), (error) => error instanceof RemoteError && error.type === "ValueError");
   await assert.rejects(things.item(5), InvalidArgument);
 });
 
-test("a deadline ends a call, and an abort does", async () => {
+test("a deadline or an abort signal ends a call", async () => {
   const raw = new Connection(address, { object: "things", timeout });
   await raw.bound();
   await assert.rejects(raw.call("hang", [], { timeout: 0.2 }), DeadlineExceeded);
@@ -107,19 +107,19 @@ test("a deadline ends a call, and an abort does", async () => {
   await assert.rejects(async () => raw.call("hang"), StubClosed);
 });
 
-test("a result that is a stream comes whole and in order", async () => {
+test("a result stream arrives complete and in order", async () => {
   const numbers = await collect(things.count(3000));
   assert.deepEqual(numbers, Array.from({ length: 3000 }, (_, number) => number));
   const texts = await collect(things.texts(20, 20_000));
   assert.ok(texts.length === 20 && texts.every((text) => text.length === 20_000));
 });
 
-test("a stream that is left ends at the host", async () => {
+test("an abandoned stream ends on the server", async () => {
   for await (const number of things.count(1_000_000)) if (number === 10) break;
   while (await things.open_streams() > 0) { /* asked again: each is a round trip */ }
 });
 
-test("a stream that breaks off throws after its items", async () => {
+test("a failed stream throws after its items", async () => {
   const seen = [];
   await assert.rejects(async () => {
     for await (const number of things.broken(3)) seen.push(number);
@@ -127,18 +127,18 @@ test("a stream that breaks off throws after its items", async () => {
   assert.deepEqual(seen, [0, 1, 2]);
 });
 
-test("an argument that is a stream is taken whole", async () => {
+test("an argument stream arrives complete", async () => {
   async function* numbers() { for (let number = 1; number <= 5000; number += 1) yield number; }
   assert.equal(await things.sum(new Stream(numbers())), 12502500);
   const big = Array.from({ length: 30 }, () => "x".repeat(10_000));
   assert.equal(await things.length(new Stream(big)), 300_000);
 });
 
-test("an object that is not there is said at once", async () => {
+test("an unknown object is reported at once", async () => {
   await assert.rejects(connect(address, { object: "nothing", timeout }), NoSuchObject);
 });
 
-test("nobody at the address is unreachable", async () => {
+test("an address without a server is unreachable", async () => {
   await assert.rejects(connect("127.0.0.1:1", { timeout: 0.3 }), Unreachable);
 });
 

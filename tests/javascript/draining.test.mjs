@@ -4,7 +4,7 @@ import { connect } from "../liferaft.mjs";
 
 const CALLS_AT_THE_SECOND = 200;
 
-test("no call is lost or made twice when the first of two hosts is drained", async () => {
+test("no call is lost or made twice when the first of two servers is drained", async () => {
   const things = await connect(process.env.LIFERAFT_ADDRESSES, { object: "things", timeout: 60 });
   let total = 0;
   for (let hasMoved = false; !(hasMoved && total === CALLS_AT_THE_SECOND);) {

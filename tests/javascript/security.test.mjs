@@ -6,7 +6,7 @@ import { Unauthenticated, Unreachable, connect } from "../liferaft.mjs";
 const address = process.env.LIFERAFT_ADDRESS;
 const token = process.env.LIFERAFT_TOKEN;
 const read = (name) => readFileSync(`${process.env.LIFERAFT_CERTIFICATES}/${name}`);
-const tls = { ca: read("authority.crt"), cert: read("caller.crt"), key: read("caller.key") };
+const tls = { ca: read("authority.crt"), cert: read("client.crt"), key: read("client.key") };
 const options = { object: "things", timeout: 60 };
 
 test("calls go over TLS, with a certificate, a token and metadata", async () => {
@@ -16,16 +16,16 @@ test("calls go over TLS, with a certificate, a token and metadata", async () => 
   assert.equal(await things.echo(0), "t1");
 });
 
-test("without a token a caller is refused", async () => {
+test("without a token a client is refused", async () => {
   await assert.rejects(connect(address, { ...options, tls }), Unauthenticated);
 });
 
-test("a host that another authority vouches for is not believed", async () => {
+test("a server certificate from another authority is rejected", async () => {
   const others = { ...tls, ca: read("stranger/authority.crt") };
   await assert.rejects(connect(address, { ...options, tls: others, token, timeout: 1 }), Unreachable);
 });
 
-test("without a certificate, or without TLS, nobody is let in", async () => {
+test("a client without a certificate or without TLS is refused", async () => {
   const bare = { ca: tls.ca };
   await assert.rejects(connect(address, { ...options, tls: bare, token, timeout: 1 }), Unreachable);
   await assert.rejects(connect(address, { ...options, token, timeout: 1 }), Unreachable);

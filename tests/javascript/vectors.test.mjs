@@ -58,7 +58,7 @@ test("integers of every size stay exact, in as few bytes as they need", () => {
   assert.throws(() => encodeValue(2n ** 64n), RangeError);
 });
 
-test("values of every kind and size come back", () => {
+test("values of every kind and size survive a round trip", () => {
   for (const size of [0, 15, 16, 31, 32, 255, 256, 65535, 65536]) {
     const text = "é".repeat(size);
     const array = Array.from({ length: size }, (_, at) => at);
@@ -72,14 +72,14 @@ test("values of every kind and size come back", () => {
   assert.deepEqual(decodeValue(encodeValue(new Map([[1, "a"]]))), new Map([[1, "a"]]));
 });
 
-test("an array comes back, whatever its elements are", () => {
+test("arrays of every element type survive a round trip", () => {
   for (const [element, shape, size] of [["<f8", [2, 3], 48], ["|u1", [], 1], ["<U3", [2], 24], ["<M8[D]", [0, 4], 0]]) {
     const array = new NdArray(element, shape, Buffer.alloc(size, 7));
     assert.deepEqual(decodeValue(encodeValue(array)), array);
   }
 });
 
-test("what is no value is refused", () => {
+test("invalid values are refused", () => {
   for (const hex of ["", "c1", "d401ff", "d5010000", "d5010001", "c7050100019000", "c70f01000792a33c663891029a9999", "c700ff", "c80000", "c9", "d802ffffffffffffffffffffffffffffffff", "d601ffffffff", "c703ff000000", "d6ff0000", "d7ffffffffff00000000", "a2ff", "92c0", "dcffff", "ddffffffff", "c0c0", "a1ff"]) {
     assert.throws(() => decodeValue(Buffer.from(hex, "hex")), ProtocolError, hex);
   }

@@ -14,7 +14,7 @@ from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.ops.certificates import issue_certificate, make_authority
-from liferaft.ops.node import Hosting, host_node
+from liferaft.ops.node import NodeOptions, serve_node
 from liferaft.recipes.todo import TodoList
 from liferaft.rpc.server.access import new_token
 from liferaft.transport.tls import Tls
@@ -70,9 +70,9 @@ async def cluster(secrets: Secrets) -> AsyncIterator[str]:
             tokens=str(secrets.directory / "tokens.json"),
             token=str(secrets.directory / "peer.token"),
         )
-        hosting = Hosting(config=config, objects={"TodoList": TodoList()})
+        hosting = NodeOptions(config=config, objects={"TodoList": TodoList()})
         nodes.append(
-            asyncio.ensure_future(host_node(hosting, stop=stop, on_listening=lambda _: None))
+            asyncio.ensure_future(serve_node(hosting, stop=stop, on_listening=lambda _: None))
         )
     try:
         yield ",".join(peers.values())

@@ -8,8 +8,8 @@ import pytest
 from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.ops.verification import (
     PROBLEMS_MAX,
+    ClientResults,
     NodeView,
-    Witness,
     decode_items,
     find_problems,
     have_caught_up,
@@ -22,7 +22,7 @@ NODES = ("n1", "n2", "n3")
 MILK = Item(id=1, text="client 1, item 1", added_by="client 1", added_wall=1.0, done_by="client 2")
 BREAD = Item(id=2, text="client 2, item 1", added_by="client 2", added_wall=2.0)
 EGGS = Item(id=3, text="client 3, item 1", added_by="client 3", added_wall=3.0)
-WITNESS = Witness(
+CLIENT_RESULTS = ClientResults(
     added={MILK.text: 1, BREAD.text: 2}, unknown=(EGGS.text,), completed=((1, "client 2"),)
 )
 
@@ -34,7 +34,7 @@ def view(node: str, *items: Item, digest: str = "d", applied_index: int = 7) -> 
 def problems_when_n3_has(*items: Item) -> tuple[str, ...]:
     """Return the problems found when n3 has `items` and the other nodes are correct."""
     views = [view("n1", MILK, BREAD), view("n2", MILK, BREAD), view("n3", *items)]
-    return find_problems(WITNESS, views, NODES)
+    return find_problems(CLIENT_RESULTS, views, NODES)
 
 
 def test_a_correct_cluster_has_no_problems() -> None:
@@ -44,7 +44,7 @@ def test_a_correct_cluster_has_no_problems() -> None:
 def test_an_item_without_an_answer_may_be_there_once() -> None:
     views = [view(node, MILK, BREAD, EGGS) for node in NODES]
 
-    assert () == find_problems(WITNESS, views, NODES)
+    assert () == find_problems(CLIENT_RESULTS, views, NODES)
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_an_item_without_an_answer_may_be_there_once() -> None:
         ),
         (
             (MILK, BREAD, replace(EGGS, text="a stranger")),
-            "n3 has 'a stranger', which nobody added",
+            "n3 has 'a stranger', which no client added",
         ),
         (
             (replace(MILK, done_by=""), BREAD),
@@ -95,31 +95,31 @@ def test_a_violation_is_detected(items: tuple[Item, ...], sentence: str) -> None
 def test_replicas_with_different_digests_are_found() -> None:
     views = [view("n1", MILK, BREAD), view("n2", MILK, BREAD), view("n3", MILK, BREAD, digest="x")]
 
-    assert ("n1 and n3 have the digests d and x",) == find_problems(WITNESS, views, NODES)
+    assert ("n1 and n3 have the digests d and x",) == find_problems(CLIENT_RESULTS, views, NODES)
 
 
 def test_a_node_that_did_not_catch_up_is_found() -> None:
     late = view("n3", MILK, BREAD, applied_index=6)
     views = [view("n1", MILK, BREAD), view("n2", MILK, BREAD), late]
 
-    assert ("n1 and n3 stand at index 7 and 6",) == find_problems(WITNESS, views, NODES)
+    assert ("n1 and n3 are at index 7 and 6",) == find_problems(CLIENT_RESULTS, views, NODES)
 
 
 def test_a_node_that_does_not_answer_is_found() -> None:
     views = [view("n1", MILK, BREAD), view("n3", MILK, BREAD)]
 
-    assert ("n2 could not be asked for the state",) == find_problems(WITNESS, views, NODES)
+    assert ("n2 could not be asked for the state",) == find_problems(CLIENT_RESULTS, views, NODES)
 
 
 def test_a_run_in_which_nothing_was_acknowledged_does_not_pass() -> None:
-    nothing = Witness(added={}, unknown=(), completed=())
+    nothing = ClientResults(added={}, unknown=(), completed=())
     views = [view(node) for node in NODES]
 
     assert ("no item was acknowledged at all",) == find_problems(nothing, views, NODES)
 
 
 def test_the_list_of_problems_is_bounded() -> None:
-    many = Witness(added={f"item {n}": n for n in range(100)}, unknown=(), completed=())
+    many = ClientResults(added={f"item {n}": n for n in range(100)}, unknown=(), completed=())
     views = [view(node) for node in NODES]
 
     assert PROBLEMS_MAX == len(find_problems(many, views, NODES))

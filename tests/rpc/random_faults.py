@@ -19,7 +19,7 @@ from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
 
-TOLD: Final = (
+EXPECTED_ERRORS: Final = (
     ConnectionLost,
     DeadlineExceeded,
     NoSuchObject,
@@ -44,7 +44,7 @@ def leaky(inside: MemoryNetwork, seed: int, random: Random) -> LeakyNetwork:
 
 
 @contextlib.asynccontextmanager
-async def foul_weather(
+async def random_faults(
     network: LeakyNetwork,
     host: CalleeStub,
     random: Random,
@@ -53,7 +53,7 @@ async def foul_weather(
     before_restart: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[None]:
     """Interrupt the network or restart the server about every `pause` seconds; then repair all."""
-    failure = asyncio.create_task(_make_trouble(network, host, random, pause, before_restart))
+    failure = asyncio.create_task(_inject_faults(network, host, random, pause, before_restart))
     try:
         yield
     finally:
@@ -65,7 +65,7 @@ async def foul_weather(
             await host.astart()
 
 
-async def _make_trouble(
+async def _inject_faults(
     network: LeakyNetwork,
     host: CalleeStub,
     random: Random,

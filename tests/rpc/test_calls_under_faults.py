@@ -19,7 +19,7 @@ from liferaft.interceptors.retries import retry
 from liferaft.rpc.client.balancing import Balance
 from liferaft.rpc.protocol.interception import Interceptor
 from liferaft.transport.memory import MemoryNetwork
-from tests.rpc.random_faults import QUIET, foul_weather, leaky
+from tests.rpc.random_faults import QUIET, leaky, random_faults
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -82,8 +82,8 @@ class Scene:
             for name in "ab"
         ]
         async with (
-            foul_weather(self.outside, hosts[0], self.random, pause=12.0),
-            foul_weather(self.outside, hosts[1], self.random, pause=12.0),
+            random_faults(self.outside, hosts[0], self.random, pause=12.0),
+            random_faults(self.outside, hosts[1], self.random, pause=12.0),
         ):
             await asyncio.gather(*(self.call_at_random() for _ in range(CALLERS)))
         await asyncio.sleep(QUIET)

@@ -22,7 +22,7 @@ from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of
-from tests.rpc.random_faults import QUIET, TOLD, foul_weather, leaky
+from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -114,7 +114,7 @@ class Scene:
             interceptors=self.interceptors(),
             callback_interceptors=self.interceptors(),
         )
-        async with foul_weather(
+        async with random_faults(
             self.outside, self.host, self.random, pause=15.0, before_restart=self.hub.slots.clear
         ):
             await asyncio.gather(*(caller.run() for caller in self.callers))
@@ -169,7 +169,7 @@ class HubCaller:
             step = self.random.choice(
                 (self.apply, self.keep, self.fetch, self.poke, self.borrow, self.name, self.add)
             )
-            with contextlib.suppress(*TOLD, Overloaded, RemoteError):
+            with contextlib.suppress(*EXPECTED_ERRORS, Overloaded, RemoteError):
                 await step(CALLS * self.number + number)
                 self.scene.answered += 1
             if self.random.random() < 0.2:

@@ -25,13 +25,13 @@ from liferaft.sim.environment.network import FAIR, Conditions
 from liferaft.sim.world import DATA, Settings
 from liferaft.testing.simulated import SimulatedCluster
 
-PATIENCE: Final = 60.0
+CALL_TIMEOUT: Final = 60.0
 """The timeout in virtual seconds; long enough that a client retries until it gets a reply."""
 
 OVERLOAD_PAUSE: Final = 0.1
 
 UNRELIABLE: Final = Conditions(loss=0.1, delay_min=0.0, delay_max=0.026)
-THINKING: Final = 0.04
+PAUSE_MAX: Final = 0.04
 """The maximum pause between two calls of a client, in virtual seconds."""
 
 LOG_LIMIT: Final = 1000
@@ -89,7 +89,7 @@ class AsyncStore(Protocol):
         """Return the text of a key."""
 
 
-async def asked_until_taken(call: Callable[[], Awaitable[None]]) -> None:
+async def retry_on_overload(call: Callable[[], Awaitable[None]]) -> None:
     """Make a call, and repeat it while the leader rejects it because its queue is full."""
     while True:
         try:
@@ -109,13 +109,13 @@ class Clerk:
     async def put(self, key: str, text: str) -> None:
         """Set the text of a key."""
         invoked_at = self._lab.cluster.now
-        await asked_until_taken(lambda: self._store.put(key, text))
+        await retry_on_overload(lambda: self._store.put(key, text))
         self._note(key, ("put", text, None), invoked_at)
 
     async def append(self, key: str, text: str) -> None:
         """Add to the end of a key's text."""
         invoked_at = self._lab.cluster.now
-        await asked_until_taken(lambda: self._store.append(key, text))
+        await retry_on_overload(lambda: self._store.append(key, text))
         self._note(key, ("append", text, None), invoked_at)
 
     async def get(self, key: str) -> str | None:
@@ -135,9 +135,9 @@ class Clerk:
 class KvLab:
     """The service, with the operations that the lab tests use."""
 
-    def __init__(self, cluster: SimulatedCluster, weather: Conditions) -> None:
+    def __init__(self, cluster: SimulatedCluster, conditions: Conditions) -> None:
         self.cluster: Final = cluster
-        self.weather: Final = weather
+        self.conditions: Final = conditions
         self.random: Final = Random(cluster.seed)
         self.history: Final[list[Operation]] = []
         self._clerks = 0
@@ -145,7 +145,7 @@ class KvLab:
     def clerk(self) -> Clerk:
         """Return a new client on a machine of the same name."""
         self._clerks += 1
-        stub = self.cluster.stub(AsyncStore, "Store", timeout=PATIENCE)
+        stub = self.cluster.stub(AsyncStore, "Store", timeout=CALL_TIMEOUT)
         return Clerk(self, f"client-{self._clerks}", stub)
 
     # Snapshots.
@@ -197,7 +197,7 @@ class KvLab:
     def heal(self) -> None:
         """Remove all partitions; the network's loss and delays stay."""
         self.cluster.heal()
-        self.cluster.world.network.set_conditions(self.weather)
+        self.cluster.world.network.set_conditions(self.conditions)
 
     def cut_clerk(self, clerk: Clerk, *nodes: NodeId) -> None:
         """Disconnect a client from these nodes until the network is healed."""
@@ -210,7 +210,7 @@ class KvLab:
         end = self.cluster.now + seconds
         number = 0
         while self.cluster.now < end:
-            await asyncio.sleep(self.random.uniform(0.0, THINKING))
+            await asyncio.sleep(self.random.uniform(0.0, PAUSE_MAX))
             if self.random.random() < 0.5:
                 number += 1
                 text = f"{clerk.name}.{number} "
@@ -224,7 +224,7 @@ class KvLab:
         end = self.cluster.now + seconds
         number = 0
         while self.cluster.now < end:
-            await asyncio.sleep(self.random.uniform(0.0, THINKING))
+            await asyncio.sleep(self.random.uniform(0.0, PAUSE_MAX))
             key, draw = self.random.choice(keys), self.random.random()
             number += 1
             text = f"{clerk.name}.{number} "

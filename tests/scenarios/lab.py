@@ -34,7 +34,7 @@ ELECTION_SECONDS = 1.0
 """Seconds that the labs allow for an election."""
 
 
-class Weather(msgspec.Struct, frozen=True):
+class NetworkConditions(msgspec.Struct, frozen=True):
     """Network conditions: probabilities from 0 to 1, and the range of delays in seconds."""
 
     loss: float = 0.0
@@ -43,8 +43,8 @@ class Weather(msgspec.Struct, frozen=True):
     """The probability that a reply arrives very late."""
 
 
-FAIR = Weather()
-UNRELIABLE = Weather(loss=0.1, delay=(0.0, 0.026))
+FAIR = NetworkConditions()
+UNRELIABLE = NetworkConditions(loss=0.1, delay=(0.0, 0.026))
 LONG_DELAY = (0.2, 2.4)
 
 
@@ -56,7 +56,7 @@ class Lab:
         size: int,
         *,
         seed: int = 1,
-        weather: Weather = FAIR,
+        conditions: NetworkConditions = FAIR,
         disk_seconds: float = 0.0,
         snapshot_each: int = 0,
         config: RaftConfig | None = None,
@@ -65,7 +65,7 @@ class Lab:
         self.cluster.is_disk_fast = not disk_seconds
         self.servers: tuple[NodeId, ...] = tuple(self.cluster.nodes)
         self.random = Random(seed)
-        self.weather = weather
+        self.conditions = conditions
         self.cut_off: set[NodeId] = set()
         self.calls = 0
         self.sent_bytes = 0
@@ -166,14 +166,14 @@ class Lab:
         self.sent_bytes += len(msgspec.msgpack.encode(message))
         if self._is_lost(message.source, message.target):
             return
-        seconds = self.random.uniform(*self.weather.delay)
-        if is_reply and self.random.random() < self.weather.long_reordering:
+        seconds = self.random.uniform(*self.conditions.delay)
+        if is_reply and self.random.random() < self.conditions.long_reordering:
             seconds += self.random.uniform(*LONG_DELAY)
         self._later(seconds, lambda: self._arrive(message))
 
     def _is_lost(self, source: NodeId, target: NodeId) -> bool:
         is_cut = source in self.cut_off or target in self.cut_off
-        return is_cut or self.random.random() < self.weather.loss
+        return is_cut or self.random.random() < self.conditions.loss
 
     def _arrive(self, message: Message) -> None:
         if message.source not in self.cut_off and message.target not in self.cut_off:

@@ -10,10 +10,10 @@ from liferaft.testing.simulated import SimulatedCluster
 SEEDS = 31
 
 
-def gap(seed: int, *, is_told: bool) -> float:
+def gap(seed: int, *, is_reset: bool) -> float:
     """Return the seconds from the end of the leader to the next write that is acknowledged.
 
-    With `is_told`, only the leader's process ends, and the system resets the client's connection.
+    With `is_reset`, only the leader's process ends, and the system resets the client's connection.
     Without it, the whole machine fails, and the connection stays open but silent.
     """
     with SimulatedCluster(TodoList, seed=seed) as cluster:
@@ -23,7 +23,7 @@ def gap(seed: int, *, is_told: bool) -> float:
             todo = cluster.stub(TodoList)
             await todo.add("before")
             await asyncio.sleep(1)
-            if is_told:
+            if is_reset:
                 cluster.world.network.reset_connections(leader)
             else:
                 cluster.world.network.silence_connections(leader)
@@ -35,14 +35,14 @@ def gap(seed: int, *, is_told: bool) -> float:
         return cluster.run(scene)
 
 
-@pytest.mark.parametrize("is_told", [True, False])
-def test_writes_resume_as_soon_as_a_leader_is_elected(is_told: bool) -> None:
+@pytest.mark.parametrize("is_reset", [True, False])
+def test_writes_resume_as_soon_as_a_leader_is_elected(is_reset: bool) -> None:
     """With the default timeouts, a follower campaigns after 0.3 to 0.6 s of silence.
 
     The median for the earlier of two followers is 0.39 s. The client finds the new leader at once.
     If its connection was not reset, it does so by asking the other nodes.
     """
-    gaps = sorted(gap(seed, is_told=is_told) for seed in range(SEEDS))
+    gaps = sorted(gap(seed, is_reset=is_reset) for seed in range(SEEDS))
 
     assert 0.25 < gaps[0], "nobody campaigns before"
     assert gaps[len(gaps) // 2] < 0.45, gaps

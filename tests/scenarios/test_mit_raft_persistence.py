@@ -7,7 +7,7 @@ in the course.
 import pytest
 
 from liferaft.raft.types import NodeId
-from tests.scenarios.lab import ELECTION_SECONDS, UNRELIABLE, Lab, Weather
+from tests.scenarios.lab import ELECTION_SECONDS, UNRELIABLE, Lab, NetworkConditions
 
 DISK_SECONDS = 0.003
 MAJORITY = 3
@@ -113,14 +113,14 @@ def take_a_command(lab: Lab) -> NodeId | None:
 @pytest.mark.slow
 def test_unreliable_agree() -> None:
     """Runs 49 rounds of five concurrent commands, with 10 % message loss in each direction."""
-    lab = Lab(5, weather=UNRELIABLE, disk_seconds=DISK_SECONDS)
+    lab = Lab(5, conditions=UNRELIABLE, disk_seconds=DISK_SECONDS)
     lab.one(on=1)
     for _ in range(49):
         at_once = [lab.command() for _ in range(4)]
         for command in at_once:
             lab.propose(lab.leader(), command)
         lab.one(on=1)
-    lab.weather = Weather()
+    lab.conditions = NetworkConditions()
     lab.one(on=5)
 
     lab.assert_applied_alike()
@@ -129,11 +129,13 @@ def test_unreliable_agree() -> None:
 @pytest.mark.slow
 def test_figure_8_unreliable() -> None:
     """Figure 8 on a lossy network, which delays two thirds of the replies from round 200 on."""
-    lab = Lab(5, weather=UNRELIABLE, disk_seconds=DISK_SECONDS)
+    lab = Lab(5, conditions=UNRELIABLE, disk_seconds=DISK_SECONDS)
     lab.one(on=1)
     for round_number in range(1000):
         if round_number == 200:
-            lab.weather = Weather(loss=0.1, delay=UNRELIABLE.delay, long_reordering=2 / 3)
+            lab.conditions = NetworkConditions(
+                loss=0.1, delay=UNRELIABLE.delay, long_reordering=2 / 3
+            )
         leader = take_a_command(lab)
         lab.run(lab.random.uniform(0.0, 0.5 if lab.random.random() < 0.1 else 0.013))
         if leader is not None and lab.random.random() < 0.5:
@@ -150,13 +152,15 @@ def test_figure_8_unreliable() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("weather", [Weather(), UNRELIABLE], ids=["reliable", "unreliable"])
-def test_churn(weather: Weather) -> None:
+@pytest.mark.parametrize(
+    "conditions", [NetworkConditions(), UNRELIABLE], ids=["reliable", "unreliable"]
+)
+def test_churn(conditions: NetworkConditions) -> None:
     """Three clients, and 20 rounds of servers that are cut off, crash and return at random.
 
     At the end, every server has each acknowledged command, in log order.
     """
-    lab = Lab(5, weather=weather, disk_seconds=DISK_SECONDS)
+    lab = Lab(5, conditions=conditions, disk_seconds=DISK_SECONDS)
     seen: list[bytes] = []
     for _ in range(20):
         let_servers_come_and_go(lab)
@@ -165,7 +169,7 @@ def test_churn(weather: Weather) -> None:
             lab.run(lab.random.uniform(0.01, 0.14))
             seen += [command for command in pending if lab.holders(command)]
     lab.run(ELECTION_SECONDS)
-    lab.weather = Weather()
+    lab.conditions = NetworkConditions()
     lab.restart(*(server for server in lab.servers if not lab.cluster.nodes[server].is_up))
     lab.connect(*lab.servers)
     lab.one(on=5)

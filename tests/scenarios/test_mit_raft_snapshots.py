@@ -8,7 +8,7 @@ import pytest
 
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import NodeId
-from tests.scenarios.lab import ELECTION_SECONDS, FAIR, UNRELIABLE, Lab, Weather
+from tests.scenarios.lab import ELECTION_SECONDS, FAIR, UNRELIABLE, Lab, NetworkConditions
 
 SNAPSHOT_EACH = 10
 LOG_BYTES_MAX = 2000
@@ -16,10 +16,12 @@ ROUNDS = 30
 KEEPS_LITTLE = RaftConfig(keep_entries=1)
 
 
-def snapshotting_lab(*, size: int = 3, weather: Weather = FAIR, disk_seconds: float = 0.003) -> Lab:
+def snapshotting_lab(
+    *, size: int = 3, conditions: NetworkConditions = FAIR, disk_seconds: float = 0.003
+) -> Lab:
     return Lab(
         size,
-        weather=weather,
+        conditions=conditions,
         disk_seconds=disk_seconds,
         snapshot_each=SNAPSHOT_EACH,
         config=KEEPS_LITTLE,
@@ -47,15 +49,15 @@ def test_snapshot_basic() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("weather", [FAIR, UNRELIABLE], ids=["reliable", "unreliable"])
+@pytest.mark.parametrize("conditions", [FAIR, UNRELIABLE], ids=["reliable", "unreliable"])
 @pytest.mark.parametrize("crashes", [False, True], ids=["away", "crashed"])
-def test_snapshot_install(weather: Weather, *, crashes: bool) -> None:
+def test_snapshot_install(conditions: NetworkConditions, *, crashes: bool) -> None:
     """Install, InstallUnreliable, InstallCrash, InstallUnCrash: 30 rounds.
 
     In each round, one server falls so far behind that it needs a snapshot: a follower in two
     rounds, then the leader in one.
     """
-    lab = snapshotting_lab(weather=weather)
+    lab = snapshotting_lab(conditions=conditions)
     lab.one(on=3)
     for number in range(ROUNDS):
         leader = lab.leader()

@@ -19,7 +19,7 @@ class LossyBank(Bank):
         self.accounts[target] = self.accounts.get(target, 0) + amount
 
 
-class DreamingBank(Bank):
+class NondeterministicBank(Bank):
     """Pays interest that differs between the replicas."""
 
     def deposit(self, account: str, amount: int) -> int:
@@ -39,7 +39,7 @@ async def typing_error(bank: Any, random: random_module.Random) -> None:
     raise KeyError(random.choice("ab"))
 
 
-def never_content(bank: Bank) -> bool:
+def always_false(bank: Bank) -> bool:
     """Return False as soon as an account exists."""
     return not bank.accounts
 

@@ -138,7 +138,7 @@ def try_a_failed_sync_again(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(segment, "sync", broken)
 
 
-class _Whatever:
+class _AnyChecksum:
     """A checksum that compares equal to every other."""
 
     def __eq__(self, other: object) -> bool:
@@ -153,7 +153,7 @@ class _Whatever:
 @under("process")
 def take_a_torn_tail_for_whole(patch: pytest.MonkeyPatch) -> None:
     """Accept records from the disk without verifying their checksums."""
-    patch.setattr(recovery, "checksum", lambda *_args, **_kwargs: _Whatever())
+    patch.setattr(recovery, "checksum", lambda *_args, **_kwargs: _AnyChecksum())
 
 
 @under("disk")
@@ -188,7 +188,7 @@ def forget_the_hard_state_at_a_start(patch: pytest.MonkeyPatch) -> None:
 # Elections.
 
 
-def vote_for_whoever_asks(patch: pytest.MonkeyPatch) -> None:
+def vote_without_comparing_logs(patch: pytest.MonkeyPatch) -> None:
     """Trap 4: a voter must refuse a candidate whose log is less up to date (section 5.4.1)."""
     patch.setattr(RaftLog, "is_behind", lambda *_: True)
 
@@ -324,7 +324,7 @@ def commit_an_older_term_by_counting(patch: pytest.MonkeyPatch) -> None:
 
 
 @under("disk", load=200.0)
-def take_a_late_write_for_what_replaced_it(patch: pytest.MonkeyPatch) -> None:
+def count_an_overwritten_write_as_stored(patch: pytest.MonkeyPatch) -> None:
     """Trap 17: a write of entries that were overwritten since then marks the new ones as stored.
 
     Whole clusters show it in fewer than one of 150 runs, so only the simulation of the cores uses
@@ -369,7 +369,7 @@ def commit_with_one_follower_short(patch: pytest.MonkeyPatch) -> None:
 
 
 @under("network")
-def take_what_was_sent_for_what_arrived(patch: pytest.MonkeyPatch) -> None:
+def count_sent_entries_as_replicated(patch: pytest.MonkeyPatch) -> None:
     """Set the match index to the last entry sent: a lost message then loses a committed entry."""
     sent = Progress.sent
 
@@ -470,7 +470,7 @@ BREAKERS: tuple[Breaker, ...] = (
     take_a_torn_tail_for_whole,
     take_damage_for_a_torn_tail,
     forget_the_hard_state_at_a_start,
-    vote_for_whoever_asks,
+    vote_without_comparing_logs,
     vote_twice_in_a_term,
     win_with_a_minority,
     lead_on_without_a_quorum,
@@ -482,7 +482,7 @@ BREAKERS: tuple[Breaker, ...] = (
     go_on_leading_after_a_later_term,
     commit_an_older_term_by_counting,
     commit_with_one_follower_short,
-    take_what_was_sent_for_what_arrived,
+    count_sent_entries_as_replicated,
     read_without_asking_the_others,
     run_a_repeated_command_again,
     answer_when_it_is_appended,

@@ -26,7 +26,7 @@ from tests.tools.core_sim.change_breakers import (
 )
 
 
-def do_not_tell_who_was_removed(patch: pytest.MonkeyPatch) -> None:
+def do_not_notify_removed_nodes(patch: pytest.MonkeyPatch) -> None:
     """The removed node keeps requesting votes, because no node sends it the log any more."""
     patch.setattr(core, "inform_removed", lambda *_: None)
     patch.setattr(core, "forget_departed", _forget_at_once)
@@ -37,7 +37,7 @@ def _forget_at_once(_state: RaftState, leader: Leader) -> None:
         del leader.departing[node_id], leader.progress[node_id]
 
 
-def let_followers_keep_a_removed_node_s_question(patch: pytest.MonkeyPatch) -> None:
+def do_not_forward_requests_of_removed_nodes(patch: pytest.MonkeyPatch) -> None:
     """Followers must answer too, because a removed node may not know the leader."""
     inform = membership.inform_removed
 
@@ -59,12 +59,12 @@ def go_on_after_the_own_removal(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Node, "_configuration_changed", broken)
 
 
-def keep_to_oneself_where_one_is(patch: pytest.MonkeyPatch) -> None:
+def do_not_announce_addresses(patch: pytest.MonkeyPatch) -> None:
     """A node that is far behind has no address of a leader that joined in the meantime."""
     patch.setattr(PeerConnections, "reach_announced", lambda *_: False)
 
 
-def leave_a_joint_phase_to_who_began_it(patch: pytest.MonkeyPatch) -> None:
+def do_not_finish_an_inherited_joint_phase(patch: pytest.MonkeyPatch) -> None:
     """Section 6: any leader that commits the joint configuration ends the joint phase."""
     pursue = membership.continue_change
 
@@ -103,10 +103,10 @@ MEMBER_BREAKERS: tuple[Callable[[pytest.MonkeyPatch], None], ...] = (
     let_learners_elect,
     go_by_members_that_were_taken_back,
     end_the_joint_phase_before_it_is_committed,
-    leave_a_joint_phase_to_who_began_it,
+    do_not_finish_an_inherited_joint_phase,
     keep_the_members_of_before_the_snapshot,
-    do_not_tell_who_was_removed,
-    let_followers_keep_a_removed_node_s_question,
+    do_not_notify_removed_nodes,
+    do_not_forward_requests_of_removed_nodes,
     go_on_after_the_own_removal,
-    keep_to_oneself_where_one_is,
+    do_not_announce_addresses,
 )

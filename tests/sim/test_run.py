@@ -58,7 +58,7 @@ def test_a_cluster_without_faults_loses_nothing() -> None:
     assert (0, 1, {}) == (result.outcomes["unknown"], result.elections, result.faults)
 
 
-class Crowded(BuiltinWorkload):
+class ConcurrencyRecorder(BuiltinWorkload):
     """Records the maximum number of concurrent client steps."""
 
     most = 0
@@ -70,7 +70,7 @@ class Crowded(BuiltinWorkload):
     @override
     async def step(self, client: Client) -> None:
         self._under_way += 1
-        Crowded.most = max(Crowded.most, self._under_way)
+        ConcurrencyRecorder.most = max(ConcurrencyRecorder.most, self._under_way)
         try:
             await super().step(client)
         finally:
@@ -80,11 +80,11 @@ class Crowded(BuiltinWorkload):
 @pytest.mark.slow
 @pytest.mark.parametrize(("burst", "most"), [(0, 1), (1, 1), (7, 7)])
 def test_a_client_makes_the_configured_number_of_concurrent_calls(burst: int, most: int) -> None:
-    Crowded.most = 0
+    ConcurrencyRecorder.most = 0
     options = SimulationOptions(seconds=2.0, profile="calm", clients=1, burst=burst)
-    result = simulate(1, options, workload=Crowded)
+    result = simulate(1, options, workload=ConcurrencyRecorder)
 
-    assert most == Crowded.most
+    assert most == ConcurrencyRecorder.most
     assert 60 <= sum(result.outcomes.values()) <= 200
 
 
@@ -92,9 +92,13 @@ def test_a_client_makes_the_configured_number_of_concurrent_calls(burst: int, mo
 def test_some_runs_with_faults_use_concurrent_calls() -> None:
     found = set()
     for seed in range(12):
-        Crowded.most = 0
-        simulate(seed, SimulationOptions(seconds=0.5, clients=1, changes="no"), workload=Crowded)
-        found.add(Crowded.most)
+        ConcurrencyRecorder.most = 0
+        simulate(
+            seed,
+            SimulationOptions(seconds=0.5, clients=1, changes="no"),
+            workload=ConcurrencyRecorder,
+        )
+        found.add(ConcurrencyRecorder.most)
 
     assert {1, 3} < found
 
@@ -109,7 +113,7 @@ def test_a_run_executes_only_the_selected_steps() -> None:
     assert whole.digest != part.digest
 
 
-class Pessimist(BuiltinWorkload):
+class FailsAtEnd(BuiltinWorkload):
     """A workload whose final check always fails."""
 
     async def check_end(self, judge: Client, world: World) -> None:
@@ -120,7 +124,7 @@ def test_a_failure_names_the_property_and_the_command_that_repeats_the_run() -> 
     options = SimulationOptions(profile="calm", seconds=1.0, nodes=5)
 
     with pytest.raises(SimulationFailed) as caught:
-        simulate(17, options, workload=Pessimist)
+        simulate(17, options, workload=FailsAtEnd)
 
     assert "pessimism" == caught.value.violated_property
     assert "repeat it: liferaft sim --seed 17 --nodes 5 --seconds 1 --profile calm" in str(

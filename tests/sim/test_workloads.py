@@ -66,15 +66,15 @@ def test_a_class_that_breaks_its_invariant_is_found() -> None:
 
 
 def test_a_class_that_is_not_deterministic_is_found_by_comparing_the_replicas() -> None:
-    failure = first_failure(options(f"{BANKS}:DreamingBank", profile="calm", invariant=""))
+    failure = first_failure(options(f"{BANKS}:NondeterministicBank", profile="calm", invariant=""))
 
     assert "equal replicas" == failure.violated_property
 
 
 def test_an_invariant_may_return_false_instead_of_raising() -> None:
-    failure = first_failure(options(invariant=f"{BANKS}:never_content", profile="calm"))
+    failure = first_failure(options(invariant=f"{BANKS}:always_false", profile="calm"))
 
-    assert "never_content" == failure.violated_property
+    assert "always_false" == failure.violated_property
     assert "is false on n" in failure.violation
 
 

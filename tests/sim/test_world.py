@@ -63,7 +63,7 @@ def test_a_majority_of_disks_stays_undamaged() -> None:
 
         assert [one, other] == world.damage.damaged
         assert not world.damage.can_damage(third), "of five only two may be"
-        world.damage.mend(one)
+        world.damage.repair(one)
         assert world.damage.can_damage(third)
 
     run_scenario(scenario, nodes=5)
@@ -74,8 +74,8 @@ def test_damage_is_undone_in_reverse_order() -> None:
         undone: list[int] = []
         world.damage.add(leader, lambda: undone.append(1))
         world.damage.add(leader, lambda: undone.append(2), lambda: undone.append(3))
-        world.damage.mend(leader)
-        world.damage.mend(leader)
+        world.damage.repair(leader)
+        world.damage.repair(leader)
 
         assert [3, 2, 1] == undone
 
@@ -87,9 +87,9 @@ def test_a_follower_may_lose_its_data_if_the_other_nodes_have_all_entries() -> N
         one, other = followers(world, leader)
         await _all_stored(world)
 
-        assert not world.damage.can_forget(leader)
-        assert world.damage.can_forget(one)
-        assert world.damage.can_forget(other), "who forgot before has it all again"
+        assert not world.damage.can_lose_data(leader)
+        assert world.damage.can_lose_data(one)
+        assert world.damage.can_lose_data(other), "who forgot before has it all again"
 
     run_scenario(scenario)
 
@@ -99,11 +99,11 @@ def test_no_node_may_lose_its_data_while_another_is_down_or_damaged() -> None:
         one, other = followers(world, leader)
         await _all_stored(world)
         world.damage.add(other, lambda: None)
-        assert not world.damage.can_forget(one)
-        world.damage.mend(other)
+        assert not world.damage.can_lose_data(one)
+        world.damage.repair(other)
         world.crash(other)
 
-        assert not world.damage.can_forget(one)
+        assert not world.damage.can_lose_data(one)
 
     run_scenario(scenario)
 

@@ -23,7 +23,7 @@ def _let_count(patch: pytest.MonkeyPatch, choose: Callable[[Iterable[int]], int]
     patch.setattr(MemberTable, "_target", broken)
 
 
-def count_the_level_of_those_that_were_heard(patch: pytest.MonkeyPatch) -> None:
+def ignore_the_levels_of_absent_members(patch: pytest.MonkeyPatch) -> None:
     """A member that is away may run an older program."""
     _let_count(patch, min)
 
@@ -35,6 +35,6 @@ def let_the_newest_level_count(patch: pytest.MonkeyPatch) -> None:
 
 
 UPGRADE_BREAKERS: tuple[Breaker, ...] = (
-    count_the_level_of_those_that_were_heard,
+    ignore_the_levels_of_absent_members,
     let_the_newest_level_count,
 )

@@ -11,7 +11,7 @@ from liferaft.errors import ConfigurationError, InvariantViolated, NoLeader
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
-from tests.sim.banks import DreamingBank
+from tests.sim.banks import NondeterministicBank
 
 
 class AsyncBank(Protocol):
@@ -129,8 +129,8 @@ def test_a_cluster_can_serve_several_objects(
 
 
 def test_different_replicas_are_reported(simulated_cluster: SimulatedClusterFactory) -> None:
-    cluster = simulated_cluster(DreamingBank)
-    cluster.run(cluster.stub(DreamingBank).deposit("alice", 1))
+    cluster = simulated_cluster(NondeterministicBank)
+    cluster.run(cluster.stub(NondeterministicBank).deposit("alice", 1))
 
     with pytest.raises(InvariantViolated, match="equal replicas"):
         cluster.run(cluster.wait_equal)

@@ -131,7 +131,7 @@ async def test_the_certificate_must_contain_the_host_name(files: Files) -> None:
 async def test_an_expired_certificate_is_refused(
     files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(certificates, "CLOCKS_APART", dt.timedelta(days=31))
+    monkeypatch.setattr(certificates, "CLOCK_SKEW", dt.timedelta(days=31))
     make = certificates._certificate
     monkeypatch.setattr(
         certificates, "_certificate", lambda *parts, days: make(*parts, days=days - 31)

@@ -185,7 +185,7 @@ def _print_json(found: object) -> None:
 
 
 def _print_measurements(title: str, results: Sequence[Measurement], *, json: bool) -> int:
-    """Print the results, and return the exit status: negative if calls failed."""
+    """Print the results, and return the exit status, which is not 0 if calls failed."""
     if json:
         _print_json(results)
     else:
@@ -215,7 +215,7 @@ def _table(title: str, results: Sequence[Measurement]) -> Table:
 def _overload_table(found: Overload) -> Table:
     table = Table(title=f"Overload, {found.size_bytes:,} bytes")
     table.add_column("")
-    # "CPU" is the load generator's own.
+    # "CPU" is the CPU use of the load generator.
     for heading in (
         "offered/s",
         "in time/s",

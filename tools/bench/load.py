@@ -173,7 +173,7 @@ class _Load:
     def __init__(self, call: Callable[[int], Awaitable[object]]) -> None:
         self._call = call
         self._number = 0
-        self._under_way: set[asyncio.Task[None]] = set()
+        self._in_flight: set[asyncio.Task[None]] = set()
         self._answered: list[float] = []
         self._refused: list[float] = []
         self._lateness: list[float] = []
@@ -193,16 +193,16 @@ class _Load:
 
     async def wait_ended(self) -> None:
         """Wait until no call is in flight."""
-        while self._under_way:
-            await asyncio.wait(self._under_way)
+        while self._in_flight:
+            await asyncio.wait(self._in_flight)
 
     def _begin(self, due: float, *, is_counted: bool) -> None:
         self._number += 1
         if is_counted:
             self._lateness.append(time.perf_counter() - due)
         task = asyncio.ensure_future(self._one(self._number, due, is_counted=is_counted))
-        self._under_way.add(task)
-        task.add_done_callback(self._under_way.discard)
+        self._in_flight.add(task)
+        task.add_done_callback(self._in_flight.discard)
 
     async def _one(self, number: int, due: float, *, is_counted: bool) -> None:
         try:

@@ -68,7 +68,7 @@ IN_FLIGHT: Final = 256
 SATURATED: Final = 0.85
 """A load saturates the cluster if it reaches this share of the highest goodput.
 
-The rest is noise.
+Smaller differences are measurement noise.
 """
 
 KEPT_MIN: Final = 0.8
@@ -120,7 +120,7 @@ async def bench_overload(*, rounds: int, seconds: float, size_bytes: int) -> Ove
     objects = ["tools.bench.overload:Work"]
     async with LocalCluster(NODES, objects=objects) as cluster:
         await cluster.wait_leader()
-        with _parted_cores([cluster.pid(node) for node in cluster.nodes]) as is_pinned:
+        with _separate_cores([cluster.pid(node) for node in cluster.nodes]) as is_pinned:
             async with _clients(cluster.address, size_bytes) as clients:
                 rising = [each async for each in _rising(clients, seconds)]
                 saturating = _saturating(rising)
@@ -132,7 +132,7 @@ async def bench_overload(*, rounds: int, seconds: float, size_bytes: int) -> Ove
 
 async def _rising(clients: "_Clients", seconds: float) -> AsyncIterator[Offered]:
     closed = await measure(
-        "", clients.put_patiently, in_flight=IN_FLIGHT, seconds=seconds, size_bytes=0
+        "", clients.put_with_backoff, in_flight=IN_FLIGHT, seconds=seconds, size_bytes=0
     )
     for share in RISING:
         await asyncio.sleep(SETTLE)
@@ -174,7 +174,7 @@ class _Clients:
         """Write a value."""
         await self._stores[number % len(self._stores)].add(self._value)
 
-    async def put_patiently(self, number: int) -> None:
+    async def put_with_backoff(self, number: int) -> None:
         """Write a value, and wait after an `Overloaded` error as a closed-loop client should."""
         try:
             await self.put(number)
@@ -196,7 +196,7 @@ async def _clients(address: str, size_bytes: int) -> AsyncIterator[_Clients]:
 
 
 @contextmanager
-def _parted_cores(pids: list[int]) -> Iterator[bool]:
+def _separate_cores(pids: list[int]) -> Iterator[bool]:
     """Run the nodes on one core and this process on the others; yield whether this was possible."""
     cores = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_setaffinity") else []
     if len(cores) < 2:

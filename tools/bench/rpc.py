@@ -26,48 +26,48 @@ import msgspec
 from liferaft.api import aclose, aconnect
 from tools.bench import rpc_clients
 from tools.bench.load import Measurement
-from tools.bench.rpc_clients import Caller, Load
+from tools.bench.rpc_clients import Client, Load
 from tools.bench.rpc_service import HOST, Orders
 from tools.memory import resident_bytes
 
 ROUNDS = 5
-"""An odd number, so that the median is one of the measured rounds."""
+"""The number of rounds is odd, so that the median is one of the measured rounds."""
 IDLE_CONNECTIONS: Final = 1_000
 RPYC_THREADS_MAX: Final = 64
 """With more threads, a call by reference takes longer than a round."""
 
 
-class Contender(msgspec.Struct, frozen=True):
+class Library(msgspec.Struct, frozen=True):
     """A measured library: its package, the kind of its server, and the client function."""
 
     package: str
-    host: str
-    caller: Caller
+    server_process: str
+    client: Client
     in_flight_max: int = 1_000_000
 
 
-CONTENDERS: Final = (
-    Contender("liferaft", "ours", rpc_clients.liferaft),
-    Contender("liferaft", "ours", rpc_clients.liferaft_blocking, 1),
-    Contender("liferaft", "raw", rpc_clients.raw),
-    Contender("Pyro5", "pyro", rpc_clients.pyro, 1),
-    Contender("rpyc", "rpyc", rpc_clients.rpyc, RPYC_THREADS_MAX),
-    Contender("rpyc", "rpyc", rpc_clients.rpyc_tuples),
-    Contender("grpc", "grpc", rpc_clients.grpc),
-    Contender("grpc", "grpc_aio", rpc_clients.grpc_aio),
+LIBRARIES: Final = (
+    Library("liferaft", "ours", rpc_clients.liferaft),
+    Library("liferaft", "ours", rpc_clients.liferaft_blocking, 1),
+    Library("liferaft", "raw", rpc_clients.raw),
+    Library("Pyro5", "pyro", rpc_clients.pyro, 1),
+    Library("rpyc", "rpyc", rpc_clients.rpyc, RPYC_THREADS_MAX),
+    Library("rpyc", "rpyc", rpc_clients.rpyc_tuples),
+    Library("grpc", "grpc", rpc_clients.grpc),
+    Library("grpc", "grpc_aio", rpc_clients.grpc_aio),
 )
 
 
 def missing_packages() -> list[str]:
     """Return the packages of other libraries that are not installed. They are not measured."""
-    packages = dict.fromkeys(contender.package for contender in CONTENDERS)
+    packages = dict.fromkeys(library.package for library in LIBRARIES)
     return [each for each in packages if importlib.util.find_spec(each) is None]
 
 
 @contextmanager
-def host(kind: str) -> Iterator[tuple[int, int]]:
+def server_process(kind: str) -> Iterator[tuple[int, int]]:
     """Start a server of this kind in a separate process, and yield its port and process id."""
-    process = subprocess.Popen(  # noqa: S603 - this very interpreter, on loopback
+    process = subprocess.Popen(  # noqa: S603 - the current interpreter, on loopback
         [sys.executable, "-m", "tools.bench.rpc_servers", kind],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -115,24 +115,24 @@ async def bench_rpc(
             load = Load(lanes, seconds / ROUNDS, size_bytes)
             taking_part = [
                 each
-                for each in CONTENDERS
+                for each in LIBRARIES
                 if each.package not in missing and lanes <= each.in_flight_max
             ]
             with ExitStack() as stack:
                 if is_pinned and lanes == 1:
                     stack.enter_context(one_core())
-                kinds = dict.fromkeys(each.host for each in taking_part)
-                ports = {kind: stack.enter_context(host(kind))[0] for kind in kinds}
+                kinds = dict.fromkeys(each.server_process for each in taking_part)
+                ports = {kind: stack.enter_context(server_process(kind))[0] for kind in kinds}
                 results += await _in_turns(taking_part, ports, load)
     return results
 
 
 async def _in_turns(
-    contenders: Sequence[Contender], ports: dict[str, int], load: Load
+    libraries: Sequence[Library], ports: dict[str, int], load: Load
 ) -> list[Measurement]:
     """Return the median of `ROUNDS` rounds for each library."""
     rounds = [
-        [await contender.caller(ports[contender.host], load) for contender in contenders]
+        [await library.client(ports[library.server_process], load) for library in libraries]
         for _ in range(ROUNDS)
     ]
     return [
@@ -153,7 +153,7 @@ class Idle(msgspec.Struct, frozen=True):
 async def bench_idle(*, connections: int = IDLE_CONNECTIONS, seconds: float) -> Idle:
     """Measure one busy connection without and with many idle connections."""
     load = Load(64, seconds, 200)
-    with host("ours") as (port, pid):
+    with server_process("ours") as (port, pid):
         without = await rpc_clients.liferaft(port, load)
         before = resident_bytes(pid)
         stubs = [await aconnect(Orders, f"{HOST}:{port}") for _ in range(connections)]
@@ -184,14 +184,17 @@ def write_report(
 
 
 _INTRODUCTION: Final = """\
-A call carries typed arguments and brings a dataclass back, both of the size given; sessions,
-deadlines and at-most-once are on, as they are by default. The bare echo is uvloop and msgspec with
-a length before each message. gRPC's messages are encoded by msgspec, too; Pyro5 was told how the
-dataclass becomes a dictionary and back. RPyC gives a dataclass by reference: each field that is
-read is one more call, which blocks, so its calls in flight are those of as many threads on one
-connection; "tuples" are what it passes by value, made a dataclass by hand where they arrive. With
-one call in flight both ends are held on one core. Figures of one run compare with each other, and
-with nothing else.
+Each call sends typed arguments and returns a dataclass, both of the given size.
+
+- liferaft uses its defaults: sessions, deadlines and at-most-once delivery.
+- The bare echo uses uvloop and length-prefixed msgspec messages.
+- gRPC also encodes its messages with msgspec.
+- Pyro5 converts the dataclass to a dictionary and back.
+- RPyC returns the dataclass by reference. Reading a field is another blocking call, so each call in
+  flight has a thread. In "tuples", it returns a tuple by value, which the client converts.
+
+With one call in flight, client and server are pinned to one core. Results are comparable only
+within one run.
 
 ![calls a second](benchmarks.svg)
 """
@@ -201,7 +204,7 @@ def _page(results: Sequence[Measurement], idle: Idle, command: str) -> str:
     versions = ", ".join(f"{name} {_version(name)}" for name in PACKAGES if _version(name))
     where = f"Python {platform.python_version()}, {os.cpu_count()} cores, {versions}"
     parts = [
-        "# Remote calls, beside others'",
+        "# RPC benchmark",
         f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {where}.",
         _INTRODUCTION.rstrip(),
     ]
@@ -215,9 +218,9 @@ def _page(results: Sequence[Measurement], idle: Idle, command: str) -> str:
 def _about(idle: Idle) -> str:
     change = idle.calls_per_second_with / idle.calls_per_second_without - 1
     return (
-        f"Each takes {idle.bytes_each / 1000:.1f} KB of the host's memory. A busy connection with\n"
+        f"Each takes {idle.bytes_each / 1000:.1f} KB of server memory. A busy connection with\n"
         f"64 calls in flight made {idle.calls_per_second_without:,.0f} calls a second without\n"
-        f"them and {idle.calls_per_second_with:,.0f} beside them ({change:+.0%})."
+        f"them and {idle.calls_per_second_with:,.0f} with them ({change:+.0%})."
     )
 
 

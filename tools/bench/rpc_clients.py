@@ -44,7 +44,7 @@ class Load(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
-Caller = Callable[[int, Load], Awaitable[Measurement]]
+Client = Callable[[int, Load], Awaitable[Measurement]]
 """Measures a client; takes the server's port and the load."""
 
 
@@ -77,19 +77,19 @@ async def liferaft_blocking(port: int, load: Load) -> Measurement:
 async def raw(port: int, load: Load) -> Measurement:
     """Measure msgspec messages over a plain asyncio protocol."""
     loop = asyncio.get_running_loop()
-    _, caller = await loop.create_connection(_RawCaller, HOST, port)
+    _, client = await loop.create_connection(_RawClient, HOST, port)
     note = note_for(load.size_bytes)
     try:
         return await _awaited(
             "bare echo",
             load,
-            lambda number: caller.call(Order(number, "somebody", note, AMOUNTS)),
+            lambda number: client.call(Order(number, "somebody", note, AMOUNTS)),
         )
     finally:
-        caller.close()
+        client.close()
 
 
-class _RawCaller(asyncio.Protocol):
+class _RawClient(asyncio.Protocol):
     """Matches answers with calls by their order, because the echo server has no request ids."""
 
     def __init__(self) -> None:
@@ -249,7 +249,7 @@ async def _grpc_aio(port: int, load: Load) -> Measurement:
 def _check(name: str, result: object) -> None:
     """Raise `TypeError` unless the first call of a library returned a receipt."""
     if type(result) is not Receipt:
-        raise TypeError(f"{name} brought a {type(result).__name__} instead of a receipt")
+        raise TypeError(f"{name} returned a {type(result).__name__} instead of a receipt")
 
 
 async def _awaited(name: str, load: Load, call: Callable[[int], Awaitable[object]]) -> Measurement:

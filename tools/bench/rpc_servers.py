@@ -29,13 +29,13 @@ decode_order = msgspec.msgpack.Decoder(Order).decode
 decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
 
 
-def serve_rpyc(tell: Callable[[int], None]) -> None:
+def serve_rpyc(print_port: Callable[[int], None]) -> None:
     """Serve orders with RPyC, which returns the dataclass by reference or a tuple by value."""
     import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - installed for benchmarks only
     from rpyc.utils.server import ThreadedServer  # type: ignore[import-untyped] # noqa: PLC0415
 
     class Service(rpyc.Service):  # type: ignore[misc] # rpyc has no types
-        """The method in two variants."""
+        """Serves `place` by reference and by value."""
 
         def exposed_place(
             self, number: int, customer: str, note: str, amounts: tuple[int, ...]
@@ -55,27 +55,27 @@ def serve_rpyc(tell: Callable[[int], None]) -> None:
     server = ThreadedServer(Service, hostname=HOST, port=0, protocol_config=settings)
     # RPyC only listens after `start`, but the client connects as soon as it knows the port.
     server.listener.listen(server.backlog)
-    tell(server.port)
+    print_port(server.port)
     threading.Thread(target=server.start, daemon=True).start()
     sys.stdin.read()
 
 
-def serve_pyro(tell: Callable[[int], None]) -> None:
+def serve_pyro(print_port: Callable[[int], None]) -> None:
     """Serve orders with Pyro5 and its default serializer (serpent)."""
     import Pyro5.api  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
     @Pyro5.api.expose
     class Orders:
-        """The method."""
+        """The Pyro5 service."""
 
         def place(self, number: int, customer: str, note: str, amounts: list[int]) -> Receipt:
             """Place an order."""
             return Receipt(number, customer, note, amounts)
 
     register_with_pyro()
-    daemon = Pyro5.api.Daemon(host=HOST)
+    daemon = Pyro5.api.Daemon(server_process=HOST)
     daemon.register(Orders(), PYRO_OBJECT)
-    tell(daemon.sock.getsockname()[1])
+    print_port(daemon.sock.getsockname()[1])
     threading.Thread(target=daemon.requestLoop, daemon=True).start()
     sys.stdin.read()
 
@@ -94,7 +94,7 @@ def register_with_pyro() -> None:
     Pyro5.api.register_dict_to_class(Receipt.__name__, as_receipt)
 
 
-def serve_grpc(tell: Callable[[int], None]) -> None:
+def serve_grpc(print_port: Callable[[int], None]) -> None:
     """Serve orders with grpcio in threads."""
     import grpc  # type: ignore[import-untyped] # noqa: PLC0415 - as above
 
@@ -105,12 +105,12 @@ def serve_grpc(tell: Callable[[int], None]) -> None:
     server.add_generic_rpc_handlers((_handlers(grpc, place),))
     port = server.add_insecure_port(f"{HOST}:0")
     server.start()
-    tell(port)
+    print_port(port)
     sys.stdin.read()
     server.stop(None)
 
 
-async def serve_grpc_aio(tell: Callable[[int], None], until_ended: Any) -> None:
+async def serve_grpc_aio(print_port: Callable[[int], None], until_ended: Any) -> None:
     """Serve orders with grpc.aio."""
     import grpc  # noqa: PLC0415 - as above
 
@@ -121,7 +121,7 @@ async def serve_grpc_aio(tell: Callable[[int], None], until_ended: Any) -> None:
     server.add_generic_rpc_handlers((_handlers(grpc, place),))
     port = server.add_insecure_port(f"{HOST}:0")
     await server.start()
-    tell(port)
+    print_port(port)
     await until_ended()
     await server.stop(None)
 
@@ -167,28 +167,30 @@ class RawEcho(asyncio.Protocol):
 UntilEnded = Callable[[], Awaitable[None]]
 
 
-async def _serve_ours(until_ended: UntilEnded) -> None:
-    from liferaft.api import aserve  # noqa: PLC0415 - each host loads only what it measures
+async def _serve_liferaft(until_ended: UntilEnded) -> None:
+    from liferaft.api import aserve  # noqa: PLC0415 - each server loads only what it measures
     from liferaft.rpc.server.server import Limits  # noqa: PLC0415 - likewise
 
     limits = Limits(connections_max=5_000)
-    async with await aserve(OrderBook(), Orders, f"{HOST}:0", name="Orders", limits=limits) as host:
-        _tell(int(str(host.address).rpartition(":")[2]))
+    async with await aserve(
+        OrderBook(), Orders, f"{HOST}:0", name="Orders", limits=limits
+    ) as server_process:
+        _print_port(int(str(server_process.address).rpartition(":")[2]))
         await until_ended()
 
 
 async def _serve_raw(until_ended: UntilEnded) -> None:
     server = await asyncio.get_running_loop().create_server(RawEcho, HOST, 0)
-    _tell(server.sockets[0].getsockname()[1])
+    _print_port(server.sockets[0].getsockname()[1])
     await until_ended()
     server.close()
 
 
 async def _serve_grpc_aio(until_ended: UntilEnded) -> None:
-    await serve_grpc_aio(_tell, until_ended)
+    await serve_grpc_aio(_print_port, until_ended)
 
 
-def _tell(port: int) -> None:
+def _print_port(port: int) -> None:
     print(port, flush=True)
 
 
@@ -207,7 +209,7 @@ async def _until_stdin_ends(serve: Callable[[UntilEnded], Awaitable[None]]) -> N
     await serve(until_ended)
 
 
-_AWAITED: Final = {"ours": _serve_ours, "raw": _serve_raw, "grpc_aio": _serve_grpc_aio}
+_AWAITED: Final = {"ours": _serve_liferaft, "raw": _serve_raw, "grpc_aio": _serve_grpc_aio}
 _BLOCKING: Final = {
     "rpyc": serve_rpyc,
     "pyro": serve_pyro,
@@ -219,7 +221,7 @@ def main() -> None:
     """Run one kind of server."""
     kind = sys.argv[1]
     if kind in _BLOCKING:
-        _BLOCKING[kind](_tell)
+        _BLOCKING[kind](_print_port)
         return
     # grpc.aio does not support uvloop.
     factory = asyncio.new_event_loop if kind == "grpc_aio" else new_event_loop

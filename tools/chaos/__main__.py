@@ -20,9 +20,9 @@ from tools.chaos.faults.schedule import chosen, skipped
 from tools.chaos.loop_disk import enter_private_mounts
 from tools.chaos.options import ChaosOptions, checked
 from tools.chaos.power import PowerCuts, PowerOptions
-from tools.chaos.progress import LiveNarrator, Narrator, PlainNarrator, SilentNarrator
+from tools.chaos.progress import LiveProgress, PlainProgress, Progress, SilentProgress
 from tools.chaos.report import Report, doubts_of, sentences
-from tools.chaos.requirements import Need, lacking
+from tools.chaos.requirements import Requirement, missing_requirements
 from tools.chaos.run import run_rounds
 from tools.chaos.soak import Soak
 from tools.chaos.sweep import Sweep, SweepOptions, calls_of
@@ -32,7 +32,7 @@ _DEFAULTS: Final = ChaosOptions()
 _SWEEP: Final = SweepOptions(calls=())
 
 
-class _Orders(msgspec.Struct, frozen=True):
+class _Arguments(msgspec.Struct, frozen=True):
     """The parsed command line. Without `sweep`, `cuts` and `is_soak` it asks for rounds."""
 
     options: ChaosOptions
@@ -117,7 +117,7 @@ def chaos(
         seed=seed,
         faults=_names(faults),
     )
-    orders = _Orders(
+    orders = _Arguments(
         options=checked(options),
         has_seconds=seconds is not None,
         sweep=_names(sweep),
@@ -140,7 +140,7 @@ def _names(text: str) -> tuple[str, ...]:
     return tuple(filter(None, (part.strip() for part in text.split(","))))
 
 
-def _check(orders: _Orders) -> None:
+def _check(orders: _Arguments) -> None:
     """Raise `ConfigurationError` if options conflict or this machine lacks something."""
     faults = chosen(orders.options.faults)
     calls_of(orders.sweep)
@@ -159,21 +159,21 @@ def _check(orders: _Orders) -> None:
         raise ConfigurationError(
             f"this machine can inject none of these faults: {'; '.join(reasons.values())}"
         )
-    needs = [Need.STRACE] if orders.sweep else []
-    needs += [Need.LOOP] if orders.cuts or orders.has_power_cuts else []
-    if reason := lacking(needs):
+    needs = [Requirement.STRACE] if orders.sweep else []
+    needs += [Requirement.LOOP] if orders.cuts or orders.has_power_cuts else []
+    if reason := missing_requirements(needs):
         raise ConfigurationError(f"{given[0]} does not work on this machine: {reason}")
 
 
-async def _run(orders: _Orders, directory: Path | None, *, is_json: bool) -> int:
+async def _run(orders: _Arguments, directory: Path | None, *, is_json: bool) -> int:
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     place = directory or Path(tempfile.mkdtemp(prefix="liferaft-chaos-"))
     is_kept = directory is not None
     try:
-        with contextlib.closing(_narrator(is_json=is_json)) as narrator:
-            report = await _carry_out(orders, place, narrator, is_kept=is_kept)
+        with contextlib.closing(_progress(is_json=is_json)) as progress:
+            report = await _execute(orders, place, progress, is_kept=is_kept)
         _print(report, is_json=is_json)
         if not report.is_ok or doubts_of(report):
             is_kept = True
@@ -189,13 +189,13 @@ async def _run(orders: _Orders, directory: Path | None, *, is_json: bool) -> int
     return ExitStatus.UNDECIDED if doubts_of(report) else ExitStatus.OK
 
 
-def _carry_out(
-    orders: _Orders, place: Path, narrator: Narrator, *, is_kept: bool
+def _execute(
+    orders: _Arguments, place: Path, progress: Progress, *, is_kept: bool
 ) -> Awaitable[Report]:
     options = orders.options
     seconds = options.seconds if orders.has_seconds else 0.0
     if orders.is_soak:
-        return Soak(options, place, narrator).run()
+        return Soak(options, place, progress).run()
     if orders.sweep:
         swept = SweepOptions(
             calls=calls_of(orders.sweep),
@@ -205,13 +205,13 @@ def _carry_out(
             seed=options.seed,
             seconds=seconds,
         )
-        return Sweep(swept, place, narrator.tell).run()
+        return Sweep(swept, place, progress.log).run()
     if orders.cuts:
         cuts = PowerOptions(
             cuts=orders.cuts, all_nodes=orders.all_nodes, seed=options.seed, seconds=seconds
         )
-        return PowerCuts(cuts, place, narrator.tell).run()
-    return run_rounds(options, place, narrator, is_kept=is_kept)
+        return PowerCuts(cuts, place, progress.log).run()
+    return run_rounds(options, place, progress, is_kept=is_kept)
 
 
 def _print(report: Report, *, is_json: bool) -> None:
@@ -221,12 +221,12 @@ def _print(report: Report, *, is_json: bool) -> None:
         print("\n".join(sentences(report)), flush=True)
 
 
-def _narrator(*, is_json: bool) -> Narrator:
+def _progress(*, is_json: bool) -> Progress:
     if is_json:
-        return SilentNarrator()
+        return SilentProgress()
     if sys.stdout.isatty():
-        return LiveNarrator(Console(highlight=False))
-    return PlainNarrator(sys.stdout)
+        return LiveProgress(Console(highlight=False))
+    return PlainProgress(sys.stdout)
 
 
 APP: Final = App(

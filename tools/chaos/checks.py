@@ -15,7 +15,7 @@ import msgspec
 from liferaft.check.history import Operation
 from liferaft.check.linearizability import Outcome, check
 from liferaft.check.models import KeyValue
-from liferaft.ops.verification import PROBLEMS_MAX, NodeView, Witness, find_problems
+from liferaft.ops.verification import PROBLEMS_MAX, ClientResults, NodeView, find_problems
 from liferaft.raft.types import NodeId
 from tools.chaos.history import Call
 
@@ -23,25 +23,25 @@ WRITES = ("add", "put")
 
 CHECK_SECONDS: Final = 60.0
 CHECK_BYTES: Final = 1024**3
-"""Limits of the checker. If it reaches one, the result is a doubt, not a violation."""
+"""Limits of the checker. If it reaches one, the result is inconclusive, not a violation."""
 
 
-class Judgement(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """The violations and the checks that could not be decided, one sentence each."""
 
     problems: tuple[str, ...]
     doubts: tuple[str, ...] = ()
 
 
-def judge(
+def check_round(
     calls: Sequence[Call],
     views: Sequence[NodeView],
     nodes: Sequence[NodeId],
     *,
     check_seconds: float = CHECK_SECONDS,
-) -> Judgement:
+) -> CheckResult:
     """Check the calls of a round against each other and against the final state of the nodes."""
-    problems = [*find_problems(witness_of(calls), views, nodes), *_order_problems(calls)]
+    problems = [*find_problems(client_results_of(calls), views, nodes), *_order_problems(calls)]
     doubts: list[str] = []
     operations = operations_of(calls)
     verdict = check(KeyValue(), operations, timeout=check_seconds, memory_bytes=CHECK_BYTES)
@@ -51,7 +51,7 @@ def judge(
         doubts.append(
             f"whether {len(operations)} reads and writes are linearizable: {verdict.reason}"
         )
-    return Judgement(tuple(problems[:PROBLEMS_MAX]), tuple(doubts))
+    return CheckResult(tuple(problems[:PROBLEMS_MAX]), tuple(doubts))
 
 
 def operations_of(calls: Sequence[Call]) -> list[Operation]:
@@ -71,7 +71,7 @@ def operations_of(calls: Sequence[Call]) -> list[Operation]:
     ]
 
 
-def witness_of(calls: Sequence[Call]) -> Witness:
+def client_results_of(calls: Sequence[Call]) -> ClientResults:
     """Return the acknowledged additions to the to-do list and those with an unknown outcome."""
     adds = [call for call in calls if call.function == "add"]
     added = {
@@ -80,7 +80,7 @@ def witness_of(calls: Sequence[Call]) -> Witness:
         if call.returned_at is not None and isinstance(call.result, int)
     }
     unknown = tuple(str(call.argument) for call in adds if call.returned_at is None)
-    return Witness(added=added, unknown=unknown, completed=())
+    return ClientResults(added=added, unknown=unknown, completed=())
 
 
 def _order_problems(calls: Sequence[Call]) -> Iterator[str]:
@@ -99,7 +99,7 @@ def _order_problems(calls: Sequence[Call]) -> Iterator[str]:
             position += 1
         if number < highest:
             yield (
-                f"{text!r} is item {number}, and was asked for after {highest_text!r}, which is "
+                f"{text!r} is item {number}, but was added after {highest_text!r}, which is "
                 f"item {highest}, had been acknowledged"
             )
 

@@ -149,7 +149,7 @@ def main() -> None:
     threading.Thread(target=watch_stdin, daemon=True).start()
     network = LeakyNetwork(SystemNetwork(), seed=options.seed, outgoing=options.leak)
     random = random_module.Random(options.seed)
-    stubs = _connect_patiently(options.address, network, told_to_stop)
+    stubs = _connect_with_retries(options.address, network, told_to_stop)
     if stubs is None:
         return
     store, todo = stubs
@@ -165,7 +165,7 @@ def main() -> None:
             liferaft.close(stub)
 
 
-def _connect_patiently(
+def _connect_with_retries(
     address: str, network: Network, stop: threading.Event
 ) -> tuple[KeyValueStore, Todo] | None:
     """Connect, and retry until it succeeds. Returns None if `stop` is set before."""

@@ -23,7 +23,7 @@ LEAK: Final = Leak(loss=0.02, delay_max=0.002, duplicate=0.02)
 """Permanent faults on each client's connections: lost answers and duplicated calls."""
 
 
-class Crew:
+class ClientPool:
     """The client processes.
 
     A killed client is replaced by one with a new number and history file.

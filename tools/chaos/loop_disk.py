@@ -38,8 +38,8 @@ _COMMIT_SECONDS: Final = 60
 The default of 5 s would leave less to lose in a cut.
 """
 
-COPY_ENDS_WITHIN: Final = 5.0
-"""Seconds in which a forked copy of a node notices that the node has ended, and exits."""
+CHILD_ENDS_WITHIN: Final = 5.0
+"""Seconds in which a forked child of a node notices that the node has ended, and exits."""
 
 _POLL_INTERVAL: Final = 0.05
 
@@ -109,13 +109,13 @@ class LoopDisk:
         _run("umount", str(self.mount_point))
         self._is_mounted = False
 
-    async def unmount_when_left(self) -> None:
+    async def unmount_when_unused(self) -> None:
         """Unmount the file system after its node has ended.
 
         A forked process that writes a snapshot may end later than the node. Raises `ToolFailed` if
-        a process still has a file open there after `COPY_ENDS_WITHIN`.
+        a process still has a file open there after `CHILD_ENDS_WITHIN`.
         """
-        for _ in range(round(COPY_ENDS_WITHIN / _POLL_INTERVAL)):
+        for _ in range(round(CHILD_ENDS_WITHIN / _POLL_INTERVAL)):
             with contextlib.suppress(ToolFailed):
                 self.unmount()
                 return
@@ -204,5 +204,5 @@ def _run(tool: str, *arguments: str) -> None:
         (found, *arguments), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
     if result.returncode != 0:
-        words = " ".join((result.stderr or result.stdout).split()) or "it said nothing"
+        words = " ".join((result.stderr or result.stdout).split()) or "no output"
         raise ToolFailed(f"{tool} ended with status {result.returncode}: {words}")

@@ -21,7 +21,7 @@ import msgspec
 from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
-from liferaft.ops.verification import NodeView, Witness, find_problems, inspect
+from liferaft.ops.verification import ClientResults, NodeView, find_problems, inspect
 from liferaft.raft.types import NodeId
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
 from tools.chaos.single_node import AsyncTodo
@@ -108,9 +108,9 @@ class Writers:
         async with asyncio.timeout(ANSWER_TIMEOUT):
             await self._is_reached.wait()
 
-    def witness(self) -> Witness:
+    def client_results(self) -> ClientResults:
         """Return the acknowledged and the unknown writes so far."""
-        return Witness(added=dict(self.added), unknown=tuple(self.unknown), completed=())
+        return ClientResults(added=dict(self.added), unknown=tuple(self.unknown), completed=())
 
 
 class PowerCuts:
@@ -123,14 +123,14 @@ class PowerCuts:
         self,
         options: PowerOptions,
         directory: Path,
-        tell: Callable[[float, str], None],
+        log: Callable[[float, str], None],
         *,
         hosted: str = TODO,
     ) -> None:
         self._options = options
         self._directory = directory
-        self._tell = tell
-        self._hosted = hosted
+        self._log = log
+        self._object_spec = hosted
         self._random = random_module.Random(options.seed)
         self._problems: list[str] = []
         self._cuts = self._acknowledged = self._unknown = self._torn = 0
@@ -167,7 +167,7 @@ class PowerCuts:
         """Run one cluster through its share of the cuts, and then compare its nodes."""
         cluster = LocalCluster(
             _CLUSTER_SIZE,
-            objects=[self._hosted],
+            objects=[self._object_spec],
             directory=place,
             segment_bytes=SEGMENT_BYTES,
             options=SNAPSHOTS,
@@ -228,13 +228,13 @@ class PowerCuts:
             self._cuts += 1
             self._note(await _check_list(writers, todo))
             if self._cuts % 10 == 0:
-                self._tell(self._elapsed(), f"{self._cuts} cuts, {len(self._problems)} problems")
+                self._log(self._elapsed(), f"{self._cuts} cuts, {len(self._problems)} problems")
 
     async def _compare(self, cluster: LocalCluster, writers: Writers) -> None:
         """Wait until all nodes have caught up, and compare each with the acknowledged writes."""
         await cluster.start_all()
         views = await inspect(cluster)
-        self._note(find_problems(writers.witness(), views, cluster.nodes))
+        self._note(find_problems(writers.client_results(), views, cluster.nodes))
 
     def _note(self, problems: tuple[str, ...]) -> None:
         self._problems += [f"after cut {self._cuts}: {problem}" for problem in problems]
@@ -255,7 +255,7 @@ async def cut_power(
         disk.cut_power()
     await cluster.kill(*nodes)
     for disk in disks.values():
-        await disk.unmount_when_left()
+        await disk.unmount_when_unused()
         disk.mount()
 
 
@@ -272,9 +272,9 @@ def save_disks(disks: Mapping[NodeId, LoopDisk], directory: Path) -> tuple[str, 
 
 async def _check_list(writers: Writers, todo: AsyncTodo) -> tuple[str, ...]:
     """Return the problems of the to-do list that the cluster returns now."""
-    before = writers.witness()
+    before = writers.client_results()
     items = tuple(await todo.items())
-    after = writers.witness()
+    after = writers.client_results()
     asked_since = tuple(text for text in after.added if text not in before.added)
     expected = msgspec.structs.replace(before, unknown=(*after.unknown, *asked_since))
     return find_problems(expected, [NodeView("the cluster", 0, "", items)], ["the cluster"])

@@ -102,16 +102,16 @@ def _sweep_sentences(report: SweepReport) -> tuple[str, ...]:
         f"A script of {report.operations} operations makes these calls: {calls}.",
         f"Killed at {report.kills} of {report.points} points; power cuts: {report.power_cuts}.",
         f"Killed again while it recovered: {report.second_kills} times.",
-        f"Acknowledged, and looked for after: {report.acknowledged} operations.",
+        f"Acknowledged and verified: {report.acknowledged} operations.",
         *_end(report.problems, report.seconds),
     )
 
 
 def _power_sentences(report: PowerReport) -> tuple[str, ...]:
-    whose = "all nodes at once" if report.options.all_nodes else "one node, whose disk counts"
+    whose = "all nodes at once" if report.options.all_nodes else "the only up-to-date node"
     return (
-        f"Power cuts of {whose}: {report.cuts}; torn tails found after: {report.torn}.",
-        f"Acknowledged, and there after: {report.acknowledged} writes.",
+        f"Power cuts of {whose}: {report.cuts}; torn tails found: {report.torn}.",
+        f"Acknowledged and verified: {report.acknowledged} writes.",
         f"Writes without an answer: {report.unknown}.",
         *_end(report.problems, report.seconds),
     )

@@ -18,7 +18,7 @@ from typing import Final
 from tools.chaos.loop_disk import SIZE_BYTES_MIN, LoopDisk, ToolFailed
 
 
-class Need(StrEnum):
+class Requirement(StrEnum):
     """A requirement of some faults that not every machine fulfils."""
 
     LOOP = "loop"
@@ -27,19 +27,19 @@ class Need(StrEnum):
     """strace, and the permission to attach it to a process that is not its child."""
 
 
-def lacking(needs: Iterable[Need]) -> str:
+def missing_requirements(needs: Iterable[Requirement]) -> str:
     """Return a sentence about the missing requirements, or an empty string if there are none."""
-    return "; ".join(filter(None, map(_lack_of, sorted(needs))))
+    return "; ".join(filter(None, map(_probe, sorted(needs))))
 
 
 @functools.cache
-def _lack_of(need: Need) -> str:
-    return _CHECKS[need]()
+def _probe(requirement: Requirement) -> str:
+    return _CHECKS[requirement]()
 
 
-def _lack_of_loop() -> str:
+def _probe_loop_devices() -> str:
     if os.geteuid() != 0:
-        return "file systems of its own need root"
+        return "mounting file systems needs root"
     with tempfile.TemporaryDirectory(prefix="liferaft-") as name:
         disk = LoopDisk(Path(name) / "mounted", size_bytes=SIZE_BYTES_MIN)
         try:
@@ -51,7 +51,7 @@ def _lack_of_loop() -> str:
     return ""
 
 
-def _lack_of_strace() -> str:
+def _probe_strace() -> str:
     if shutil.which("strace") is None:
         return "strace is not installed: apt install strace"
     program = (sys.executable, "-c", "import sys; sys.stdin.read()")
@@ -65,7 +65,7 @@ def _lack_of_strace() -> str:
         victim.stdin.close()  # the process exits, and strace with it
     if answer.endswith("attached"):
         return ""
-    return f"strace may not attach to other processes, which root may: {answer}"
+    return f"strace may not attach to other processes; run as root: {answer}"
 
 
 def _trace(victim: subprocess.Popen[bytes]) -> subprocess.Popen[str]:
@@ -76,7 +76,7 @@ def _trace(victim: subprocess.Popen[bytes]) -> subprocess.Popen[str]:
     )
 
 
-_CHECKS: Final[dict[Need, Callable[[], str]]] = {
-    Need.LOOP: _lack_of_loop,
-    Need.STRACE: _lack_of_strace,
+_CHECKS: Final[dict[Requirement, Callable[[], str]]] = {
+    Requirement.LOOP: _probe_loop_devices,
+    Requirement.STRACE: _probe_strace,
 }

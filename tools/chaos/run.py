@@ -16,30 +16,30 @@ from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
 from liferaft.ops.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap
 from liferaft.raft.types import NodeId
-from tools.chaos.checks import judge, tally, write_times
-from tools.chaos.client_pool import Crew
-from tools.chaos.faults.context import Fault, Lane, Stage
-from tools.chaos.faults.schedule import chosen, deal, skipped
+from tools.chaos.checks import check_round, tally, write_times
+from tools.chaos.client_pool import ClientPool
+from tools.chaos.faults.context import Fault, FaultContext, Lane
+from tools.chaos.faults.schedule import chosen, shuffled_rounds, skipped
 from tools.chaos.history import Call, write_history
 from tools.chaos.loop_disk import LoopDisk
 from tools.chaos.options import ChaosOptions, rounds_of
 from tools.chaos.power import save_disks
-from tools.chaos.progress import Narrator, Scene
+from tools.chaos.progress import Progress, RunState
 from tools.chaos.report import ChaosReport, RoundReport, summed
-from tools.chaos.requirements import Need, lacking
+from tools.chaos.requirements import Requirement, missing_requirements
 
 KEYS_HISTORY: Final = "keys.jsonl"
 """The file with all calls on keys of a round, for `liferaft check --model kv`."""
 OBJECTS: Final = ("Todo=liferaft.recipes.todo:TodoList", "KeyValue=liferaft.recipes.kv:KeyValue")
 
 SEGMENT_BYTES: Final = 16 * 1024
-"""One or two seconds of load, so that segments change and a full disk has an effect many times."""
+"""A segment holds one or two seconds of writes, so that a full disk is noticed soon."""
 
 SNAPSHOTS: Final = ("--snapshot-entries=60", "--keep-entries=20")
-"""Also a few seconds of load, so that a node that was down for that long needs a snapshot."""
+"""A snapshot every few seconds, so that a node that was down for that long needs one."""
 
 TRIES_MAX: Final = 10
-"""How often a fault is tried that has no effect, for example because its node is down.
+"""The number of attempts for a fault that has no effect, for example because its node is down.
 
 After that, the round may end without it.
 """
@@ -69,16 +69,18 @@ class ChaosRound:
         options: ChaosOptions,
         cluster: LocalCluster,
         disks: dict[NodeId, LoopDisk],
-        narrator: Narrator,
+        progress: Progress,
     ) -> None:
         self._options = options
         self._cluster = cluster
-        self._narrator = narrator
-        self._crew = Crew(options.clients, cluster.address, cluster.directory, seed=options.seed)
+        self._progress = progress
+        self._client_pool = ClientPool(
+            options.clients, cluster.address, cluster.directory, seed=options.seed
+        )
         faults = chosen(options.faults)
         self._skipped = skipped(faults)
         self._faults = [fault for fault in faults if fault.name not in self._skipped]
-        self._stages = {lane: self._stage(lane, disks) for lane in Lane}
+        self._contexts = {lane: self._context(lane, disks) for lane in Lane}
         self._made: Counter[str] = Counter({fault.name: 0 for fault in self._faults})
         self._tried: Counter[str] = Counter()
         self._problems: list[str] = []
@@ -86,61 +88,61 @@ class ChaosRound:
         self._statuses: dict[NodeId, NodeStatus | None] = dict.fromkeys(cluster.nodes)
         self._began_at = self._now()
 
-    def _stage(self, lane: Lane, disks: dict[NodeId, LoopDisk]) -> Stage:
-        return Stage(
+    def _context(self, lane: Lane, disks: dict[NodeId, LoopDisk]) -> FaultContext:
+        return FaultContext(
             self._cluster,
-            self._crew,
+            self._client_pool,
             disks,
             random=random_module.Random(f"{self._options.seed} {lane}"),
-            tell=self._tell,
-            complain=self._complain,
+            log=self._log,
+            add_violation=self._add_violation,
         )
 
     async def run(self) -> RoundReport:
         """Inject faults while the clients work, and then check the results."""
         await self._cluster.wait_leader()
         for name, reason in self._skipped.items():
-            self._tell(f"{name} is not tried: {reason}")
+            self._log(f"{name} is not tried: {reason}")
         async with AsyncExitStack() as stack:
-            stack.push_async_callback(self._crew.stop)
-            await self._crew.start()
+            stack.push_async_callback(self._client_pool.stop)
+            await self._client_pool.start()
             self._began_at = self._now()
-            self._tell(f"{self._options.clients} clients work, {len(self._faults)} kinds of faults")
-            await self._inflict_all()
+            self._log(f"{self._options.clients} clients work, {len(self._faults)} kinds of faults")
+            await self._inject_all()
             ended_at = self._now()
-            self._tell("the faults are over; the clients finish their last calls")
-            self._problems += await self._crew.finish()
-        self._tell("the nodes catch up, and all is judged")
-        calls = self._crew.calls()
+            self._log("the faults are over; the clients finish their last calls")
+            self._problems += await self._client_pool.finish()
+        self._log("the nodes catch up, and the results are checked")
+        calls = self._client_pool.calls()
         calls += await self._read_all(sorted({call.key for call in calls if call.key is not None}))
         views = await inspect(self._cluster)
         return self._report(calls, views, ended_at)
 
-    async def _inflict_all(self) -> None:
+    async def _inject_all(self) -> None:
         async with asyncio.TaskGroup() as group:
             watcher = group.create_task(self._watch())
             lanes = [group.create_task(self._run_lane(lane)) for lane in Lane]
             await asyncio.wait(lanes)
             watcher.cancel()
-        await self._mend_unexplained(self._stages[Lane.NODES])
+        await self._restart_crashed_nodes(self._contexts[Lane.NODES])
 
     async def _run_lane(self, lane: Lane) -> None:
         """Inject the lane's faults in turn, until the time is over and each had its turn."""
-        stage = self._stages[lane]
+        context = self._contexts[lane]
         faults = [fault for fault in self._faults if fault.lane == lane]
-        for fault in deal(faults, stage.random):
+        for fault in shuffled_rounds(faults, context.random):
             if self._is_over(faults):
                 return
             self._tried[fault.name] += 1
             try:
-                if await fault.inflict(stage):
+                if await fault.inject(context):
                     self._made[fault.name] += 1
             except LiferaftError as error:
-                self._complain(f"{fault.name} could not be carried through: {error}")
+                self._add_violation(f"{fault.name} could not be completed: {error}")
                 return
             if lane == Lane.NODES:
-                await self._mend_unexplained(stage)
-            await stage.hold(0.0, QUIET_MAX)
+                await self._restart_crashed_nodes(context)
+            await context.hold(0.0, QUIET_MAX)
 
     def _is_over(self, faults: Sequence[Fault]) -> bool:
         had_turn = all(
@@ -157,23 +159,25 @@ class ChaosRound:
             for status in found:
                 if status is not None and status.role == "leader":
                     self._note_leader(status)
-            self._narrator.show(self._scene())
+            self._progress.show(self._state())
             await asyncio.sleep(LOOK_INTERVAL)
 
     def _note_leader(self, status: NodeStatus) -> None:
         """Record the leader of a term, and report a violation if the term has two leaders."""
         leader = self._terms.setdefault(status.current_term, status.node_id)
         if leader != status.node_id:
-            self._complain(f"{leader} and {status.node_id} both led in term {status.current_term}")
+            self._add_violation(
+                f"{leader} and {status.node_id} both led in term {status.current_term}"
+            )
 
-    async def _mend_unexplained(self, stage: Stage) -> None:
+    async def _restart_crashed_nodes(self, context: FaultContext) -> None:
         """Restart nodes that stopped without a fault, and report each as a violation."""
         for node in self._cluster.nodes:
             if not self._cluster.is_running(node):
                 status = await self._cluster.wait_ended(node)
-                words = self._cluster.last_words(node)
-                self._complain(f"{node} ended by itself with status {status}: {words}")
-                await stage.start(node)
+                words = self._cluster.last_log_line(node)
+                self._add_violation(f"{node} ended by itself with status {status}: {words}")
+                await context.start(node)
 
     async def _read_all(self, keys: Sequence[str]) -> list[Call]:
         """Read every key that was used, to check that no acknowledged write is lost."""
@@ -183,7 +187,7 @@ class ChaosRound:
                 for key in keys:
                     calls.append(await self._read(store, key))  # noqa: PERF401 - kept on error
         except LiferaftError as error:
-            self._complain(f"the faults are over, and the cluster does not answer: {error}")
+            self._add_violation(f"the faults are over, and the cluster does not answer: {error}")
         return calls
 
     async def _read(self, store: AsyncStore, key: str) -> Call:
@@ -196,12 +200,12 @@ class ChaosRound:
         self, calls: Sequence[Call], views: Sequence[NodeView], ended_at: float
     ) -> RoundReport:
         write_history(self._cluster.directory / KEYS_HISTORY, calls)
-        judgement = judge(calls, views, self._cluster.nodes)
-        problems = (*self._problems, *judgement.problems)
+        result = check_round(calls, views, self._cluster.nodes)
+        problems = (*self._problems, *result.problems)
         return RoundReport(
             options=self._options,
             problems=problems[:PROBLEMS_MAX],
-            doubts=judgement.doubts,
+            doubts=result.doubts,
             faults=dict(self._made),
             skipped=self._skipped,
             operations=tally(calls),
@@ -212,22 +216,22 @@ class ChaosRound:
             seconds=ended_at - self._began_at,
         )
 
-    def _scene(self) -> Scene:
-        return Scene(
+    def _state(self) -> RunState:
+        return RunState(
             elapsed=self._elapsed(),
             seconds=self._options.seconds,
             nodes=self._statuses,
-            marks={**self._stages[Lane.LINKS].marks, **self._stages[Lane.NODES].marks},
+            marks={**self._contexts[Lane.LINKS].marks, **self._contexts[Lane.NODES].marks},
             faults=self._made,
             problems=len(self._problems),
         )
 
-    def _tell(self, sentence: str) -> None:
-        self._narrator.tell(self._elapsed(), sentence)
+    def _log(self, sentence: str) -> None:
+        self._progress.log(self._elapsed(), sentence)
 
-    def _complain(self, problem: str) -> None:
+    def _add_violation(self, problem: str) -> None:
         self._problems.append(problem)
-        self._tell(f"VIOLATION: {problem}")
+        self._log(f"VIOLATION: {problem}")
 
     def _elapsed(self) -> float:
         return self._now() - self._began_at
@@ -247,7 +251,7 @@ async def _connected(address: str) -> AsyncIterator[AsyncStore]:
 
 
 async def run_rounds(
-    options: ChaosOptions, directory: Path, narrator: Narrator, *, is_kept: bool = False
+    options: ChaosOptions, directory: Path, progress: Progress, *, is_kept: bool = False
 ) -> ChaosReport:
     """Run the rounds that the options ask for, and stop after the first violation.
 
@@ -258,11 +262,11 @@ async def run_rounds(
     for each in rounds_of(options):
         place = directory / f"seed-{each.seed}"
         async with chaos_cluster(each, place) as (cluster, disks):
-            report = await ChaosRound(each, cluster, disks, narrator).run()
+            report = await ChaosRound(each, cluster, disks, progress).run()
             reports.append(report)
             if report.problems:
                 for sentence in save_disks(disks, place):
-                    narrator.tell(report.seconds, sentence)
+                    progress.log(report.seconds, sentence)
                 break
         if not is_kept and not report.doubts:
             shutil.rmtree(place)
@@ -285,7 +289,7 @@ async def chaos_cluster(
     disks: dict[NodeId, LoopDisk] = {}
     async with AsyncExitStack() as stack:
         stack.callback(_close_all, disks)
-        if not lacking([Need.LOOP]):
+        if not missing_requirements([Requirement.LOOP]):
             for node in cluster.nodes:
                 disks[node] = LoopDisk(cluster.data(node))
                 disks[node].make()

@@ -32,7 +32,7 @@ from liferaft.transport.memory import MemoryNetwork
 NODE: Final = "n1"
 
 SEGMENT_BYTES: Final = 4 * 1024
-"""The minimum, about thirty entries, so that a script of hundreds fills many segments."""
+"""The smallest segment size (about thirty entries), so that a script fills many segments."""
 
 _ADDRESS: Final = "memory:n1"
 
@@ -57,7 +57,7 @@ class AsyncTodo(Protocol):
 
 
 @asynccontextmanager
-async def solo_node(
+async def single_node(
     data: Path, disk: Disk, *, segment_bytes: int = SEGMENT_BYTES
 ) -> AsyncIterator[AsyncTodo]:
     """Run a node on `data` that serves a to-do list, and yield a stub of the list.
@@ -107,7 +107,7 @@ def text_of(number: int) -> str:
 
 async def run_script(options: ScriptOptions, disk: SystemDisk) -> None:
     """Recover the log, and add the items."""
-    async with solo_node(Path(options.data), disk) as todo:
+    async with single_node(Path(options.data), disk) as todo:
         for number in range(1, options.operations + 1):
             item = await todo.add(text_of(number))
             print(item.id, flush=True)

@@ -17,7 +17,7 @@ _TO_STDOUT: Final = 'exec "$@" 2>&1'
 """Redirects stderr, where strace reports that it is attached, to stdout, which the parent reads."""
 
 
-class Meddling(msgspec.Struct, frozen=True):
+class Injection(msgspec.Struct, frozen=True):
     """A fault at some system calls: `effect` has strace's syntax, such as "error=EIO".
 
     `at` is the number of the affected call in each thread, counted from 1; 0 affects every call.
@@ -47,19 +47,19 @@ class Trace:
 
     @classmethod
     async def attach(
-        cls, pid: int, meddling: Meddling, output: Path, *, has_threads: bool = True
+        cls, pid: int, injection: Injection, output: Path, *, has_threads: bool = True
     ) -> Self:
         """Attach to a process and all its threads or, without `has_threads`, to the thread `pid`.
 
         The calls are recorded in `output`. Raises `ToolFailed`.
         """
         threads = ("-f",) if has_threads else ()
-        strace = ("strace", *threads, "-p", str(pid), "-o", str(output), *meddling.arguments())
+        strace = ("strace", *threads, "-p", str(pid), "-o", str(output), *injection.arguments())
         child = await ChildProcess.start(("/bin/sh", "-c", _TO_STDOUT, "sh", *strace))
         answer = await child.read_line()
         if "attached" not in answer:
             await child.stop()
-            raise ToolFailed(f"strace could not attach: {answer or 'it said nothing'}")
+            raise ToolFailed(f"strace could not attach: {answer or 'no output'}")
         return cls(child, output)
 
     async def detach(self) -> None:

@@ -21,8 +21,8 @@ from liferaft.ops.child import ChildProcess
 from liferaft.recipes.todo import Item
 from liferaft.storage.disk import SystemDisk
 from tools.chaos.loop_disk import LoopDisk
-from tools.chaos.single_node import ScriptOptions, solo_node, text_of
-from tools.chaos.strace import Meddling, Trace
+from tools.chaos.single_node import ScriptOptions, single_node, text_of
+from tools.chaos.strace import Injection, Trace
 
 CALLS: Final[dict[str, tuple[str, ...]]] = {
     "write": ("pwrite64", "write", "pwritev"),
@@ -39,7 +39,7 @@ AGAIN_EVERY: Final = 4
 """At one in `AGAIN_EVERY` points, the recovering process is killed, too."""
 
 
-class Point(msgspec.Struct, frozen=True):
+class CrashPoint(msgspec.Struct, frozen=True):
     """Kills the process before its `number`-th `call`, counted from 1.
 
     If `again` is not 0, the recovering process is killed as well, before its `again`-th `call`.
@@ -72,7 +72,7 @@ def plan(
     *,
     points_max: int,
     offset: int = 0,
-) -> tuple[Point, ...]:
+) -> tuple[CrashPoint, ...]:
     """Return all points of a script, or `points_max` evenly spread ones.
 
     If not all points are returned, another `offset` selects other points. `counts` has the number
@@ -83,7 +83,7 @@ def plan(
     places = (position * len(every) // count + offset for position in range(count))
     chosen = [every[place % len(every)] for place in places]
     return tuple(
-        Point(call, number, _again(position, recovery_counts.get(call, 0)))
+        CrashPoint(call, number, _again(position, recovery_counts.get(call, 0)))
         for position, (call, number) in enumerate(chosen, start=1)
     )
 
@@ -147,13 +147,13 @@ class Sweep:
         self,
         options: SweepOptions,
         directory: Path,
-        tell: Callable[[float, str], None],
+        log: Callable[[float, str], None],
         *,
         program: Sequence[str] = PROGRAM,
     ) -> None:
         self._options = options
         self._directory = directory
-        self._tell = tell
+        self._log = log
         self._program = program
         self._place = directory / "disk"
         self._data = self._place / "n1"
@@ -178,24 +178,22 @@ class Sweep:
                 points_max=self._options.points_max,
                 offset=self._options.seed,
             )
-            self._tell(
-                0.0, f"the script makes {_in_words(counts)}: {len(points)} points to kill at"
-            )
+            self._log(0.0, f"the script makes {_in_words(counts)}: {len(points)} points to kill at")
             for number, point in enumerate(points, start=1):
                 await self._try(point)
                 elapsed = loop.time() - began_at
-                self._tell_progress(elapsed, number, len(points))
+                self._log_progress(elapsed, number, len(points))
                 if len(self._problems) >= PROBLEMS_MAX or 0 < self._options.seconds < elapsed:
                     break
         return self._report(counts, len(points), loop.time() - began_at)
 
-    def _tell_progress(self, elapsed: float, number: int, total: int) -> None:
+    def _log_progress(self, elapsed: float, number: int, total: int) -> None:
         if number % 100 == 0 or number == total:
-            self._tell(elapsed, f"{number} of {total} points, {len(self._problems)} problems")
+            self._log(elapsed, f"{number} of {total} points, {len(self._problems)} problems")
 
     def _report(self, counts: Mapping[str, int], points: int, seconds: float) -> SweepReport:
         if not self._kills:
-            self._problems.append("no kill hit, so nothing was tried")
+            self._problems.append("no crash point was reached, so nothing was tested")
         return SweepReport(
             is_ok=not self._problems,
             problems=tuple(self._problems),
@@ -211,16 +209,16 @@ class Sweep:
 
     async def _survey(self) -> tuple[Mapping[str, int], Mapping[str, int]]:
         """Return the numbers of system calls of the whole script, and of a start only."""
-        meddling = Meddling(self._options.calls)
+        injection = Injection(self._options.calls)
         self._clear()
-        _, _, counts = await self._run_script(meddling, operations=self._options.operations)
-        _, _, recovery_counts = await self._run_script(meddling, operations=0)
+        _, _, counts = await self._run_script(injection, operations=self._options.operations)
+        _, _, recovery_counts = await self._run_script(injection, operations=0)
         return counts, recovery_counts
 
-    async def _try(self, point: Point) -> None:
+    async def _try(self, point: CrashPoint) -> None:
         """Kill the script at this point, and record the problems after its recovery."""
         self._clear()
-        kill = Meddling((point.call,), "signal=SIGKILL", point.number)
+        kill = Injection((point.call,), "signal=SIGKILL", point.number)
         acknowledged, status, _ = await self._run_script(kill, operations=self._options.operations)
         problems = _check_script(acknowledged, status)
         self._acknowledged += len(acknowledged)
@@ -238,8 +236,8 @@ class Sweep:
         else:
             shutil.rmtree(evidence, ignore_errors=True)
 
-    async def _kill_recovery(self, point: Point) -> list[str]:
-        kill = Meddling((point.call,), "signal=SIGKILL", point.again)
+    async def _kill_recovery(self, point: CrashPoint) -> list[str]:
+        kill = Injection((point.call,), "signal=SIGKILL", point.again)
         _, status, _ = await self._run_script(kill, operations=0)
         if status == KILLED:
             self._second_kills += 1
@@ -247,7 +245,7 @@ class Sweep:
         return _check_script((), status)
 
     async def _run_script(
-        self, meddling: Meddling, *, operations: int
+        self, injection: Injection, *, operations: int
     ) -> tuple[Sequence[int], int, Mapping[str, int]]:
         """Return the acknowledged items, the exit status, and the number of system calls."""
         options = ScriptOptions(str(self._data), operations)
@@ -259,7 +257,7 @@ class Sweep:
         try:
             thread = int(await child.read_line())
             output = self._directory / "trace"
-            trace = await Trace.attach(thread, meddling, output, has_threads=False)
+            trace = await Trace.attach(thread, injection, output, has_threads=False)
             await child.write_line("go")
             acknowledged = [int(line) async for line in child.lines()]
             status = await child.wait()
@@ -274,7 +272,7 @@ class Sweep:
         try:
             least, most = acknowledged, acknowledged + 1
             for _ in range(2):
-                async with solo_node(self._data, disk) as todo:
+                async with single_node(self._data, disk) as todo:
                     items = await todo.items()
                     problems = check_items(items, least=least, most=most)
                     if problems:
@@ -295,7 +293,7 @@ class Sweep:
     async def _cut_power(self) -> None:
         if self._disk is not None:
             self._disk.cut_power()
-            await self._disk.unmount_when_left()
+            await self._disk.unmount_when_unused()
             self._disk.mount()
             self._power_cuts += 1
 

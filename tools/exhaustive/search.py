@@ -21,7 +21,7 @@ import msgspec
 from liferaft.errors import InvariantViolated
 from tools.exhaustive.world import Bounds, Space, World
 
-PARCEL_STATES: Final = 5_000
+BATCH_STATES: Final = 5_000
 """Number of states in one message to another process."""
 LOOK_INTERVAL: Final = 1_000
 """Number of states that are expanded between two checks of the time limit."""
@@ -51,12 +51,14 @@ def explore(
     a safety property.
     """
     end = None if seconds is None else time.monotonic() + seconds
-    team: _Alone | _Team = _Alone(bounds) if jobs == 1 else _Team(bounds, jobs)
+    workers: _SingleProcess | _ProcessPool = (
+        _SingleProcess(bounds) if jobs == 1 else _ProcessPool(bounds, jobs)
+    )
     try:
         so_far = Exploration(1, 0, 0, is_complete=False)
         while so_far.depth != levels:
-            transitions, is_whole = team.expand(end)
-            states, level = team.turn_over()
+            transitions, is_whole = workers.expand(end)
+            states, level = workers.next_level()
             so_far = Exploration(
                 states,
                 so_far.transitions + transitions,
@@ -70,10 +72,10 @@ def explore(
                 break
         return so_far
     finally:
-        team.close()
+        workers.close()
 
 
-class _Share:
+class _Shard:
     """The states that one process owns, and its part of the current level."""
 
     def __init__(self, bounds: Bounds, number: int, jobs: int) -> None:
@@ -87,7 +89,7 @@ class _Share:
         # knows; and the servers received from each of them.
         self._given: set[bytes] = set()
         self._told: list[set[int]] = [set() for _ in range(jobs)]
-        self._explained: list[dict[int, Any]] = [{} for _ in range(jobs)]
+        self._remote_servers: list[dict[int, Any]] = [{} for _ in range(jobs)]
         first = self._space.first
         digest = self._space.digest(first)
         if self._owner(digest) == number:
@@ -100,7 +102,7 @@ class _Share:
         Returns the number of events, and whether the time was sufficient for all of them.
         """
         space, seen, following, given = self._space, self._seen, self._following, self._given
-        parcels: list[list[Any]] = [[] for _ in range(self._jobs)]
+        batches: list[list[Any]] = [[] for _ in range(self._jobs)]
         transitions = 0
         is_whole = True
         for count, world in enumerate(self._level):
@@ -114,29 +116,29 @@ class _Share:
                         following.append(after)
                 elif digest not in given:
                     given.add(digest)
-                    parcel = parcels[owner]
-                    parcel.append((digest, space.packed(after, self._told[owner])))
-                    if len(parcel) >= PARCEL_STATES:
-                        give(owner, pickle.dumps(parcel, pickle.HIGHEST_PROTOCOL))
-                        parcel.clear()
+                    batch = batches[owner]
+                    batch.append((digest, space.packed(after, self._told[owner])))
+                    if len(batch) >= BATCH_STATES:
+                        give(owner, pickle.dumps(batch, pickle.HIGHEST_PROTOCOL))
+                        batch.clear()
             if end is not None and count % LOOK_INTERVAL == 0 and time.monotonic() > end:
                 is_whole = False
                 break
-        for owner, parcel in enumerate(parcels):
-            if parcel:
-                give(owner, pickle.dumps(parcel, pickle.HIGHEST_PROTOCOL))
+        for owner, batch in enumerate(batches):
+            if batch:
+                give(owner, pickle.dumps(batch, pickle.HIGHEST_PROTOCOL))
         return transitions, is_whole
 
-    def take(self, giver: int, parcel: bytes) -> None:
+    def take(self, giver: int, batch: bytes) -> None:
         """Receive states that this process owns from the process that found them."""
-        explained = self._explained[giver]
-        for digest, packed in pickle.loads(parcel):  # noqa: S301 - from a process of this search
-            world = self._space.unpacked(packed, explained)
+        remote_servers = self._remote_servers[giver]
+        for digest, packed in pickle.loads(batch):  # noqa: S301 - from a process of this search
+            world = self._space.unpacked(packed, remote_servers)
             if digest not in self._seen:
                 self._seen.add(digest)
                 self._following.append(world)
 
-    def turn_over(self) -> tuple[int, int]:
+    def next_level(self) -> tuple[int, int]:
         """Start the next level; return the number of known states and the size of the new level."""
         self._level, self._following = self._following, []
         self._given.clear()
@@ -146,22 +148,22 @@ class _Share:
         return digest[0] % self._jobs
 
 
-class _Alone:
+class _SingleProcess:
     """A search in this process only."""
 
     def __init__(self, bounds: Bounds) -> None:
-        self._share = _Share(bounds, 0, 1)
+        self._shard = _Shard(bounds, 0, 1)
         # Almost all objects live until the end, so garbage collection would take most of the time.
         self._was_collecting = gc.isenabled()
         gc.disable()
 
     def expand(self, end: float | None) -> tuple[int, bool]:
-        """See `_Share.expand`."""
-        return self._share.expand(end, _give_nothing)
+        """See `_Shard.expand`."""
+        return self._shard.expand(end, _give_nothing)
 
-    def turn_over(self) -> tuple[int, int]:
-        """See `_Share.turn_over`."""
-        return self._share.turn_over()
+    def next_level(self) -> tuple[int, int]:
+        """See `_Shard.next_level`."""
+        return self._shard.next_level()
 
     def close(self) -> None:
         """Restore garbage collection."""
@@ -169,7 +171,7 @@ class _Alone:
             gc.enable()
 
 
-class _Team:
+class _ProcessPool:
     """A search in several processes.
 
     This process forwards the states that they send to each other.
@@ -193,7 +195,7 @@ class _Team:
         left = None if end is None else end - time.monotonic()
         for pipe in self._pipes:
             pipe.send(("expand", left))
-        parcels: list[list[tuple[int, bytes]]] = [[] for _ in self._pipes]
+        batches: list[list[tuple[int, bytes]]] = [[] for _ in self._pipes]
         results: list[tuple[int, bool]] = []
         givers: dict[Any, int] = {pipe: giver for giver, pipe in enumerate(self._pipes)}
         while len(results) < len(self._pipes):
@@ -202,14 +204,14 @@ class _Team:
                 if kind == "expanded":
                     results.append(what)
                 else:
-                    owner, parcel = what
-                    parcels[owner].append((givers[ready], parcel))
-        for pipe, of_one in zip(self._pipes, parcels, strict=True):
-            for giver, parcel in of_one:
-                pipe.send(("take", (giver, parcel)))
+                    owner, batch = what
+                    batches[owner].append((givers[ready], batch))
+        for pipe, of_one in zip(self._pipes, batches, strict=True):
+            for giver, batch in of_one:
+                pipe.send(("take", (giver, batch)))
         return sum(count for count, _ in results), all(is_whole for _, is_whole in results)
 
-    def turn_over(self) -> tuple[int, int]:
+    def next_level(self) -> tuple[int, int]:
         """Start the next level in all processes."""
         for pipe in self._pipes:
             pipe.send(("turn over", None))
@@ -235,26 +237,26 @@ def _received(pipe: Any) -> tuple[str, Any]:
 def _work(pipe: Connection, bounds: Bounds, number: int, jobs: int) -> None:
     """Run one process's share of the search, as commanded through the pipe."""
     gc.disable()
-    share = _Share(bounds, number, jobs)
+    shard = _Shard(bounds, number, jobs)
 
-    def give(owner: int, parcel: bytes) -> None:
-        pipe.send(("give", (owner, parcel)))
+    def give(owner: int, batch: bytes) -> None:
+        pipe.send(("give", (owner, batch)))
 
     try:
         while True:
             order, what = pipe.recv()
             if order == "expand":
                 end = None if what is None else time.monotonic() + what
-                pipe.send(("expanded", share.expand(end, give)))
+                pipe.send(("expanded", shard.expand(end, give)))
             elif order == "take":
-                share.take(*what)
+                shard.take(*what)
             else:
-                pipe.send(("turned over", share.turn_over()))
+                pipe.send(("turned over", shard.next_level()))
     except InvariantViolated as violation:
         pipe.send(("violated", str(violation)))
     except (EOFError, KeyboardInterrupt):
         return
 
 
-def _give_nothing(owner: int, parcel: bytes) -> None:
-    raise AssertionError(f"there is nobody to give {len(parcel)} bytes to: {owner}")
+def _give_nothing(owner: int, batch: bytes) -> None:
+    raise AssertionError(f"there is no other process to send {len(batch)} bytes to: {owner}")

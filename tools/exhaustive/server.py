@@ -27,7 +27,7 @@ NAMINGS: Final = tuple(dict(zip(NODES, names, strict=True)) for names in permuta
 encode: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
-class _StillRandom(random_module.Random):
+class _ConstantRandom(random_module.Random):
     """A constant random source, because election timeouts are events in this search."""
 
     def random(self) -> float:
@@ -36,10 +36,10 @@ class _StillRandom(random_module.Random):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support pickling; the object has no state."""
-        return _StillRandom, ()
+        return _ConstantRandom, ()
 
 
-class Letter:
+class Packet:
     """A message in transit. Equal messages share one object."""
 
     __slots__ = ("forms", "key", "message", "place")
@@ -89,7 +89,7 @@ class Move(NamedTuple):
     """The result of an event: the new server, its messages, and the entries that it applies."""
 
     server: Server
-    letters: tuple[Letter, ...]
+    packets: tuple[Packet, ...]
     applied: tuple[Entry, ...]
 
 
@@ -106,7 +106,7 @@ def new_core(node_id: NodeId, hard_state: HardState, entries: tuple[Entry, ...])
         hard_state,
         LogSummary(first=1, last=len(entries), runs=tuple(runs), tail=entries),
         now=0.0,
-        random=_StillRandom(),
+        random=_ConstantRandom(),
     )
 
 
@@ -125,7 +125,7 @@ def entries_of(core: RaftCore) -> tuple[Entry, ...]:
     if not log.last_index:
         return ()
     piece = log.piece(1, log.last_index, 2**40)
-    assert piece is not None, "so short a log is held in memory"
+    assert piece is not None, "a log this short stays in memory"
     return piece.entries
 
 

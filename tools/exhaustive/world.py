@@ -27,8 +27,8 @@ from tools.exhaustive.server import (
     LONG_AGO,
     NAMINGS,
     NODES,
-    Letter,
     Move,
+    Packet,
     Server,
     encode,
     entries_of,
@@ -60,7 +60,7 @@ class World(NamedTuple):
     """One state of the cluster. `counts` has the number of events of each limited kind."""
 
     servers: tuple[Server, ...]
-    letters: tuple[Letter, ...]
+    packets: tuple[Packet, ...]
     committed: tuple[Entry, ...]
     leaders: tuple[tuple[int, NodeId], ...]
     counts: tuple[int, ...]
@@ -78,7 +78,7 @@ class Space:
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
         self._servers: dict[bytes, Server] = {}
-        self._letters: dict[bytes, Letter] = {}
+        self._packets: dict[bytes, Packet] = {}
         # Small parts that many states share.
         self._parts: dict[object, Any] = {}
         servers = tuple(
@@ -93,19 +93,19 @@ class Space:
 
     def successors(self, world: World) -> Iterator[World]:
         """Yield the states that a single event leads to."""
-        bounds, counts, letters = self.bounds, world.counts, world.letters
-        for index, letter in enumerate(letters):
-            if letter.message.term > bounds.terms:
+        bounds, counts, packets = self.bounds, world.counts, world.packets
+        for index, packet in enumerate(packets):
+            if packet.message.term > bounds.terms:
                 continue
-            rest = letters[:index] + letters[index + 1 :]
-            move = self._received(world.servers[letter.place], letter)
-            yield self._after(world, letter.place, move, rest, counts)
+            rest = packets[:index] + packets[index + 1 :]
+            move = self._received(world.servers[packet.place], packet)
+            yield self._after(world, packet.place, move, rest, counts)
             if counts[_REPEATED] < bounds.duplicates:
-                yield self._after(world, letter.place, move, letters, _more(counts, _REPEATED))
+                yield self._after(world, packet.place, move, packets, _more(counts, _REPEATED))
         for place, server in enumerate(world.servers):
             for move, count in self._events_of(server, counts):
                 after = counts if count is None else _more(counts, count)
-                yield self._after(world, place, move, letters, after)
+                yield self._after(world, place, move, packets, after)
 
     def _events_of(
         self, server: Server, counts: tuple[int, ...]
@@ -124,7 +124,7 @@ class Space:
                 yield self._stepped(server, "alone", TimePassed(), _lose_quorum), _STEPPED_DOWN
         else:
             if isinstance(role, Follower) and role.leader is not None and role.contact > LONG_AGO:
-                yield self._stepped(server, "impatient", None, _lose_patience), None
+                yield self._stepped(server, "impatient", None, _expire_leader_contact), None
             if server.core.current_term < bounds.terms and not isinstance(role, PreCandidate):
                 yield self._stepped(server, "timer", TimePassed(), _timer_is_due), None
         if counts[_CRASHED] < bounds.crashes:
@@ -134,30 +134,30 @@ class Space:
 
     # Conversion of states for other processes, which number their servers differently.
 
-    def packed(self, world: World, told: set[int]) -> tuple[Any, ...]:
-        """Return a state for `unpacked`; `told` has the servers that the receiver knows."""
+    def packed(self, world: World, known_to_receiver: set[int]) -> tuple[Any, ...]:
+        """Encode a state for `unpacked`; servers in `known_to_receiver` are sent by number."""
         news = []
         for server in world.servers:
-            if server.number not in told:
-                told.add(server.number)
+            if server.number not in known_to_receiver:
+                known_to_receiver.add(server.number)
                 parts = server.core, server.hard_state, server.entries, server.writing, server.held
                 news.append((server.number, parts))
         numbers = tuple([server.number for server in world.servers])
-        keys = self._parts.get(("keys", world.letters))
+        keys = self._parts.get(("keys", world.packets))
         if keys is None:
-            keys = tuple([letter.message for letter in world.letters])
-            self._parts["keys", world.letters] = keys
+            keys = tuple([packet.message for packet in world.packets])
+            self._parts["keys", world.packets] = keys
         return news, numbers, keys, world.committed, world.leaders, world.counts
 
-    def unpacked(self, packed: tuple[Any, ...], explained: dict[int, Server]) -> World:
-        """Return the state; `explained` maps the other process's server numbers to servers."""
+    def unpacked(self, packed: tuple[Any, ...], remote_servers: dict[int, Server]) -> World:
+        """Return the state; `remote_servers` maps the other process's server numbers to servers."""
         news, numbers, messages, committed, leaders, counts = packed
         for number, parts in news:
-            explained[number] = self._kept(Server(*parts))
-        servers = tuple([explained[number] for number in numbers])
-        letters = self._part(self._sent(messages))
+            remote_servers[number] = self._kept(Server(*parts))
+        servers = tuple([remote_servers[number] for number in numbers])
+        packets = self._part(self._sent(messages))
         return World(
-            servers, letters, self._part(committed), self._part(leaders), self._part(counts)
+            servers, packets, self._part(committed), self._part(leaders), self._part(counts)
         )
 
     # The effect of one event on one server.
@@ -168,9 +168,9 @@ class Space:
             move = server.moves[event] = make(server)
         return move
 
-    def _received(self, server: Server, letter: Letter) -> Move:
+    def _received(self, server: Server, packet: Packet) -> Move:
         return self._move(
-            server, letter.key, lambda of: self._step(of, Received(letter.message), _stay)
+            server, packet.key, lambda of: self._step(of, Received(packet.message), _stay)
         )
 
     def _stepped(
@@ -216,7 +216,7 @@ class Space:
         held = tuple(send for send in server.held if send.after > write.mark)
         done = Server(server.core, hard_state, entries, writing, held)
         move = self._step(done, Stored(write.mark), _stay)
-        return move._replace(letters=(*self._sent(free), *move.letters))
+        return move._replace(packets=(*self._sent(free), *move.packets))
 
     def _crashed(self, server: Server, *, kept: int) -> Move:
         """Crash and restart a node; its disk has the first `kept` of the unfinished writes."""
@@ -242,15 +242,15 @@ class Space:
         kept: PartT = self._parts.setdefault(part, part)
         return kept
 
-    def _sent(self, messages: Iterable[Message]) -> tuple[Letter, ...]:
-        return tuple(self._letter(message) for message in messages)
+    def _sent(self, messages: Iterable[Message]) -> tuple[Packet, ...]:
+        return tuple(self._packet(message) for message in messages)
 
-    def _letter(self, message: Message) -> Letter:
+    def _packet(self, message: Message) -> Packet:
         key = encode(message)
-        letter = self._letters.get(key)
-        if letter is None:
-            letter = self._letters[key] = Letter(message, key)
-        return letter
+        packet = self._packets.get(key)
+        if packet is None:
+            packet = self._packets[key] = Packet(message, key)
+        return packet
 
     # The effect of one event on the whole state.
 
@@ -259,16 +259,16 @@ class Space:
         world: World,
         place: int,
         move: Move,
-        letters: tuple[Letter, ...],
+        packets: tuple[Packet, ...],
         counts: tuple[int, ...],
     ) -> World:
         """Return the state after one server's move, and check the properties of the cluster."""
         server, core = move.server, move.server.core
         servers = (*world.servers[:place], server, *world.servers[place + 1 :])
-        if move.letters:
-            unique = {letter.key: letter for letter in (*letters, *move.letters)}
-            letters = tuple([unique[key] for key in sorted(unique)])
-        letters = self._part(letters)
+        if move.packets:
+            unique = {packet.key: packet for packet in (*packets, *move.packets)}
+            packets = tuple([unique[key] for key in sorted(unique)])
+        packets = self._part(packets)
         committed = world.committed
         if move.applied:
             committed = self._part(_check_applied(committed, move.applied, core.state.node_id))
@@ -277,16 +277,16 @@ class Space:
             leaders = self._part(_check_led(leaders, committed, core))
         if server is not world.servers[place]:
             _check_logs(servers)
-        after = World(servers, letters, committed, leaders, self._part(counts))
-        return after if len(letters) <= self.bounds.in_flight else self._thinned(after)
+        after = World(servers, packets, committed, leaders, self._part(counts))
+        return after if len(packets) <= self.bounds.in_flight else self._thinned(after)
 
     def _thinned(self, world: World) -> World:
         """Drop the messages beyond the limit. Equivalent states drop equivalent messages."""
         forms = _forms(world)
         first = forms.index(min(forms))
-        letters = sorted(world.letters, key=lambda letter: letter.forms[first])
-        kept = sorted(letters[: self.bounds.in_flight], key=lambda letter: letter.key)
-        return world._replace(letters=self._part(tuple(kept)))
+        packets = sorted(world.packets, key=lambda packet: packet.forms[first])
+        kept = sorted(packets[: self.bounds.in_flight], key=lambda packet: packet.key)
+        return world._replace(packets=self._part(tuple(kept)))
 
 
 def _forms(world: World) -> list[bytes]:
@@ -296,7 +296,7 @@ def _forms(world: World) -> list[bytes]:
     for number, name in enumerate(NAMINGS):
         parts = [first.forms[number], second.forms[number], third.forms[number]]
         parts.sort()
-        parts += sorted([letter.forms[number] for letter in world.letters])
+        parts += sorted([packet.forms[number] for packet in world.packets])
         parts.append(encode(sorted([(term, name[node]) for term, node in world.leaders])))
         forms.append(b"".join(parts))
     return forms
@@ -382,9 +382,9 @@ def _lose_quorum(core: RaftCore) -> None:
 
 def _timer_is_due(core: RaftCore) -> None:
     core.state.election_deadline = 0.0
-    _lose_patience(core)
+    _expire_leader_contact(core)
 
 
-def _lose_patience(core: RaftCore) -> None:
+def _expire_leader_contact(core: RaftCore) -> None:
     if isinstance(core.state.role, Follower):
         core.state.role.contact = LONG_AGO

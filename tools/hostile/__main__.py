@@ -21,7 +21,7 @@ def main(arguments: Sequence[str]) -> int:
     """Measure, or run as the server or the attackers, which the measurement starts."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         if arguments[:1] == ["host"]:
-            return runner.run(_host())
+            return runner.run(_serve())
         if arguments[:1] == ["attack"]:
             target = msgspec.json.decode(arguments[2], type=Target)
             return runner.run(_attack(arguments[1], target))
@@ -46,7 +46,7 @@ async def _measure_all(options: argparse.Namespace) -> int:
     for name in options.attack or ATTACKS:
         outcomes.append(await measure(name, options.seconds))
         if not options.json:
-            _say(table(outcomes[-1:]))
+            _print(table(outcomes[-1:]))
     if options.json:
         rows = [
             {
@@ -56,21 +56,21 @@ async def _measure_all(options: argparse.Namespace) -> int:
             }
             for outcome in outcomes
         ]
-        _say(msgspec.json.encode({"outcomes": rows}).decode())
+        _print(msgspec.json.encode({"outcomes": rows}).decode())
     return int(not all(outcome.is_withstood for outcome in outcomes))
 
 
-async def _host() -> int:
+async def _serve() -> int:
     ended = _stdin_ended()
     address = asyncio.get_running_loop().create_future()
     serving = asyncio.ensure_future(serve(ended, address))
-    _say(await address)
+    _print(await address)
     await serving
     return 0
 
 
 async def _attack(name: str, target: Target) -> int:
-    _say(str(await attack(name, target, _stdin_ended(), lambda: _say("begun"))))
+    _print(str(await attack(name, target, _stdin_ended(), lambda: _print("begun"))))
     return 0
 
 
@@ -87,7 +87,7 @@ def _stdin_ended() -> asyncio.Event:
     return ended
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     print(text, flush=True)
 
 

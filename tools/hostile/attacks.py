@@ -60,7 +60,7 @@ class Attacker:
         self.done = 0
         self._reached = asyncio.Event()
 
-    def did(self, count: int = 1) -> None:
+    def add_actions(self, count: int = 1) -> None:
         """Count actions of the attack, such as opened connections or sent frames."""
         self.done += count
         self._reached.set()
@@ -76,9 +76,9 @@ class Attacker:
         attack = ATTACKS[name]
         async with asyncio.TaskGroup() as lanes:
             for _ in range(attack.connections):
-                lanes.create_task(self._come_again(attack))
+                lanes.create_task(self._reconnect_forever(attack))
 
-    async def _come_again(self, attack: "Attack") -> None:
+    async def _reconnect_forever(self, attack: "Attack") -> None:
         """Open a connection again each time that the server closes it."""
         while True:
             # The server may close the connection at any time: that is its defence.
@@ -133,7 +133,7 @@ async def _until_closed(reader: asyncio.StreamReader) -> None:
 
 async def silent(attacker: Attacker, reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
     """Connect and send nothing. Counts connections."""
-    attacker.did()
+    attacker.add_actions()
     await _until_closed(reader)
 
 
@@ -144,7 +144,7 @@ async def dribble(
     for byte in _greeting(attacker):
         writer.write(bytes([byte]))
         await writer.drain()
-        attacker.did()
+        attacker.add_actions()
         await asyncio.sleep(DRIBBLE_INTERVAL)
 
 
@@ -158,7 +158,7 @@ async def length_bombs(
     else:
         writer.write(_LENGTH.pack(FRAME_BYTES_MAX))
         writer.write(bytes(attacker.random.choice((0, 1, 60_000, 4_000_000))))
-    attacker.did()
+    attacker.add_actions()
     await writer.drain()
     await _until_closed(reader)
 
@@ -171,7 +171,7 @@ async def half_frames(
     frame = _call(attacker, 2)
     writer.write(frame[: attacker.random.randrange(1, len(frame))])
     await writer.drain()
-    attacker.did()
+    attacker.add_actions()
 
 
 async def garbage(
@@ -184,7 +184,7 @@ async def garbage(
     for _ in range(random.randrange(1, 20)):
         data = random.randbytes(random.randrange(1, 2_000))
         writer.write(_LENGTH.pack(len(data)) + data)
-        attacker.did()
+        attacker.add_actions()
     await writer.drain()
     await _until_closed(reader)
 
@@ -202,7 +202,7 @@ async def cancel_flood(
             writer.write(b"".join(_call(attacker, n) + framed(wire.Cancel(n)) for n in calls))
             await writer.drain()
             number += len(calls)
-            attacker.did(len(calls))
+            attacker.add_actions(len(calls))
             await asyncio.sleep(0)
     finally:
         reading.cancel()
@@ -219,7 +219,7 @@ async def never_reads(
         number += 1
         writer.write(_call(attacker, number))
         await writer.drain()
-        attacker.did()
+        attacker.add_actions()
         await asyncio.sleep(0)
 
 
@@ -230,7 +230,7 @@ async def sessions(
     writer.write(_greeting(attacker))
     await writer.drain()
     await reader.readexactly(_LENGTH.size)
-    attacker.did()
+    attacker.add_actions()
 
 
 async def huge_numbers(
@@ -245,7 +245,7 @@ async def huge_numbers(
             arguments = msgspec.Raw(encode((attacker.target.cluster_id, messages)))
             writer.write(framed(wire.Notify(PEER_OBJECT, "deliver", arguments)))
             await writer.drain()
-            attacker.did(len(messages))
+            attacker.add_actions(len(messages))
             await asyncio.sleep(0.01)
     finally:
         reading.cancel()

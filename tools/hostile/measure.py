@@ -27,8 +27,8 @@ CLIENTS: Final = 4
 IN_FLIGHT: Final = 4
 """Number of normal clients, each with its own connection, and of concurrent calls of each."""
 
-THROUGHPUT_LEAST: Final = 0.5
-GROWTH_BYTES_MOST: Final = 100 * 1024 * 1024
+THROUGHPUT_MIN: Final = 0.5
+GROWTH_BYTES_MAX: Final = 100 * 1024 * 1024
 
 BASELINE_SECONDS_MAX: Final = 10.0
 BEGIN_SECONDS_MAX: Final = 60.0
@@ -76,8 +76,8 @@ class Outcome(msgspec.Struct, frozen=True):
         return (
             self.is_alive
             and self.failures == 0
-            and self.kept >= THROUGHPUT_LEAST
-            and self.growth_bytes < GROWTH_BYTES_MOST
+            and self.kept >= THROUGHPUT_MIN
+            and self.growth_bytes < GROWTH_BYTES_MAX
         )
 
 
@@ -86,7 +86,7 @@ async def measure(name: str, seconds: float) -> Outcome:
 
     Raises `TimeoutError` if the attackers do not begin.
     """
-    async with _host(name) as (pid, target, address):
+    async with _serve(name) as (pid, target, address):
         load = Load()
         async with contextlib.AsyncExitStack() as stack:
             for number in range(CLIENTS):
@@ -163,7 +163,7 @@ class Load:
 
 
 @contextlib.asynccontextmanager
-async def _host(name: str) -> AsyncIterator[tuple[int, Target, str]]:
+async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
     """Start a cluster for an attack on nodes, otherwise a plain server."""
     if ATTACKS[name].is_for_nodes:
         async with LocalCluster(3, objects=["KeyValue=liferaft.recipes.kv:KeyValue"]) as cluster:
@@ -230,14 +230,14 @@ async def serve(ended: asyncio.Event, tell: "asyncio.Future[str]") -> None:
 
 
 async def attack(
-    name: str, target: Target, ended: asyncio.Event, tell_begun: Callable[[], None]
+    name: str, target: Target, ended: asyncio.Event, on_started: Callable[[], None]
 ) -> int:
-    """Attack until `ended`, and return the number of actions; `tell_begun` is called after one."""
+    """Attack until `ended`, and return the number of actions; `on_started` is called after one."""
     attacker = Attacker(target)
 
     async def watch_beginning() -> None:
         await attacker.wait_done(1)
-        tell_begun()
+        on_started()
 
     tasks = [asyncio.create_task(work) for work in (attacker.run(name), watch_beginning())]
     await ended.wait()

@@ -83,7 +83,7 @@ class Option(NamedTuple):
     neutral: int
     """The pending operations that leave `target` unchanged (rule 1)."""
     observers: int
-    """Those of them that rule 2 would not make optional. They need this state."""
+    """The neutral operations that rule 2 would not make optional. They need this state."""
 
 
 class Expansion:
@@ -94,7 +94,7 @@ class Expansion:
         self.is_solved = False
         """Whether a configuration has passed all events."""
         self.solution: Node | None = None
-        """The configuration before that, in which `final_operation` was linearized, or None."""
+        """The configuration in which `final_operation` was linearized, or None."""
         self.final_operation = -1
         self._automaton = problem.automaton
         self._moves = problem.automaton.moves

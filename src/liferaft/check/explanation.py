@@ -15,7 +15,7 @@ UNPLACEABLE_MAX: Final = 20
 """Limit for the number of operations in `Violation.unplaceable`."""
 
 STEPS_MAX: Final = 5_000
-"""Steps of the search for further operations."""
+"""The step limit of the search for further unplaceable operations."""
 
 STATES_MAX: Final = 5
 """Limit for the number of possible states that are described."""

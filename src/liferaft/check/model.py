@@ -74,7 +74,7 @@ class Model(ABC):
     def specialize(self, operations: Sequence[Operation]) -> tuple["Model", Sequence[Operation]]:
         """Return an equivalent model for these operations, and the operations in its form.
 
-        It may unite states and arguments that no sequence of these operations can distinguish. The
+        It may merge states and arguments that no sequence of these operations can distinguish. The
         number and the order of the operations stay the same.
         """
         return self, operations

@@ -67,7 +67,7 @@ class Register(Model):
         return operation.result in (UNKNOWN, state), state
 
     def traits(self, operation: Operation) -> Trait:
-        """Return that reads only read, and that writes overwrite."""
+        """Return the traits: a read does not change the state, and a write overwrites it."""
         return Trait.READS_ONLY if operation.function == "read" else Trait.OVERWRITES
 
     def specialize(self, operations: Sequence[Operation]) -> tuple["Register", Sequence[Operation]]:
@@ -220,7 +220,7 @@ class KeyValue(Model):
     def specialize(self, operations: Sequence[Operation]) -> tuple["KeyValue", Sequence[Operation]]:
         """Return a store that represents all values that cannot lead to a result by `UNSEEN`.
 
-        A value that is not the beginning of any result stays so, whatever is appended.
+        If a value is not a prefix of any result, no append can make it one.
         """
         answers = frozenset(each.result for each in operations if each.function == "get")
         has_appends = any(each.function == "append" for each in operations)

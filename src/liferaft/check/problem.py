@@ -220,7 +220,7 @@ class Problem:
         """The position of the return event of each operation that returned."""
         self.events: list[Event] = []
         self.levels: list[Level | None] = []
-        """For each event that is a return its level, for the others None."""
+        """The level of each return event; None for other events."""
         self._lay_out(order)
 
     @property

@@ -25,11 +25,10 @@ SCANNED_MAX: Final = 64
 only equal ones are found. Each comparison takes 0.1 microseconds."""
 
 ASSUMPTION_COST: Final = 50
-"""How many events best first goes back before it assumes that an operation without return happened.
+"""The cost, in events, that best-first search assigns to linearizing an unanswered operation.
 
-Such assumptions use up operations that a later result may need. With 0, histories of 10 clients
-with values from 0 to 4 and 0.5 % of operations without return took ten times as long, with 1,000
-twice as long.
+Doing so uses up an operation that a later result may need. Measured with 10 clients, values from 0
+to 4 and 0.5 % unanswered operations: a cost of 0 took ten times as long, and 1,000 twice as long.
 """
 
 STEPS_ALONE_PER_EVENT: Final = 2
@@ -127,7 +126,7 @@ class BreadthFirst:
         self._waiting: dict[int, dict[int, list[Node]]] = {}
         """Configurations that no other dominates, by position and state."""
         self._here: dict[int, list[Node]] = {}
-        """The same for the present position. They stay for comparison with later ones."""
+        """The non-dominated configurations at the current position, to compare with new ones."""
         self._queue: deque[Node] = deque()
         for node in expansion.begin() if seeds is None else seeds:
             self._add(node)
@@ -196,9 +195,9 @@ class Search:
         self.answer: bool | None = None
         """Whether there is a linearization; None if it is not known yet."""
         self.dead_ends: list[Node] = []
-        """If there is none: the configurations that passed most events."""
+        """The configurations that passed most events, if no linearization exists."""
         self._strategies: deque[BestFirst | BreadthFirst] = deque([BestFirst(self.expansion)])
-        """The first one continues next."""
+        """The remaining strategies, in the order in which they run next."""
         self._is_alone = True
         """Whether breadth first has not started yet."""
         self._steps_left_alone = STEPS_ALONE_PER_EVENT * len(problem.events) + STEPS_ALONE_MIN

@@ -24,7 +24,7 @@ from liferaft.cluster.config import CLUSTER_ID_DEFAULT, NodeConfig, checked, par
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import ConfigurationError
-from liferaft.ops.node import Hosting, host_node, new_event_loop
+from liferaft.ops.node import NodeOptions, new_event_loop, serve_node
 from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.replicated.loader import load_objects
 from liferaft.storage.wal.log import SEGMENT_BYTES
@@ -179,7 +179,7 @@ def node(
         skipped_entry=skip_entry,
     )
     check_directory(data)
-    hosting = Hosting(
+    hosting = NodeOptions(
         config=checked(config),
         objects=load_objects(object),
         leak=Leak(loss=loss, delay_max=delay_max, duplicate=duplicate),
@@ -229,7 +229,7 @@ class NodeThread(threading.Thread):
     there, a handler could interrupt a command on one replica and not on the others.
     """
 
-    def __init__(self, hosting: Hosting, *, stop_with_stdin: bool) -> None:
+    def __init__(self, hosting: NodeOptions, *, stop_with_stdin: bool) -> None:
         super().__init__(name="liferaft-node")
         self._hosting = hosting
         self._stop_with_stdin = stop_with_stdin
@@ -278,7 +278,7 @@ class NodeThread(threading.Thread):
             return
         if self._stop_with_stdin:
             self._loop.add_reader(sys.stdin.fileno(), self._watch_stdin)
-        await host_node(self._hosting, stop=self._must_stop, on_listening=_announce)
+        await serve_node(self._hosting, stop=self._must_stop, on_listening=_announce)
 
     def _request_stop(self, _number: int, _frame: FrameType | None) -> None:
         """Stop the node at the first signal, and exit immediately at the second."""

@@ -19,7 +19,7 @@ import msgspec
 import liferaft
 from liferaft.errors import LiferaftError, Refused, Unreachable
 from liferaft.ops.child import ChildProcess
-from liferaft.ops.verification import Witness
+from liferaft.ops.verification import ClientResults
 from liferaft.recipes.todo import Todo
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
@@ -246,9 +246,9 @@ class Record:
             case Failed():
                 call_counts.failed += 1
 
-    def witness(self) -> Witness:
+    def client_results(self) -> ClientResults:
         """Return all acknowledged calls, and the added items whose outcome is unknown."""
-        return Witness(dict(self._added), tuple(self._unanswered), tuple(self._completed))
+        return ClientResults(dict(self._added), tuple(self._unanswered), tuple(self._completed))
 
 
 class Clients:

@@ -251,20 +251,20 @@ class Demo:
         self, views: tuple[NodeView, ...], client_problems: tuple[str, ...], ended_at: float
     ) -> Summary:
         record = self._clients.record
-        witness = record.witness()
-        problems = (*client_problems, *find_problems(witness, views, self._cluster.nodes))
+        client_results = record.client_results()
+        problems = (*client_problems, *find_problems(client_results, views, self._cluster.nodes))
         killed_at = self._fault_times[Fault.KILL_LEADER]
         cut_at = self._fault_times[Fault.CUT_FOLLOWER]
-        unknown = set(witness.unknown)
+        unknown = set(client_results.unknown)
         found = {item.text for view in views for item in view.items if item.text in unknown}
         return Summary(
             is_ok=not problems,
             problems=problems,
             options=self._options,
-            adds_acknowledged=len(witness.added),
+            adds_acknowledged=len(client_results.added),
             adds_unknown=len(unknown),
             adds_unknown_found=len(found),
-            completions_acknowledged=len(witness.completed),
+            completions_acknowledged=len(client_results.completed),
             longest_gap=longest_gap(record.acknowledged_at, self._started_at, ended_at),
             gap_after_kill=longest_gap(record.acknowledged_at, killed_at, cut_at),
             leaderships=tuple(Leadership(*item) for item in sorted(self._leaderships.items())),

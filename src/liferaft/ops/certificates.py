@@ -23,7 +23,7 @@ AUTHORITY: Final = "authority"
 """The name of the authority's files, without the suffix."""
 AUTHORITY_DAYS: Final = 3_650
 CERTIFICATE_DAYS: Final = 397
-CLOCKS_APART: Final = dt.timedelta(minutes=5)
+CLOCK_SKEW: Final = dt.timedelta(minutes=5)
 """Certificates are valid from this long ago, so that machines with slow clocks accept new ones."""
 
 
@@ -87,7 +87,7 @@ def _certificate(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - CLOCKS_APART)
+        .not_valid_before(now - CLOCK_SKEW)
         .not_valid_after(now + dt.timedelta(days=days))
     )
 

@@ -19,7 +19,7 @@ class ConnectionControl(Protocol):
     """The faults of a process's connections, as a remote object."""
 
     async def set_leak(self, leak: Leak) -> None:
-        """Change how outgoing frames are lost, delayed, duplicated and reordered. Cuts stay."""
+        """Change how outgoing frames are lost, delayed, duplicated and reordered. Keep cuts."""
 
     async def cut(
         self, *, peers: list[str] | None = None, outgoing: bool = True, incoming: bool = True
@@ -38,7 +38,7 @@ class ConnectionControl(Protocol):
         """Close all connections, as a restarting router does. They can be reopened immediately."""
 
     async def statistics(self) -> LeakyStatistics:
-        """Return the number of frames by what happened to them."""
+        """Return how many frames were sent, lost, duplicated and so on."""
 
 
 class _Cut(msgspec.Struct, frozen=True):

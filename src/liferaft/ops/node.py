@@ -19,7 +19,7 @@ from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
 
 
-class Hosting(msgspec.Struct, frozen=True):
+class NodeOptions(msgspec.Struct, frozen=True):
     """A node and the objects that it serves, by name, in their initial state.
 
     `leak` has the faults for the node's outgoing frames, drawn from `seed`. `control` is the
@@ -33,21 +33,21 @@ class Hosting(msgspec.Struct, frozen=True):
     control: str = ""
 
 
-async def host_node(
-    hosting: Hosting, *, stop: asyncio.Event, on_listening: Callable[[str], None]
+async def serve_node(
+    options: NodeOptions, *, stop: asyncio.Event, on_listening: Callable[[str], None]
 ) -> None:
     """Run the node until `stop` is set, then stop it cleanly.
 
     `on_listening` is called with a sentence for the log when the node accepts connections. Raises
     the exceptions of `Node.start`, and the error with which the node failed.
     """
-    config = hosting.config
-    async with _network(hosting) as network, AsyncExitStack() as stack:
+    config = options.config
+    async with _network(options) as network, AsyncExitStack() as stack:
         disk = SystemDisk()
         stack.push_async_callback(disk.close)
         # Not from the seed: a restarted node must not use the same session ids again.
         random = random_module.Random()
-        node = replicated_node(config, hosting.objects, network=network, disk=disk, random=random)
+        node = replicated_node(config, options.objects, network=network, disk=disk, random=random)
         await node.start()
         stack.push_async_callback(node.stop)
         on_listening(
@@ -71,21 +71,21 @@ async def _wait_stopped_or_failed(node: Node, stop: asyncio.Event) -> None:
 
 
 @asynccontextmanager
-async def _network(hosting: Hosting) -> AsyncIterator[Network]:
+async def _network(options: NodeOptions) -> AsyncIterator[Network]:
     """Provide the network of the node, with faults only if they were requested."""
-    config = hosting.config
+    config = options.config
     network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
-    if not hosting.control and hosting.leak == Leak():
+    if not options.control and options.leak == Leak():
         yield network
         return
     # Nodes of one cluster share the seed, but each needs different random values.
-    seed = zlib.crc32(f"{hosting.seed} {config.node_id}".encode())
-    leaky = LeakyNetwork(network, seed=seed, outgoing=hosting.leak)
-    if not hosting.control:
+    seed = zlib.crc32(f"{options.seed} {config.node_id}".encode())
+    leaky = LeakyNetwork(network, seed=seed, outgoing=options.leak)
+    if not options.control:
         yield leaky
         return
     controller = ConnectionController(leaky)
-    async with await aserve(controller, ConnectionControl, hosting.control, name=CONTROL_OBJECT):
+    async with await aserve(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
         yield leaky
 
 

@@ -51,7 +51,7 @@ class NodeDidNotStart(LiferaftError):
     """The process of a node ended or hung before it listened. The message has its last log line."""
 
 
-def copies_of(pid: int) -> list[int]:
+def children_of(pid: int) -> list[int]:
     """Return the living child processes of a process.
 
     The list is empty if the process has ended, or if the system does not support this.
@@ -105,7 +105,7 @@ class LocalCluster:
         self._cluster_id = cluster_id
         self._segment_bytes = segment_bytes
         self._options = tuple(options)
-        # Paths of Unix sockets are short by law, and a user's directory may be anywhere.
+        # Unix socket paths have a short length limit, which a user's directory may exceed.
         name = f"liferaft-{random_module.SystemRandom().randbytes(6).hex()}"
         self._scratch = Path(tempfile.gettempdir()) / name
         self.directory: Final = directory or self._scratch
@@ -200,11 +200,11 @@ class LocalCluster:
         """Wait until a node's process ends, and return its exit status: -9 for SIGKILL."""
         return await self._children[node].wait()
 
-    def last_words(self, node: NodeId) -> str:
+    def last_log_line(self, node: NodeId) -> str:
         """Return the last line of the node's log."""
         return _last_line(self.log_file(node))
 
-    def succeed(self, old: NodeId) -> NodeId:
+    def replace_node(self, old: NodeId) -> NodeId:
         """Replace a node that is down for good by a new one at the same address; return its name.
 
         The old node is removed from `nodes`. The new node has an empty data directory, and starts
@@ -342,7 +342,7 @@ class LocalCluster:
             line = ""
         if not line:
             await child.stop()
-            raise NodeDidNotStart(f"node {node} did not start: {self.last_words(node)}")
+            raise NodeDidNotStart(f"node {node} did not start: {self.last_log_line(node)}")
 
 
 @asynccontextmanager

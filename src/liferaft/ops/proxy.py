@@ -413,7 +413,7 @@ class FrameProxy:
         return len(transports)
 
     def statistics(self) -> LeakyStatistics:
-        """Return the number of frames by what happened to them."""
+        """Return how many frames were sent, lost, duplicated and so on."""
         return self.network.statistics()
 
     def _accepted(self, transport: Transport) -> None:
@@ -615,7 +615,7 @@ def check_bytes_only(*, loss: float | None, duplicate: float | None, reorder: fl
     for name, value in (("loss", loss), ("duplicate", duplicate), ("reorder", reorder)):
         if value:
             raise ConfigurationError(
-                f"{name} is for frames of liferaft's own protocol only (--frames): in a stream of"
-                " bytes TCP repairs what is lost, and a hole would be a broken stream; use a delay,"
+                f"{name} is for frames of liferaft's own protocol only (--frames): TCP never"
+                " loses, duplicates or reorders the bytes of a stream; use a delay,"
                 " a rate, a cut or a reset"
             )

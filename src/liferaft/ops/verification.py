@@ -27,7 +27,7 @@ PROBLEMS_MAX = 20
 """Maximum number of reported problems."""
 
 
-class Witness(msgspec.Struct, frozen=True):
+class ClientResults(msgspec.Struct, frozen=True):
     """The answers that clients received.
 
     `added` maps the unique text of each acknowledged item to its number. `completed` has pairs of
@@ -60,14 +60,14 @@ def decode_items(state: bytes) -> tuple[Item, ...]:
 
 
 def find_problems(
-    witness: Witness, views: Sequence[NodeView], nodes: Sequence[NodeId]
+    client_results: ClientResults, views: Sequence[NodeView], nodes: Sequence[NodeId]
 ) -> tuple[str, ...]:
     """Return a sentence for each difference between the nodes' states and the clients' answers."""
     problems = list(_between_nodes(views, nodes))
-    if not witness.added:
+    if not client_results.added:
         problems.append("no item was acknowledged at all")
     for view in views:
-        problems.extend(_on_one_node(witness, view))
+        problems.extend(_on_one_node(client_results, view))
     return tuple(problems[:PROBLEMS_MAX])
 
 
@@ -79,31 +79,31 @@ def _between_nodes(views: Sequence[NodeView], nodes: Sequence[NodeId]) -> Iterat
         first = views[0]
         pair = f"{first.node_id} and {view.node_id}"
         if view.applied_index != first.applied_index:
-            yield f"{pair} stand at index {first.applied_index} and {view.applied_index}"
+            yield f"{pair} are at index {first.applied_index} and {view.applied_index}"
         if view.digest != first.digest:
             yield f"{pair} have the digests {first.digest} and {view.digest}"
         if view.items != first.items:
             yield f"{pair} differ in their items or in their order"
 
 
-def _on_one_node(witness: Witness, view: NodeView) -> Iterator[str]:
+def _on_one_node(client_results: ClientResults, view: NodeView) -> Iterator[str]:
     node = view.node_id
     counts = Counter(item.text for item in view.items)
     ids = {item.text: item.id for item in view.items}
-    for text, item_id in witness.added.items():
+    for text, item_id in client_results.added.items():
         if counts[text] != 1:
             yield f"{node} has the acknowledged item {text!r} {counts[text]} times"
         elif ids[text] != item_id:
             yield f"{node} has {text!r} as item {ids[text]}, acknowledged as {item_id}"
     for text in counts:
-        if text in witness.added:
+        if text in client_results.added:
             continue
-        if text not in witness.unknown:
-            yield f"{node} has {text!r}, which nobody added"
+        if text not in client_results.unknown:
+            yield f"{node} has {text!r}, which no client added"
         elif counts[text] > 1:
             yield f"{node} has {text!r}, whose add had no answer, {counts[text]} times"
     done_by = {item.id: item.done_by for item in view.items}
-    for item_id, told in witness.completed:
+    for item_id, told in client_results.completed:
         found = done_by.get(item_id, "")
         if found != told:
             yield f"{node} has item {item_id} done by {found!r}, acknowledged as by {told!r}"
@@ -119,14 +119,14 @@ def longest_gap(times: Sequence[float], start: float, stop: float) -> float:
 
 
 CATCH_UP_TIMEOUT: Final = 60.0
-"""Seconds. Catching up is usually fast, but takes long on connections with many losses."""
+"""Seconds to wait for nodes to catch up, which is slow on connections with many losses."""
 
 
 async def inspect(cluster: LocalCluster) -> tuple[NodeView, ...]:
     """Return the state of each node, all after the same log entry if possible.
 
-    If the nodes do not catch up within `CATCH_UP_TIMEOUT`, the states may differ, and `verdict`
-    reports this.
+    If the nodes do not catch up within `CATCH_UP_TIMEOUT`, the states may differ, and
+    `find_problems` reports this.
     """
     views: tuple[NodeView, ...] = ()
     try:

@@ -61,8 +61,8 @@ class SimulationResult(msgspec.Struct, frozen=True):
 class SimulationFailed(LiferaftError):
     """A property was violated.
 
-    `seed`, `violation` and `command` say where, what, and how to repeat the run. `steps` has the
-    number and the time of each fault of the schedule.
+    `violation` describes it, and `command` repeats the run of `seed`. `steps` has the number and
+    the time of each fault of the schedule.
     """
 
     def __init__(
@@ -134,7 +134,7 @@ PROGRESS_SECONDS: Final = 30.0
 WATCH_INTERVAL: Final = 0.5
 """Virtual seconds between two checks of the replicas by the workload."""
 
-RENEWAL: Final = 0.01
+NEW_SESSION_PROBABILITY: Final = 0.01
 """Probability that a client starts a new session before a step, so that old sessions expire."""
 
 
@@ -146,7 +146,7 @@ them are in reference cycles.
 
 @contextmanager
 def undisturbed() -> Iterator[None]:
-    """Switch off log output and reduce garbage collection: here, failed disks are intended."""
+    """Disable logging, because errors are expected here, and reduce garbage collection."""
     logger = logging.getLogger("liferaft")
     silence, propagated = logging.NullHandler(), logger.propagate
     threshold = gc.get_threshold()
@@ -265,7 +265,7 @@ class Simulation:
             if client.is_lost:
                 self._marks.hit("a client knows only removed nodes")
                 await client.leave()  # the next connection gets the current addresses
-            if client.random.random() < RENEWAL:
+            if client.random.random() < NEW_SESSION_PROBABILITY:
                 await client.leave()  # the next call opens a new session
             try:
                 if burst == 1:

@@ -21,7 +21,7 @@ from liferaft.raft.events import Event, SnapshotStored
 from liferaft.raft.types import NodeId
 
 Moment = Callable[[Sequence[Event], Sequence[Effect]], bool]
-"""Returns whether the events and effects of a turn are those of the moment."""
+"""A predicate on the events and effects of a turn, which selects when a trigger fires."""
 
 CHANGE_MOMENTS: Final[dict[str, Moment]] = {
     "begins a change": lambda _, effects: _has(effects, ChangeAccepted),

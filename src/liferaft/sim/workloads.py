@@ -126,11 +126,11 @@ _MARKS: Final[tuple[tuple[type[LiferaftError], str], ...]] = (
     (ConnectionLost, "no server is reached in time"),
     (Refused, "a call is refused"),
 )
-"""The first matching row counts."""
+"""The coverage mark for each error class; the first match applies."""
 
 
 class Workload(Protocol):
-    """The use of a cluster in a run."""
+    """The objects that a cluster serves in a run, the calls of its clients, and their checks."""
 
     def objects(self) -> Mapping[str, object]:
         """Return the objects that a node serves, in their initial state."""
@@ -158,7 +158,7 @@ TODO: Final = "TodoList"
 DICTIONARY: Final = "KeyValue"
 KEYS: Final = 4
 LARGE_BYTES: Final = (20_000, 120_000)
-"""From about the size of a segment of the simulated log to several times that."""
+"""The sizes of large values: from one segment of the simulated log to several."""
 ITEMS_MAX: Final = 60
 """Clients complete items with ids up to this number, many of which do not exist yet."""
 CHECK_SECONDS: Final = 20.0
@@ -196,7 +196,7 @@ class TodoLedger:
         self.acknowledged: list[str] = []
         self.unknown: list[str] = []
         self.refused: list[str] = []
-        self.failed_as_told = 0
+        self.declared_failures = 0
         self.reads = 0
 
     def check_final(self, items: Sequence[Item]) -> None:
@@ -267,7 +267,7 @@ class BuiltinWorkload:
             "acknowledged": len(self.ledger.acknowledged),
             "unknown": len(self.ledger.unknown),
             "reads": self.ledger.reads,
-            "failed as told": self.ledger.failed_as_told,
+            "failed as told": self.ledger.declared_failures,
             "dictionary": len(self.history),
         }
 
@@ -326,7 +326,7 @@ class BuiltinWorkload:
                 raise InvariantViolated(
                     f"wrong error: item {item_id} was requested, but the error is: {error}"
                 ) from error
-            self.ledger.failed_as_told += 1
+            self.ledger.declared_failures += 1
         except LiferaftError as error:
             client.failed(error)  # completing an item twice is harmless, so ignore the outcome
 
@@ -346,7 +346,7 @@ class BuiltinWorkload:
         except LiferaftError as error:
             client.failed(error)
             if not isinstance(error, (DeadlineExceeded, OutcomeUnknown)):
-                return  # it was refused and not executed; otherwise it may have been, or will be
+                return  # refused, so certainly not executed
         self._note(client, key, ("put", value, None), invoked_at, returned_at)
 
     async def _get(self, client: Client) -> None:

@@ -1,4 +1,4 @@
-"""A simulated cluster: the code that ships, on simulated machines, network and disks.
+"""A simulated cluster: the production code, on simulated machines, network and disks.
 
 A node's disk survives its crashes; its connections, tasks and memory do not. `World` starts,
 crashes, pauses and stops nodes when the faults in `sim.faults` ask for it. If a node ends by
@@ -48,14 +48,14 @@ from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.fault_log import FaultLog, note
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.loop import Clock, SimulatedHost, running_loop
+from liferaft.sim.environment.loop import Clock, SimulatedMachine, running_loop
 from liferaft.sim.environment.network import SimulatedNetwork
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.triggers import Trigger, Triggers
 from liferaft.transport.address import Address
 
 SEGMENT_BYTES: Final = 32 * 1024
-"""Small, so that a run uses many segments and needs little memory."""
+"""The segment size is small, so that a run uses many segments and needs little memory."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,9 +125,9 @@ DATA: Final = "/data"
 class World:
     """The cluster, its network and disks, and the `SafetyChecker`.
 
-    `node_ids` are the existing nodes, whether they are members or run at the moment. Machines can
-    be added, and nodes that have ended for good are removed; then `node_ids` is a new tuple.
-    `objects` creates the objects that one node serves, in their initial state.
+    `node_ids` are the existing nodes, including non-members and stopped nodes. Machines can be
+    added, and nodes that have ended for good are removed; then `node_ids` is a new tuple. `objects`
+    creates the objects that one node serves, in their initial state.
     """
 
     def __init__(
@@ -148,7 +148,7 @@ class World:
         self.counts: Final[Counter[str]] = Counter()
         self.violations: Final[list[Exception]] = []
         self.fault_log: Final = fault_log or FaultLog()
-        self.machines: Final[dict[NodeId, SimulatedHost]] = {}
+        self.machines: Final[dict[NodeId, SimulatedMachine]] = {}
         self.disk_latency_max: Final[dict[NodeId, float]] = {}
         self.disks: Final[dict[NodeId, FaultyDisk]] = {}
         settings = settings or draw_settings(self.random)
@@ -158,9 +158,9 @@ class World:
         self.marks = Coverage()
         self._observers = observers
         self.programs: Final = Programs(self._hit)
-        self._lives: Counter[NodeId] = Counter()
+        self._start_counts: Counter[NodeId] = Counter()
         self._supervisors: dict[NodeId, asyncio.Task[None]] = {}
-        self._endings: set[asyncio.Task[None]] = set()
+        self._stop_tasks: set[asyncio.Task[None]] = set()
         self.client_hosts: Final[list[str]] = []
         self._starting: dict[NodeId, asyncio.Task[None]] = {}
         self._stopping: list[NodeId] = []
@@ -193,9 +193,9 @@ class World:
         self.disks[name] = self._make_disk(name)
         self._peers[name] = {peer: f"memory:{peer}" for peer in peers}
 
-    def machine(self, name: str) -> SimulatedHost:
+    def machine(self, name: str) -> SimulatedMachine:
         """Return a machine whose monotonic clock starts at a random value."""
-        return SimulatedHost(
+        return SimulatedMachine(
             name, Clock(started_at=self.random(f"clock of {name}").uniform(0.0, 1e6))
         )
 
@@ -264,8 +264,8 @@ class World:
         return True
 
     def _make_node(self, node_id: NodeId) -> Node:
-        self._lives[node_id] += 1
-        life = self._lives[node_id]
+        self._start_counts[node_id] += 1
+        life = self._start_counts[node_id]
         self.safety.node_started(node_id)
         objects = self._objects()
         node = replicated_node(
@@ -310,8 +310,8 @@ class World:
             starting.cancel()
         # Stop the node before its disk fails, or it would report a disk failure.
         ending = asyncio.get_running_loop().create_task(node.stop())
-        self._endings.add(ending)
-        ending.add_done_callback(self._endings.discard)
+        self._stop_tasks.add(ending)
+        ending.add_done_callback(self._stop_tasks.discard)
         self.network.crash(node_id)
         disk = self.disks[node_id]
         if is_power_cut:
@@ -366,7 +366,7 @@ class World:
         """Stop every node that runs."""
         while self.nodes:
             await self.stop_cleanly(next(iter(self.nodes)))
-        await asyncio.gather(*self._endings)
+        await asyncio.gather(*self._stop_tasks)
 
     def _forget_life(self, node_id: NodeId) -> None:
         self.triggers.forget(node_id)
@@ -409,12 +409,12 @@ class World:
     def retire(self, node_id: NodeId) -> None:
         """Remove a stopped node for good."""
         assert node_id not in self.nodes
-        self.damage.mend(node_id)
+        self.damage.repair(node_id)
         self._dead.pop(node_id, None)
         self.node_ids = tuple(each for each in self.node_ids if each != node_id)
 
     def keep_down(self, node_id: NodeId, *, comes_back: bool) -> None:
-        """Prevent starts of a node until `return_dead`.
+        """Prevent starts of a node until `release_dead`.
 
         With `comes_back` false, the node is removed then, unless it is still a member.
         """
@@ -477,7 +477,7 @@ class World:
     def repair(self, node_id: NodeId) -> None:
         """End all faults of a machine: disk faults, clock faults, and a pause."""
         disk, machine = self.disks[node_id], self.machines[node_id]
-        self.damage.mend(node_id)
+        self.damage.repair(node_id)
         disk.heal()
         disk.capacity_bytes = None
         disk.has_short_reads = False
@@ -533,7 +533,7 @@ class World:
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
-        if self._lives[node_id] != life or node_id not in self.nodes:
+        if self._start_counts[node_id] != life or node_id not in self.nodes:
             return  # a remaining task of a crashed node
         core = driver.core
         try:
@@ -559,7 +559,7 @@ class DiskDamage:
         self._world = world
         self._damage: dict[NodeId, list[Callable[[], None]]] = {}
         # The last node that lost its data. No other node may lose its data before it has caught up.
-        self._forgetful: NodeId | None = None
+        self._last_wiped: NodeId | None = None
         self._rolled_back: dict[NodeId, None] = {}
 
     @property
@@ -576,7 +576,7 @@ class DiskDamage:
         note(node_id)
         self._damage.setdefault(node_id, []).extend(undo)
 
-    def mend(self, node_id: NodeId) -> None:
+    def repair(self, node_id: NodeId) -> None:
         """Repair all damage to a node's disk."""
         for undo in reversed(self._damage.pop(node_id, [])):
             undo()
@@ -594,7 +594,7 @@ class DiskDamage:
         is_minority = len(self._damage) < self._world.members.failures_max
         return node_id not in self._damage and is_minority
 
-    def can_forget(self, node_id: NodeId) -> bool:
+    def can_lose_data(self, node_id: NodeId) -> bool:
         """Return whether a node may lose all its data without harm to the cluster.
 
         This is the case when all other nodes follow one leader in one term, and have stored all
@@ -611,7 +611,7 @@ class DiskDamage:
             return False  # it would start as a cluster of one node
         is_safe = not self._damage and self._has_all_elsewhere(node_id)
         if is_safe:
-            self._forgetful = node_id
+            self._last_wiped = node_id
         return is_safe
 
     def _has_all_elsewhere(self, node_id: NodeId) -> bool:
@@ -622,9 +622,9 @@ class DiskDamage:
             return False
         assert leader_id is not None
         leader = cores[leader_id]
-        if self._forgetful in cores and self._forgetful != node_id:
-            forgetful = cores[self._forgetful].statistics()
-            if forgetful.stable_index < leader.commit_index:
+        if self._last_wiped in cores and self._last_wiped != node_id:
+            wiped = cores[self._last_wiped].statistics()
+            if wiped.stable_index < leader.commit_index:
                 return False  # the last node that lost its data has not caught up
         is_safe = leader.commit_index == leader.last_index and all(
             (core.leader, core.current_term) == (leader_id, leader.current_term)

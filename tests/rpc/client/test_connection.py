@@ -127,7 +127,7 @@ async def test_a_result_too_large_for_a_frame_is_an_error_for_that_call_only() -
         assert 1 == await counter.increment()
 
 
-class Knocking:
+class CountingNetwork:
     """A network that counts connection attempts."""
 
     def __init__(self, inner: MemoryNetwork) -> None:
@@ -143,7 +143,7 @@ class Knocking:
         return await self._inner.listen(address, accept)
 
 
-class Abyss(Knocking):
+class BlackHoleNetwork(CountingNetwork):
     """A network with machines that neither accept nor refuse connections."""
 
     def __init__(self, inner: MemoryNetwork, *gone: str) -> None:
@@ -157,7 +157,7 @@ class Abyss(Knocking):
 
 
 async def test_an_unresponsive_address_delays_the_first_call_only_briefly() -> None:
-    network = Abyss(MemoryNetwork(), "memory:gone", "memory:gone-too")
+    network = BlackHoleNetwork(MemoryNetwork(), "memory:gone", "memory:gone-too")
     addresses = "memory:gone,memory:gone-too,memory:host"
     began = asyncio.get_running_loop().time()
     async with (
@@ -449,7 +449,7 @@ async def test_the_next_address_is_tried_when_a_server_does_not_answer() -> None
 
 
 async def test_calls_that_time_out_cause_no_extra_connection_attempts() -> None:
-    network = Knocking(MemoryNetwork())
+    network = CountingNetwork(MemoryNetwork())
     async with connected(network, Counter) as counter:
         for _ in range(200):
             with pytest.raises(Unreachable), deadline(0.05):

@@ -82,7 +82,7 @@ class HouseObject:
         self.told.append(what)
 
 
-class Street:
+class TwoServers:
     """Two servers on a private network, and a stub with both addresses."""
 
     def __init__(self) -> None:
@@ -105,8 +105,8 @@ class Street:
 
 
 @contextlib.asynccontextmanager
-async def street() -> AsyncIterator[Street]:
-    here = Street()
+async def two_servers() -> AsyncIterator[TwoServers]:
+    here = TwoServers()
     for name in here.houses:
         await here.start(name)
     here.stub = await liferaft.aconnect(
@@ -121,7 +121,7 @@ async def street() -> AsyncIterator[Street]:
 
 
 async def test_a_call_made_while_a_server_is_drained_goes_to_the_next_at_once() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         under_way = asyncio.ensure_future(here.stub.name(5))
         await asyncio.sleep(0.1)
         stopping = await here.drain("a")
@@ -139,7 +139,7 @@ async def test_a_call_made_while_a_server_is_drained_goes_to_the_next_at_once() 
 async def test_new_calls_go_to_the_next_server_while_a_stream_finishes_on_the_draining_one() -> (
     None
 ):
-    async with street() as here:
+    async with two_servers() as here:
         seen = ""
         async for number in here.stub.count(10):
             seen += await here.stub.name()
@@ -152,7 +152,7 @@ async def test_new_calls_go_to_the_next_server_while_a_stream_finishes_on_the_dr
 
 
 async def test_a_callback_may_call_the_server_that_waits_for_it() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         call = asyncio.ensure_future(here.stub.apply(here.stub.name, 1))
         await asyncio.sleep(0.1)
         stopping = await here.drain("a")
@@ -162,7 +162,7 @@ async def test_a_callback_may_call_the_server_that_waits_for_it() -> None:
 
 
 async def test_references_to_a_draining_server_work_until_it_stops() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         room = await here.stub.room()
         under_way = asyncio.ensure_future(here.stub.name(1))
         await asyncio.sleep(0.1)
@@ -177,7 +177,7 @@ async def test_references_to_a_draining_server_work_until_it_stops() -> None:
 
 
 async def test_an_idempotent_call_moves_to_the_next_server_when_the_drain_times_out() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         once = asyncio.ensure_future(here.stub.name(50))
         again = asyncio.ensure_future(here.stub.name_again(50))
         await asyncio.sleep(0.1)
@@ -191,7 +191,7 @@ async def test_an_idempotent_call_moves_to_the_next_server_when_the_drain_times_
 
 
 async def test_a_server_restarted_during_a_drain_gets_only_pending_idempotent_calls() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         first = connection_of(here.stub)
         again = asyncio.ensure_future(here.stub.name_again(1))
         await asyncio.sleep(0.1)
@@ -205,7 +205,7 @@ async def test_a_server_restarted_during_a_drain_gets_only_pending_idempotent_ca
 
 
 async def test_the_client_gives_up_on_a_draining_server_that_stops_responding() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         once = asyncio.ensure_future(here.stub.name(50))
         again = asyncio.ensure_future(here.stub.name_again(5))
         await asyncio.sleep(0.1)
@@ -222,7 +222,7 @@ async def test_the_client_gives_up_on_a_draining_server_that_stops_responding() 
 
 
 async def test_a_client_reconnects_to_a_draining_server_to_get_its_reply() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         under_way = asyncio.ensure_future(here.stub.name(5))
         await asyncio.sleep(0.1)
         stopping = await here.drain("a")
@@ -235,7 +235,7 @@ async def test_a_client_reconnects_to_a_draining_server_to_get_its_reply() -> No
 
 async def test_calls_created_before_a_failover_go_to_the_new_server() -> None:
     """A coroutine may be awaited long after its creation, and a thread's call may start late."""
-    async with street() as here:
+    async with two_servers() as here:
         first = connection_of(here.stub)
         method = first.interface.methods["name"]
         made, waiter = here.stub.name(), ThreadWaiter()
@@ -256,7 +256,7 @@ async def test_calls_created_before_a_failover_go_to_the_new_server() -> None:
 
 
 async def test_servers_may_be_drained_one_after_the_other_while_calls_are_in_flight() -> None:
-    async with street() as here:
+    async with two_servers() as here:
         calls = []
         for name in "abab":
             calls.append(asyncio.ensure_future(here.stub.name(3)))
@@ -272,7 +272,7 @@ async def test_servers_may_be_drained_one_after_the_other_while_calls_are_in_fli
 
 @pytest.mark.parametrize("is_awaited", [True, False])
 async def test_closing_a_stub_does_not_wait_for_a_draining_server(is_awaited: bool) -> None:
-    async with street() as here:
+    async with two_servers() as here:
         before = asyncio.all_tasks()
         calls: list[asyncio.Task[Any]] = []
         for name in "ab":
@@ -311,7 +311,7 @@ def held_open(peer: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[asyncio.Ev
 async def test_closing_a_stub_waits_for_the_socket_to_the_previous_server(
     at_once: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with street() as here:
+    async with two_servers() as here:
 
         async def ask_and_close() -> None:
             await here.stub.name(1)
@@ -333,7 +333,7 @@ async def test_closing_a_peer_connection_waits_for_the_socket_to_the_previous_se
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It has no stub that switches to another connection, so it reconnects itself."""
-    async with street() as here:
+    async with two_servers() as here:
         connection = connection_to(here.inside, House, "memory:a,memory:b")
         await connection.wait_bound()
         with held_open("memory:a", monkeypatch):
@@ -349,7 +349,7 @@ async def test_closing_a_peer_connection_waits_for_the_socket_to_the_previous_se
 async def test_closing_a_stub_closes_the_socket_to_a_server_that_does_not_read(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with street() as here:
+    async with two_servers() as here:
         with held_open("memory:a", monkeypatch) as may_close:
             abort = MemoryTransport.abort
 

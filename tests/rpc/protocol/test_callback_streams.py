@@ -21,7 +21,7 @@ from liferaft.rpc.wire.frames import Cancel, Chunk
 from liferaft.transport.base import Network
 from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of
-from tests.rpc.random_faults import QUIET, TOLD, foul_weather, leaky
+from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -234,7 +234,7 @@ async def test_a_server_that_has_dropped_a_client_cancels_its_streams() -> None:
     assert [Cancel(7)] == [decode_frame(frame) for frame in sent]
 
 
-class FoulWeather(Scene):
+class RunWithFaults(Scene):
     """Clients make calls while connections lose frames or break, and the server restarts."""
 
     def __init__(self, seed: int) -> None:
@@ -250,7 +250,7 @@ class FoulWeather(Scene):
                 return await super().connect()
 
     async def run(self) -> None:
-        async with foul_weather(self.leaky, self.host, self.random, pause=10.0):
+        async with random_faults(self.leaky, self.host, self.random, pause=10.0):
             await asyncio.gather(*(self.read_at_random() for _ in range(3)))
         await asyncio.sleep(QUIET)
         gc.collect()  # tracebacks keep iterators alive
@@ -266,7 +266,7 @@ class FoulWeather(Scene):
                     to, pause
                 )
                 self.done += 1
-            except TOLD:
+            except EXPECTED_ERRORS:
                 continue
             except RemoteError as error:
                 if not any(name in str(error) for name in LOST):
@@ -292,7 +292,7 @@ class FoulWeather(Scene):
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.usefixtures("one_chance")
 async def test_streams_arrive_intact_and_are_closed_under_random_faults(seed: int) -> None:
-    async with FoulWeather(seed) as scene:
+    async with RunWithFaults(seed) as scene:
         await scene.run()
 
         assert scene.done > 0

@@ -49,7 +49,7 @@ class Worker:
         return "rested"
 
 
-class Foreman:
+class Forwarder:
     """Calls another server, which inherits the deadline and the cancellation of this call."""
 
     def __init__(self, worker: Any) -> None:
@@ -111,7 +111,7 @@ async def test_cancellation_propagates_through_an_intermediate_server(way: str) 
     worker = Worker()
     async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as far:
         to_far = await liferaft.aconnect(Work, far.address)
-        async with await liferaft.aserve(Foreman(to_far), Work, "127.0.0.1:0") as near:
+        async with await liferaft.aserve(Forwarder(to_far), Work, "127.0.0.1:0") as near:
             stub = await liferaft.aconnect(Work, near.address)
             if way == "cancelled":
                 call = asyncio.ensure_future(stub.toil())

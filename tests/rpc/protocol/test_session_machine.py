@@ -143,7 +143,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.cancelled: set[int] = set()
         self.answers: dict[int, Any] = {}
         self._open()
-        self.be_good()
+        self.deliver_in_order()
 
     def _open(self) -> None:
         self.transport += 1
@@ -268,13 +268,13 @@ class SessionMachine(RuleBasedStateMachine):
     @rule()
     def finish_all(self) -> None:
         """Deliver all frames and execute all calls."""
-        self.be_good()
+        self.deliver_in_order()
         while self.host.running:
             self.to_caller += self.host.finish(-1)
-        self.be_good()
+        self.deliver_in_order()
 
     @rule()
-    def be_good(self) -> None:
+    def deliver_in_order(self) -> None:
         """Deliver all frames in order, so that the client is often bound to its object."""
         for _ in range(100):
             while self.to_host:
@@ -301,7 +301,7 @@ class SessionMachine(RuleBasedStateMachine):
         if self.protocol.state is State.DOWN:
             self._open()
         if is_bound_again:
-            self.be_good()
+            self.deliver_in_order()
 
     @rule(is_bound_again=st.booleans())
     def restart_host(self, *, is_bound_again: bool) -> None:

@@ -17,7 +17,7 @@ from liferaft.rpc.wire.codec import encode
 LOOPTIME = pytest.mark.looptime(noop_cycles=0)
 
 
-class Noted(Job, eq=False):
+class RecordingJob(Job, eq=False):
     """A job whose outcome the test can await."""
 
     deadline: float | None = None
@@ -42,7 +42,7 @@ async def test_a_job_past_its_deadline_is_not_started(is_async: bool) -> None:
 
     workers = Workers(threads=0, is_serial=False)
     now = asyncio.get_running_loop().time()
-    late = Noted(work if is_async else lambda: begun.append(2), now)
+    late = RecordingJob(work if is_async else lambda: begun.append(2), now)
     workers.start(late, is_async=is_async)
     await workers.stop()
 
@@ -62,9 +62,9 @@ async def test_jobs_queued_behind_an_expired_job_still_run() -> None:
 
     workers = Workers(threads=8, is_serial=True)
     soon = asyncio.get_running_loop().time() + 1
-    late = [Noted(functools.partial(note, number), soon) for number in (1, 2)]
-    last = Noted(functools.partial(note, 3))
-    for job in (Noted(rest), *late, last):
+    late = [RecordingJob(functools.partial(note, number), soon) for number in (1, 2)]
+    last = RecordingJob(functools.partial(note, 3))
+    for job in (RecordingJob(rest), *late, last):
         workers.start(job, is_async=True)
     await last.outcome
     await workers.stop()
@@ -85,8 +85,8 @@ async def test_the_deadline_of_a_blocking_job_is_checked_when_a_thread_becomes_f
         left.append(ambient.time_left())
 
     workers = Workers(threads=1, is_serial=False)
-    late, now = Noted(look, loop.time() + 0.01), loop.time()
-    jobs = [Noted(hold), late, Noted(look, now + 600)]
+    late, now = RecordingJob(look, loop.time() + 0.01), loop.time()
+    jobs = [RecordingJob(hold), late, RecordingJob(look, now + 600)]
     for job in jobs:
         workers.start(job, is_async=False)
     await asyncio.sleep(0.02)

@@ -60,21 +60,21 @@ def test_a_cut_names_its_direction() -> None:
     assert source != target
 
 
-class Suspicious(BuiltinWorkload):
+class AlwaysFails(BuiltinWorkload):
     """A workload whose checks fail from the start."""
 
     def check_now(self, world: World) -> None:
         raise InvariantViolated("suspicion: something is wrong")
 
 
-class Pessimist(BuiltinWorkload):
+class FailsAtEnd(BuiltinWorkload):
     """A workload whose final check always fails."""
 
     async def check_end(self, judge: Client, world: World) -> None:
         raise InvariantViolated("pessimism: nothing is ever right")
 
 
-@pytest.mark.parametrize("workload", [Suspicious, Pessimist])
+@pytest.mark.parametrize("workload", [AlwaysFails, FailsAtEnd])
 def test_a_violation_is_recorded_at_the_time_of_its_detection(
     workload: type[BuiltinWorkload],
 ) -> None:
@@ -84,7 +84,7 @@ def test_a_violation_is_recorded_at_the_time_of_its_detection(
         simulate(1, options, workload=workload, fault_log=fault_log)
 
     assert fault_log.violated_at is not None
-    assert (workload is Suspicious) == (fault_log.violated_at < 0.1)
+    assert (workload is AlwaysFails) == (fault_log.violated_at < 0.1)
     assert fault_log.ended_at is not None
     assert fault_log.ended_at >= 1.0
 

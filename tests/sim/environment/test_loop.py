@@ -13,7 +13,7 @@ from liferaft.errors import LiferaftError
 from liferaft.sim.environment.loop import (
     WALL_START,
     Clock,
-    SimulatedHost,
+    SimulatedMachine,
     SimulationStuck,
     run_simulated,
     running_loop,
@@ -49,11 +49,11 @@ def test_timers_fire_in_the_order_of_their_deadlines() -> None:
 
 
 def test_a_deadlock_raises_instead_of_hanging() -> None:
-    async def wait_for_nobody() -> None:
+    async def wait_forever() -> None:
         await asyncio.get_running_loop().create_future()
 
     with pytest.raises(SimulationStuck):
-        run_simulated(wait_for_nobody)
+        run_simulated(wait_forever)
 
 
 def test_a_thread_is_refused() -> None:
@@ -67,7 +67,7 @@ def test_a_thread_is_refused() -> None:
 def test_code_of_a_machine_sees_its_clock_and_all_other_code_true_time() -> None:
     async def look() -> tuple[float, float]:
         loop = running_loop()
-        machine = SimulatedHost("n1", Clock(started_at=100.0))
+        machine = SimulatedMachine("n1", Clock(started_at=100.0))
         machine.clock.run_at(2.0, true=0.0)
         seen = loop.create_future()
         loop.call_soon(
@@ -83,7 +83,7 @@ def test_code_of_a_machine_sees_its_clock_and_all_other_code_true_time() -> None
 def test_a_paused_machine_runs_its_pending_callbacks_when_it_resumes() -> None:
     async def pause() -> tuple[list[str], list[str]]:
         loop = running_loop()
-        machine = SimulatedHost("n1", Clock())
+        machine = SimulatedMachine("n1", Clock())
         done: list[str] = []
         loop.call_soon(loop.call_later, 1.0, done.append, "timer", context=machine.context)
         await asyncio.sleep(0.5)

@@ -46,7 +46,7 @@ class Pair:
         far.start(self.at_b)
 
 
-async def linked(conditions: Conditions | None = None) -> Pair:
+async def connected_pair(conditions: Conditions | None = None) -> Pair:
     network = SimulatedNetwork(Random(1), conditions)
     accepted: asyncio.Queue[Transport] = asyncio.Queue()
     await network.host("b").listen(B, accepted.put_nowait)
@@ -64,7 +64,7 @@ def simulated(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], Non
 
 @simulated
 async def test_frames_arrive_whole_at_the_other_end() -> None:
-    pair = await linked()
+    pair = await connected_pair()
     pair.near.send(b"to b")
     pair.far.send(b"to a")
     await asyncio.sleep(1)
@@ -74,7 +74,7 @@ async def test_frames_arrive_whole_at_the_other_end() -> None:
 
 @simulated
 async def test_frames_are_lost_and_duplicated_at_the_configured_rates() -> None:
-    pair = await linked(Conditions(loss=0.3, duplicate=0.1))
+    pair = await connected_pair(Conditions(loss=0.3, duplicate=0.1))
     for number in range(10_000):
         pair.near.send(b"%d" % number)
     await asyncio.sleep(1)
@@ -85,7 +85,7 @@ async def test_frames_are_lost_and_duplicated_at_the_configured_rates() -> None:
 
 @simulated
 async def test_long_tail_delays_reorder_frames() -> None:
-    pair = await linked(Conditions(delay_max=0.01, reorder=0.5, long_delay=0.2))
+    pair = await connected_pair(Conditions(delay_max=0.01, reorder=0.5, long_delay=0.2))
     for number in range(100):
         pair.near.send(b"%d" % number)
     await asyncio.sleep(1)
@@ -96,7 +96,7 @@ async def test_long_tail_delays_reorder_frames() -> None:
 
 @simulated
 async def test_a_cut_drops_frames_in_one_direction_while_the_connection_stays_open() -> None:
-    pair = await linked()
+    pair = await connected_pair()
     pair.network.cut(("a", "b"))
     pair.near.send(b"swallowed")
     pair.far.send(b"arrives")
@@ -111,7 +111,7 @@ async def test_a_cut_drops_frames_in_one_direction_while_the_connection_stays_op
 
 @simulated
 async def test_connecting_across_a_cut_waits_until_it_is_healed() -> None:
-    pair = await linked()
+    pair = await connected_pair()
     pair.network.cut(("a", "b"), ("b", "a"))
     connecting = asyncio.ensure_future(pair.network.host("a").connect(B))
     await asyncio.sleep(60)
@@ -124,7 +124,7 @@ async def test_connecting_across_a_cut_waits_until_it_is_healed() -> None:
 
 @simulated
 async def test_the_peer_learns_why_a_connection_was_closed() -> None:
-    pair = await linked()
+    pair = await connected_pair()
     pair.near.close()
     await asyncio.sleep(1)
 
@@ -134,7 +134,7 @@ async def test_the_peer_learns_why_a_connection_was_closed() -> None:
 
 @simulated
 async def test_a_crashed_machine_receives_no_events_and_accepts_no_connections() -> None:
-    pair = await linked()
+    pair = await connected_pair()
     pair.network.crash("b")
     pair.near.send(b"to nobody")
     await asyncio.sleep(1)
@@ -159,7 +159,7 @@ async def test_one_address_has_one_listener() -> None:
 async def test_frames_sent_before_a_close_arrive_before_the_close() -> None:
     """As with TCP, an answer that is sent before the connection closes still arrives."""
     for _ in range(20):
-        pair = await linked(Conditions(delay_max=0.05))
+        pair = await connected_pair(Conditions(delay_max=0.05))
         pair.near.send(b"the last word")
         pair.near.close()
         await asyncio.sleep(1)

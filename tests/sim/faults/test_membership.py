@@ -10,7 +10,7 @@ from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.environment.loop import run_simulated
-from liferaft.sim.faults.membership import DEEDS, KINDS, Operator, draw_changes
+from liferaft.sim.faults.membership import ACTIONS, KINDS, Operator, draw_changes
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import behind, simulate
 from liferaft.sim.workloads import AsyncTodo, Client
@@ -35,10 +35,10 @@ def test_some_runs_change_members_and_calm_runs_do_so_without_faults() -> None:
     assert 10 < sum(some) < 30
     assert [] == draw_changes(1, SimulationOptions(changes="no"), 0)
     assert not any(draw_changes(seed, calm, 0) for seed in range(40))
-    assert {step.kind for step in draw_changes(1, calm_all, 0)} <= set(DEEDS)
+    assert {step.kind for step in draw_changes(1, calm_all, 0)} <= set(ACTIONS)
 
 
-class Story:
+class Scenario:
     """A cluster of three, and an operator."""
 
     def __init__(self) -> None:
@@ -93,11 +93,11 @@ class Story:
         await self.world.stop()
 
 
-def told(story: Callable[[Story], Awaitable[None]]) -> None:
+def told(story: Callable[[Scenario], Awaitable[None]]) -> None:
     """Run `story` with a new cluster of three and an operator."""
 
     async def run() -> None:
-        told = Story()
+        told = Scenario()
         await told.begin()
         await story(told)
         await told.end()
@@ -112,7 +112,7 @@ def test_a_lagging_node_can_answer_a_leader_that_is_not_in_its_log(how: str) -> 
     In seeds 24 and 39, the node did not catch up until another leader was elected.
     """
 
-    async def story(told: Story) -> None:
+    async def story(told: Scenario) -> None:
         world = told.world
         await told.lead("n2")
         await world.stop_cleanly("n1")
@@ -130,7 +130,7 @@ def test_a_lagging_node_can_answer_a_leader_that_is_not_in_its_log(how: str) -> 
 
 
 def test_a_node_removed_while_down_learns_of_its_removal_from_an_unknown_leader() -> None:
-    async def story(told: Story) -> None:
+    async def story(told: Scenario) -> None:
         world = told.world
         await told.lead("n2")
         await world.stop_cleanly("n1")
@@ -151,7 +151,7 @@ def test_a_node_removed_while_down_learns_of_its_removal_from_an_unknown_leader(
 def test_a_client_that_knows_only_removed_nodes_cannot_find_the_cluster() -> None:
     """As long as one of them is left, that node tells the client the addresses of the others."""
 
-    async def story(told: Story) -> None:
+    async def story(told: Scenario) -> None:
         client = Client(told.world, "client")
         await told.lead("n2")
         client.stub("TodoList", AsyncTodo)

@@ -6,7 +6,7 @@ import pytest
 
 from tools.bench import rpc
 from tools.bench.load import Measurement
-from tools.bench.rpc import CONTENDERS, Idle, bench_idle, bench_rpc, missing_packages, write_report
+from tools.bench.rpc import LIBRARIES, Idle, bench_idle, bench_rpc, missing_packages, write_report
 
 pytestmark = pytest.mark.processes
 
@@ -28,9 +28,9 @@ async def test_every_library_is_measured_in_the_same_run() -> None:
 
 
 async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    ours = tuple(each for each in CONTENDERS if each.package == "liferaft")
-    lost = rpc.Contender("no_such_rival", "raw", CONTENDERS[2].caller)
-    monkeypatch.setattr(rpc, "CONTENDERS", (*ours, lost))
+    ours = tuple(each for each in LIBRARIES if each.package == "liferaft")
+    lost = rpc.Library("no_such_rival", "raw", LIBRARIES[2].client)
+    monkeypatch.setattr(rpc, "LIBRARIES", (*ours, lost))
 
     assert ["no_such_rival"] == missing_packages()
     results = await bench_rpc(in_flight=[2], seconds=0.05, sizes=[5000])

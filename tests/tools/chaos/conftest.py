@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tools.chaos.loop_disk import enter_private_mounts
-from tools.chaos.requirements import Need, lacking
+from tools.chaos.requirements import Requirement, missing_requirements
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -23,18 +23,18 @@ def _private_mounts() -> None:
     enter_private_mounts()
 
 
-def _skip_without(*needs: Need) -> None:
-    if reason := lacking(needs):
+def _skip_without(*needs: Requirement) -> None:
+    if reason := missing_requirements(needs):
         pytest.skip(reason)
 
 
 @pytest.fixture
 def strace() -> None:
     """Skip the test if strace is not available."""
-    _skip_without(Need.STRACE)
+    _skip_without(Requirement.STRACE)
 
 
 @pytest.fixture
 def loop_devices() -> None:
     """Skip the test if loop devices are not available."""
-    _skip_without(Need.LOOP)
+    _skip_without(Requirement.LOOP)

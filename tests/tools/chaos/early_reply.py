@@ -13,14 +13,14 @@ _persist = Driver._persist
 _stored = Driver._stored
 
 
-def _persist_and_say_so(driver: Driver, effect: Persist) -> None:
+def _persist_and_report_stored(driver: Driver, effect: Persist) -> None:
     _persist(driver, effect)
     _stored(driver, effect.mark)
 
 
-def _say_nothing(driver: Driver, mark: int) -> None:
+def _ignore_stored(driver: Driver, mark: int) -> None:
     """Ignore the completion of the write, which has already been reported as stored."""
 
 
-setattr(Driver, "_persist", _persist_and_say_so)  # noqa: B010 - mypy rejects an assignment
-setattr(Driver, "_stored", _say_nothing)  # noqa: B010 - as above
+setattr(Driver, "_persist", _persist_and_report_stored)  # noqa: B010 - mypy rejects an assignment
+setattr(Driver, "_stored", _ignore_stored)  # noqa: B010 - as above

@@ -9,8 +9,8 @@ from liferaft.storage.disk import SystemFile
 __all__ = ["TodoList"]
 
 
-def _promise(file: SystemFile) -> None:
+def _skip_sync(file: SystemFile) -> None:
     """Report success without syncing."""
 
 
-setattr(SystemFile, "sync", _promise)  # noqa: B010 - mypy rejects an assignment
+setattr(SystemFile, "sync", _skip_sync)  # noqa: B010 - mypy rejects an assignment

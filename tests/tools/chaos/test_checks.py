@@ -7,7 +7,7 @@ from liferaft.check.models import KeyValue
 from liferaft.check.reading import read_history
 from liferaft.ops.verification import NodeView
 from liferaft.recipes.todo import Item
-from tools.chaos.checks import Judgement, judge, tally, witness_of, write_times
+from tools.chaos.checks import CheckResult, check_round, client_results_of, tally, write_times
 from tools.chaos.history import Call, write_history
 
 NODES = ("n1", "n2", "n3")
@@ -28,11 +28,13 @@ def views_of(*items: Item) -> list[NodeView]:
 def test_a_correct_round_has_no_problems() -> None:
     calls = [add("milk", 1.0, 1), add("bread", 2.0, 2), add("eggs", 3.0, None)]
 
-    assert Judgement(()) == judge(calls, views_of(MILK, BREAD), NODES)
+    assert CheckResult(()) == check_round(calls, views_of(MILK, BREAD), NODES)
 
 
 def test_a_lost_acknowledged_item_is_reported_for_every_node() -> None:
-    problems = judge([add("milk", 1.0, 1), add("bread", 2.0, 2)], views_of(MILK), NODES).problems
+    problems = check_round(
+        [add("milk", 1.0, 1), add("bread", 2.0, 2)], views_of(MILK), NODES
+    ).problems
 
     assert 3 == len(problems)
     assert "n1 has the acknowledged item 'bread' 0 times" == problems[0]
@@ -40,16 +42,16 @@ def test_a_lost_acknowledged_item_is_reported_for_every_node() -> None:
 
 def test_items_added_sequentially_must_keep_their_order() -> None:
     calls = [add("bread", 1.0, 2), add("milk", 2.0, 1)]
-    problems = judge(calls, views_of(MILK, BREAD), NODES).problems
+    problems = check_round(calls, views_of(MILK, BREAD), NODES).problems
 
     assert 1 == len(problems)
-    assert problems[0].startswith("'milk' is item 1, and was asked for after 'bread'")
+    assert problems[0].startswith("'milk' is item 1, but was added after 'bread'")
 
 
 def test_items_added_concurrently_may_have_any_order() -> None:
     calls = [add("bread", 1.0, 2), add("milk", 1.4, 1)]
 
-    assert Judgement(()) == judge(calls, views_of(MILK, BREAD), NODES)
+    assert CheckResult(()) == check_round(calls, views_of(MILK, BREAD), NODES)
 
 
 def test_a_read_that_is_not_linearizable_is_detected() -> None:
@@ -59,7 +61,7 @@ def test_a_read_that_is_not_linearizable_is_detected() -> None:
         Call(2, "get", "k", None, None, 2.0, 2.5),
         Call(2, "get", "other", None, None, 2.0, 2.5),
     ]
-    problems = judge(calls, views_of(MILK), NODES).problems
+    problems = check_round(calls, views_of(MILK), NODES).problems
 
     (problem,) = problems
     assert problem.startswith("linearizability of the keys: on 'k': get answered nil (process 2)")
@@ -71,17 +73,17 @@ def test_a_checker_timeout_is_inconclusive_and_not_a_violation() -> None:
         at = float(number // 20)
         calls.append(Call(number, "put", "k", f"v{number}", None, at, at + 3.0))
         calls.append(Call(number + 2000, "get", "k", None, f"v{number}", at, at + 3.0))
-    judgement = judge(calls, views_of(MILK), NODES, check_seconds=0.0)
+    result = check_round(calls, views_of(MILK), NODES, check_seconds=0.0)
 
-    assert () == judgement.problems
-    assert judgement.doubts[0].startswith("whether 4000 reads and writes are linearizable: ")
+    assert () == result.problems
+    assert result.doubts[0].startswith("whether 4000 reads and writes are linearizable: ")
 
 
 def test_calls_of_other_functions_do_not_count_as_items() -> None:
     calls = [add("milk", 1.0, 1), Call(1, "put", "k", "v", "v", 2.0, 2.5)]
-    witness = witness_of(calls)
+    client_results = client_results_of(calls)
 
-    assert ({"milk": 1}, ()) == (witness.added, witness.unknown)
+    assert ({"milk": 1}, ()) == (client_results.added, client_results.unknown)
 
 
 def test_only_acknowledged_writes_are_counted() -> None:

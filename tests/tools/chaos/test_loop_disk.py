@@ -70,7 +70,7 @@ def test_remounting_fails_while_another_namespace_holds_the_mount(disk: LoopDisk
 async def test_a_disk_is_unmounted_after_its_last_user_exits(disk: LoopDisk) -> None:
     """A killed node may leave a child process that ends a little later."""
     with (disk.mount_point / "snapshot").open("wb"):
-        unmounting = asyncio.create_task(disk.unmount_when_left())
+        unmounting = asyncio.create_task(disk.unmount_when_unused())
         await asyncio.sleep(0)
         was_mounted = disk.mount_point.is_mount()
     await unmounting

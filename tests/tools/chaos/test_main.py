@@ -14,7 +14,7 @@ from rich.console import Console
 from liferaft.cluster.admin.interface import NodeStatus
 from tests.running import children_of, output_of, running
 from tools.chaos.faults.schedule import FAULTS, chosen, skipped
-from tools.chaos.progress import LiveNarrator, Scene
+from tools.chaos.progress import LiveProgress, RunState
 
 CHAOS = (sys.executable, "-m", "tools.chaos")
 TIMEOUT = 280.0
@@ -29,10 +29,10 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_a_terminal_shows_nodes_faults_and_violations() -> None:
     status = NodeStatus("n1", "liferaft", "leader", 3, "n1", 41, 41, 42)
     output = io.StringIO()
-    narrator = LiveNarrator(Console(file=output, force_terminal=True, width=100))
-    narrator.tell(1.5, "n2 is killed with SIGKILL")
-    narrator.show(
-        Scene(
+    progress = LiveProgress(Console(file=output, force_terminal=True, width=100))
+    progress.log(1.5, "n2 is killed with SIGKILL")
+    progress.show(
+        RunState(
             elapsed=2.0,
             seconds=60.0,
             nodes={"n1": status, "n2": None},
@@ -41,7 +41,7 @@ def test_a_terminal_shows_nodes_faults_and_violations() -> None:
             problems=0,
         )
     )
-    narrator.close()
+    progress.close()
     shown = output.getvalue()
 
     assert [] == [
@@ -82,7 +82,7 @@ def test_a_run_prints_plain_lines_and_cleans_up(tmp_path: Path) -> None:
 
     assert (0, "") == (result.returncode, result.stderr), result.stdout
     assert any("is killed with SIGKILL" in line for line in lines)
-    assert any("are parted; clients reach both" in line for line in lines)
+    assert any("are partitioned; clients reach both" in line for line in lines)
     assert "Faults survived: 2 (1 kill, 1 split)." in lines
     assert lines[-1].startswith("Violations: 0")
     assert [] == list(tmp_path.iterdir())

@@ -12,7 +12,7 @@ from liferaft.recipes.todo import Item
 from tools.chaos.loop_disk import LoopDisk
 from tools.chaos.power import PowerCuts, PowerOptions, PowerReport, Writers, cut_power
 
-LYING = "Todo=tests.tools.chaos.no_sync:TodoList"
+NO_SYNC = "Todo=tests.tools.chaos.no_sync:TodoList"
 
 
 def ignore(_elapsed: float, _sentence: str) -> None:
@@ -49,10 +49,10 @@ async def test_writers_record_acknowledged_and_unknown_outcomes() -> None:
         writing = group.create_task(writers.write())
         await writers.wait_acknowledged(2)
         writing.cancel()
-    witness = writers.witness()
+    client_results = writers.client_results()
 
-    assert {"item 1": 1, "item 3": 3} == witness.added
-    assert ("item 2", "item 4") == witness.unknown
+    assert {"item 1": 1, "item 3": 3} == client_results.added
+    assert ("item 2", "item 4") == client_results.unknown
 
 
 class Recorder:
@@ -70,7 +70,7 @@ class Recorder:
     def cut_power(self) -> None:
         self.done.append("power is cut")
 
-    async def unmount_when_left(self) -> None:
+    async def unmount_when_unused(self) -> None:
         self.done.append("unmounted")
 
     def mount(self) -> None:
@@ -110,6 +110,6 @@ async def test_nothing_acknowledged_is_lost(tmp_path: Path, all_nodes: bool) -> 
 @pytest.mark.processes
 @pytest.mark.usefixtures("loop_devices")
 async def test_nodes_that_do_not_sync_are_detected(tmp_path: Path) -> None:
-    report = await cut(PowerOptions(cuts=1, all_nodes=True), tmp_path, hosted=LYING)
+    report = await cut(PowerOptions(cuts=1, all_nodes=True), tmp_path, hosted=NO_SYNC)
 
     assert not report.is_ok

@@ -12,7 +12,7 @@ ROUND = RoundReport(
     problems=(),
     doubts=(),
     faults={"kill": 2, "power": 0},
-    skipped={"full": "file systems of its own need root"},
+    skipped={"full": "mounting file systems needs root"},
     operations={"add": 10, "without an answer": 1},
     longest_gap=1.234,
     terms=3,
@@ -60,7 +60,7 @@ def test_rounds_are_summed_and_a_violation_names_its_seed() -> None:
 def test_the_report_of_a_round_lists_injected_and_skipped_faults() -> None:
     assert (
         "Faults survived: 2 (2 kill, 0 power).",
-        "Not tried: full, because file systems of its own need root.",
+        "Not tried: full, because mounting file systems needs root.",
         "Operations: 11 (10 add, 1 without an answer).",
         "Longest time without an acknowledged write: 1.23 s.",
         "Violations: 0, in 60 s.",
@@ -84,15 +84,15 @@ def test_a_sweep_is_reported() -> None:
         "A script of 500 operations makes these calls: 524 fdatasync, 20 fsync.",
         "Killed at 543 of 544 points; power cuts: 0.",
         "Killed again while it recovered: 12 times.",
-        "Acknowledged, and looked for after: 9 operations.",
+        "Acknowledged and verified: 9 operations.",
         "Violations: 0, in 100 s.",
     ) == sentences(SWEEP)
 
 
 def test_power_cuts_are_reported() -> None:
     assert (
-        "Power cuts of all nodes at once: 3; torn tails found after: 1.",
-        "Acknowledged, and there after: 90 writes.",
+        "Power cuts of all nodes at once: 3; torn tails found: 1.",
+        "Acknowledged and verified: 90 writes.",
         "Writes without an answer: 2.",
         "VIOLATION: after cut 3: it is gone",
         "Violations: 1, in 7 s.",

@@ -7,42 +7,44 @@ from collections.abc import Iterator
 import pytest
 
 from tools.chaos import requirements
-from tools.chaos.requirements import Need, lacking
+from tools.chaos.requirements import Requirement, missing_requirements
 
 
 @pytest.fixture(autouse=True)
-def _looked_anew() -> Iterator[None]:
+def _clear_probe_cache() -> Iterator[None]:
     """Clear the cached probe results before and after each test."""
-    requirements._lack_of.cache_clear()
+    requirements._probe.cache_clear()
     yield
-    requirements._lack_of.cache_clear()
+    requirements._probe.cache_clear()
 
 
 def test_an_empty_list_of_requirements_is_met() -> None:
-    assert "" == lacking([])
+    assert "" == missing_requirements([])
 
 
 def test_file_systems_need_root(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
 
-    assert "file systems of its own need root" == lacking([Need.LOOP])
+    assert "mounting file systems needs root" == missing_requirements([Requirement.LOOP])
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="looks further only for root")
 def test_a_tool_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
 
-    assert "mkfs.ext4 is not installed" == lacking([Need.LOOP])
+    assert "mkfs.ext4 is not installed" == missing_requirements([Requirement.LOOP])
 
 
 def test_missing_strace_is_reported_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
 
-    assert "strace is not installed: apt install strace" == lacking([Need.STRACE])
+    assert "strace is not installed: apt install strace" == missing_requirements(
+        [Requirement.STRACE]
+    )
 
 
 def test_all_missing_requirements_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)
 
-    assert 2 == len(lacking([Need.STRACE, Need.LOOP]).split("; "))
+    assert 2 == len(missing_requirements([Requirement.STRACE, Requirement.LOOP]).split("; "))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tools.chaos.options import ChaosOptions
-from tools.chaos.progress import SilentNarrator
+from tools.chaos.progress import SilentProgress
 from tools.chaos.run import ChaosRound, chaos_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 async def test_a_node_that_ends_for_no_reason_is_a_violation(tmp_path: Path) -> None:
     options = ChaosOptions(seconds=0.0, faults=("leak",))
     async with chaos_cluster(options, tmp_path) as (cluster, disks):
-        running = asyncio.create_task(ChaosRound(options, cluster, disks, SilentNarrator()).run())
+        running = asyncio.create_task(ChaosRound(options, cluster, disks, SilentProgress()).run())
         await cluster.wait_leader()
         os.kill(cluster.pid("n2"), signal.SIGKILL)  # not by the chaos round
         report = await running
@@ -35,7 +35,7 @@ async def test_nodes_that_reply_before_syncing_are_detected(tmp_path: Path) -> N
         "KeyValue=liferaft.recipes.kv:KeyValue",
     ]
     async with chaos_cluster(options, tmp_path, objects=objects) as (cluster, disks):
-        report = await ChaosRound(options, cluster, disks, SilentNarrator()).run()
+        report = await ChaosRound(options, cluster, disks, SilentProgress()).run()
 
     assert {"power-late": 1} == report.faults
     assert any("has the acknowledged item" in problem for problem in report.problems)
@@ -49,6 +49,6 @@ async def test_an_acknowledged_item_that_no_node_has_is_detected(tmp_path: Path)
             '{"process":99,"type":"invoke","f":"add","time":1.0,"value":"never there"}\n'
             '{"process":99,"type":"ok","f":"add","time":1.1,"value":1}\n'
         )
-        report = await ChaosRound(options, cluster, disks, SilentNarrator()).run()
+        report = await ChaosRound(options, cluster, disks, SilentProgress()).run()
 
     assert "n1 has the acknowledged item 'never there' 0 times" in report.problems

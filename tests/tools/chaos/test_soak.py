@@ -7,8 +7,8 @@ import pytest
 
 from tools.chaos import soak as soak_module
 from tools.chaos.options import ChaosOptions
-from tools.chaos.progress import SilentNarrator
-from tools.chaos.requirements import Need
+from tools.chaos.progress import SilentProgress
+from tools.chaos.requirements import Requirement
 from tools.chaos.soak import Soak
 
 
@@ -17,12 +17,12 @@ from tools.chaos.soak import Soak
 async def test_unsupported_parts_are_reported_and_the_others_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def lacking(needs: Iterable[Need]) -> str:
+    def missing_requirements(needs: Iterable[Requirement]) -> str:
         return f"there is no {' nor '.join(needs)}"
 
-    monkeypatch.setattr(soak_module, "lacking", lacking)
+    monkeypatch.setattr(soak_module, "missing_requirements", missing_requirements)
     options = ChaosOptions(seconds=0.0, faults=("kill",))
-    report = await Soak(options, tmp_path, SilentNarrator()).run()
+    report = await Soak(options, tmp_path, SilentProgress()).run()
 
     assert report.is_ok
     assert {"kill": 1} == report.rounds.faults

@@ -8,7 +8,7 @@ import pytest
 
 from liferaft.ops.child import ChildProcess
 from tools.chaos.loop_disk import ToolFailed
-from tools.chaos.strace import Meddling, Trace, count_calls
+from tools.chaos.strace import Injection, Trace, count_calls
 
 SYNC_ON_REQUEST = """
 import os, sys
@@ -38,15 +38,15 @@ async def answers(child: ChildProcess, count: int) -> list[str]:
 
 
 def test_an_injection_is_formatted_as_an_strace_option() -> None:
-    meddling = Meddling(("fdatasync", "fsync"), "error=EIO", 3)
+    injection = Injection(("fdatasync", "fsync"), "error=EIO", 3)
 
     assert (
         "-e",
         "trace=?fdatasync,?fsync",
         "-e",
         "inject=?fdatasync,?fsync:error=EIO:when=3",
-    ) == meddling.arguments()
-    assert ("-e", "trace=?rename") == Meddling(("rename",)).arguments()
+    ) == injection.arguments()
+    assert ("-e", "trace=?rename") == Injection(("rename",)).arguments()
 
 
 def test_calls_are_counted_by_name() -> None:
@@ -59,8 +59,8 @@ def test_calls_are_counted_by_name() -> None:
 @pytest.mark.usefixtures("strace")
 async def test_one_sync_fails_and_those_before_and_after_do_not(tmp_path: Path) -> None:
     child = await syncing_child(tmp_path)
-    meddling = Meddling(("fdatasync",), "error=EIO", 2)
-    trace = await Trace.attach(child.pid, meddling, tmp_path / "trace")
+    injection = Injection(("fdatasync",), "error=EIO", 2)
+    trace = await Trace.attach(child.pid, injection, tmp_path / "trace")
     found = await answers(child, 3)
     await trace.detach()
     await child.stop()
@@ -74,7 +74,9 @@ async def test_one_sync_fails_and_those_before_and_after_do_not(tmp_path: Path) 
 @pytest.mark.usefixtures("strace")
 async def test_after_it_is_detached_a_process_goes_on_unharmed(tmp_path: Path) -> None:
     child = await syncing_child(tmp_path)
-    trace = await Trace.attach(child.pid, Meddling(("fdatasync",), "error=EIO"), tmp_path / "trace")
+    trace = await Trace.attach(
+        child.pid, Injection(("fdatasync",), "error=EIO"), tmp_path / "trace"
+    )
     before = await answers(child, 1)
     await trace.detach()
     after = await answers(child, 1)
@@ -87,8 +89,8 @@ async def test_after_it_is_detached_a_process_goes_on_unharmed(tmp_path: Path) -
 @pytest.mark.usefixtures("strace")
 async def test_a_process_is_killed_before_the_call_named(tmp_path: Path) -> None:
     child = await syncing_child(tmp_path)
-    meddling = Meddling(("fdatasync",), "signal=SIGKILL", 2)
-    trace = await Trace.attach(child.pid, meddling, tmp_path / "trace", has_threads=False)
+    injection = Injection(("fdatasync",), "signal=SIGKILL", 2)
+    trace = await Trace.attach(child.pid, injection, tmp_path / "trace", has_threads=False)
     found = await answers(child, 2)
     await trace.wait_ended()
 
@@ -103,4 +105,4 @@ async def test_a_process_that_is_gone_cannot_be_traced(tmp_path: Path) -> None:
     await child.kill()
 
     with pytest.raises(ToolFailed, match=r"strace could not attach: .*No such process"):
-        await Trace.attach(child.pid, Meddling(("fsync",)), tmp_path / "trace")
+        await Trace.attach(child.pid, Injection(("fsync",)), tmp_path / "trace")

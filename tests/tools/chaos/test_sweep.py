@@ -11,7 +11,7 @@ from tools.chaos.sweep import (
     AGAIN_EVERY,
     ALL,
     CALLS,
-    Point,
+    CrashPoint,
     Sweep,
     SweepOptions,
     SweepReport,
@@ -36,9 +36,12 @@ def test_the_error_for_an_unknown_system_call_lists_the_valid_ones() -> None:
 def test_every_call_is_a_crash_point_if_the_limit_allows_it() -> None:
     points = plan({"rename": 1, "fsync": 3}, {}, points_max=100)
 
-    assert [Point("fsync", 1), Point("fsync", 2), Point("fsync", 3), Point("rename", 1)] == list(
-        points
-    )
+    assert [
+        CrashPoint("fsync", 1),
+        CrashPoint("fsync", 2),
+        CrashPoint("fsync", 3),
+        CrashPoint("rename", 1),
+    ] == list(points)
 
 
 def test_fewer_points_are_spread_evenly_and_another_offset_takes_others() -> None:
@@ -63,7 +66,7 @@ def test_a_call_that_recovery_does_not_make_is_not_waited_for() -> None:
 MILK = Item(1, "item 1", "", 0.0)
 BREAD = Item(2, "item 2", "", 0.0)
 
-LYING = (sys.executable, "-m", "tests.tools.chaos.no_sync_node")
+NO_SYNC = (sys.executable, "-m", "tests.tools.chaos.no_sync_node")
 
 
 def ignore(_elapsed: float, _sentence: str) -> None:
@@ -128,7 +131,7 @@ async def test_a_log_that_does_not_sync_is_detected(tmp_path: Path) -> None:
     options = SweepOptions(
         calls_of(["write"]), operations=50, points_max=1, has_power_cuts=True, seed=40
     )
-    report = await Sweep(options, tmp_path, ignore, program=LYING).run()
+    report = await Sweep(options, tmp_path, ignore, program=NO_SYNC).run()
 
     assert 1 == report.kills
     assert "killed at pwrite64 41: " in report.problems[0]
@@ -141,4 +144,4 @@ async def test_a_log_that_does_not_sync_is_detected(tmp_path: Path) -> None:
 async def test_a_sweep_that_hits_no_crash_point_does_not_pass(tmp_path: Path) -> None:
     report = await sweep(SweepOptions(("flistxattr",), operations=1), tmp_path)
 
-    assert ("no kill hit, so nothing was tried",) == report.problems
+    assert ("no crash point was reached, so nothing was tested",) == report.problems

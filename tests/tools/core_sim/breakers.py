@@ -223,7 +223,7 @@ def run_a_repeated_command_again(patch: pytest.MonkeyPatch) -> None:
 
 
 OF_RAFT: Final[tuple[Breaker, ...]] = (
-    breakers.vote_for_whoever_asks,
+    breakers.vote_without_comparing_logs,
     breakers.vote_twice_in_a_term,
     breakers.win_with_a_minority,
     breakers.lead_on_without_a_quorum,
@@ -235,9 +235,9 @@ OF_RAFT: Final[tuple[Breaker, ...]] = (
     breakers.take_entries_of_an_earlier_term,
     breakers.go_on_leading_after_a_later_term,
     breakers.commit_an_older_term_by_counting,
-    breakers.take_a_late_write_for_what_replaced_it,
+    breakers.count_an_overwritten_write_as_stored,
     breakers.commit_with_one_follower_short,
-    breakers.take_what_was_sent_for_what_arrived,
+    breakers.count_sent_entries_as_replicated,
     breakers.read_without_asking_the_others,
     breakers.read_before_the_no_op,
 )

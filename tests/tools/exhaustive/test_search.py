@@ -14,7 +14,7 @@ TINY = Bounds(terms=1, entries=1, duplicates=0, crashes=0, heartbeats=0, in_flig
 WITH_A_CRASH = Bounds(terms=1, entries=0, duplicates=0, crashes=1, heartbeats=0, in_flight=2)
 
 
-def speak_before_the_disk_has_it(patch: pytest.MonkeyPatch) -> None:
+def send_before_the_sync(patch: pytest.MonkeyPatch) -> None:
     """Trap 1: a crash can lose a vote that is sent before it is stored."""
 
     def broken(self: Outbox, hard_state: HardState) -> bool:
@@ -59,7 +59,7 @@ def test_check_quorum_can_depose_a_leader_at_any_moment() -> None:
         vote_twice_in_a_term,
         win_with_a_minority,
         count_pre_votes_as_votes,
-        speak_before_the_disk_has_it,
+        send_before_the_sync,
     ],
     ids=lambda breaker: breaker.__name__,
 )

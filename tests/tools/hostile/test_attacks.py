@@ -42,7 +42,7 @@ ENOUGH = {
 """The minimum work of each attack while normal calls continue."""
 
 
-class Host:
+class AttackedServer:
     """A server with one object, and how to call it."""
 
     def __init__(self, server: Server, dispatcher: ObjectDispatcher) -> None:
@@ -74,7 +74,7 @@ class Host:
 
 
 @contextlib.asynccontextmanager
-async def hosting() -> AsyncIterator[Host]:
+async def serving() -> AsyncIterator[AttackedServer]:
     dispatcher = ObjectDispatcher(KeyValue(), INTERFACE, threads=0, memory=MEMORY)
     server = Server(
         parse_address("127.0.0.1:0"), network=SystemNetwork(), random=Random(1), limits=LIMITS
@@ -82,14 +82,14 @@ async def hosting() -> AsyncIterator[Host]:
     server.host("KeyValue", dispatcher)
     await server.start()
     try:
-        yield Host(server, dispatcher)
+        yield AttackedServer(server, dispatcher)
     finally:
         await server.stop()
         await dispatcher.stop()
 
 
 @contextlib.asynccontextmanager
-async def attacked(host: Host, name: str) -> AsyncIterator[Attacker]:
+async def attacked(host: AttackedServer, name: str) -> AsyncIterator[Attacker]:
     attacker = Attacker(host.target)
     attacking = asyncio.ensure_future(attacker.run(name))
     try:
@@ -99,7 +99,7 @@ async def attacked(host: Host, name: str) -> AsyncIterator[Attacker]:
         await asyncio.gather(attacking, return_exceptions=True)
 
 
-async def call_until(host: Host, attacker: Attacker, enough: int) -> int:
+async def call_until(host: AttackedServer, attacker: Attacker, enough: int) -> int:
     """Call with a normal client until the attack has done enough; return the number of rounds."""
     calls = 0
     async with host.caller(1) as caller:
@@ -117,7 +117,7 @@ async def call_until(host: Host, attacker: Attacker, enough: int) -> int:
 
 @pytest.mark.parametrize("name", ENOUGH)
 async def test_honest_calls_succeed_under_attack_and_bounds_hold(name: str) -> None:
-    async with hosting() as host:
+    async with serving() as host:
         async with attacked(host, name) as attacker:
             calls = await call_until(host, attacker, ENOUGH[name])
             # A client that connects during the attack is served too.

@@ -11,7 +11,7 @@ from liferaft import api
 from liferaft.ops.processes import LocalCluster
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import (
-    GROWTH_BYTES_MOST,
+    GROWTH_BYTES_MAX,
     AsyncKeyValue,
     Outcome,
     measure,
@@ -46,7 +46,7 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
 
         assert b"%d" % puts == found
         assert all(cluster.is_running(node) for node in cluster.nodes)
-        assert growth_bytes < GROWTH_BYTES_MOST
+        assert growth_bytes < GROWTH_BYTES_MAX
         assert (await cluster.wait_leader()).current_term < 10**9
 
 
@@ -57,7 +57,7 @@ async def test_a_server_withstands_length_bombs_without_growing() -> None:
     assert outcome.attacks > 0
     assert outcome.calls_under > 0
     assert 0 < outcome.memory_before
-    assert outcome.growth_bytes < GROWTH_BYTES_MOST
+    assert outcome.growth_bytes < GROWTH_BYTES_MAX
 
 
 def test_the_command_prints_json_and_returns_the_result_as_its_status() -> None:

@@ -16,9 +16,9 @@ import msgspec
 
 from liferaft.ops.processes import LocalCluster, NodeDidNotStart
 from liferaft.raft.types import NodeId
-from tools.chaos.client_pool import Crew
+from tools.chaos.client_pool import ClientPool
 from tools.chaos.loop_disk import LoopDisk
-from tools.chaos.requirements import Need
+from tools.chaos.requirements import Requirement
 
 
 class Lane(StrEnum):
@@ -28,29 +28,29 @@ class Lane(StrEnum):
     LINKS = "connections"
 
 
-class Stage:
-    """One lane's view of a round. `disks` is empty if the run cannot mount file systems.
+class FaultContext:
+    """The cluster and clients that a fault acts on. `disks` is empty without loop devices.
 
-    `tell` reports progress, and `complain` reports a violation. `marks` describes the active fault
+    `log` reports progress and `add_violation` a violation. `marks` describes the active fault
     of each affected node; such a node may be down.
     """
 
     def __init__(
         self,
         cluster: LocalCluster,
-        crew: Crew,
+        client_pool: ClientPool,
         disks: dict[NodeId, LoopDisk],
         *,
         random: random_module.Random,
-        tell: Callable[[str], None],
-        complain: Callable[[str], None],
+        log: Callable[[str], None],
+        add_violation: Callable[[str], None],
     ) -> None:
         self.cluster = cluster
-        self.crew = crew
+        self.client_pool = client_pool
         self.disks = disks
         self.random = random
-        self.tell = tell
-        self.complain = complain
+        self.log = log
+        self.add_violation = add_violation
         self.marks: dict[NodeId, str] = {}
         self._traces = 0
 
@@ -86,7 +86,7 @@ class Stage:
         if disk is not None:
             disk.close()
         shutil.rmtree(self.cluster.data(old), ignore_errors=True)
-        new = self.cluster.succeed(old)
+        new = self.cluster.replace_node(old)
         if disk is not None:
             self.disks[new] = LoopDisk(self.cluster.data(new))
             self.disks[new].make()
@@ -100,7 +100,7 @@ class Stage:
         try:
             await self.cluster.start(node)
         except NodeDidNotStart as error:
-            self.complain(str(error))
+            self.add_violation(str(error))
 
     def trace_file(self) -> Path:
         """Return a new file name for the output of strace."""
@@ -109,10 +109,10 @@ class Stage:
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A kind of fault. `inflict` injects and undoes it, and returns whether it took effect."""
+    """A kind of fault. `inject` injects and undoes it, and returns whether it took effect."""
 
     name: str
     lane: Lane
     about: str
-    inflict: Callable[[Stage], Awaitable[bool]]
-    needs: tuple[Need, ...] = ()
+    inject: Callable[[FaultContext], Awaitable[bool]]
+    needs: tuple[Requirement, ...] = ()

@@ -8,10 +8,10 @@ from typing import Final
 
 from liferaft.ops.processes import POLL_INTERVAL
 from liferaft.raft.types import NodeId
-from tools.chaos.faults.context import Fault, Lane, Stage
+from tools.chaos.faults.context import Fault, FaultContext, Lane
 from tools.chaos.power import cut_power
-from tools.chaos.requirements import Need
-from tools.chaos.strace import Meddling, Trace
+from tools.chaos.requirements import Requirement
+from tools.chaos.strace import Injection, Trace
 from tools.chaos.sweep import CALLS
 
 HIT_TIMEOUT: Final = 20.0
@@ -30,22 +30,24 @@ _AT_EACH_FILE: Final = ("openat", "ftruncate", "fallocate", "fsync")
 """System calls that a node makes when its log starts a new segment."""
 
 
-async def _fill(stage: Stage) -> bool:
+async def _fill(context: FaultContext) -> bool:
     """Fill a node's disk until its log waits for space, and keep it full for a while."""
-    node = await stage.pick()
-    disk = stage.disks[node]
-    with stage.marked("disk full", node):
+    node = await context.pick()
+    disk = context.disks[node]
+    with context.marked("disk full", node):
         disk.fill()
         try:
-            is_made = await _waits_for_space(stage.cluster.data(node))
+            is_made = await _waits_for_space(context.cluster.data(node))
             if is_made:
-                stage.tell(f"the disk of {node} is full, and its log waits for space")
-                await stage.hold(0.2, 1.5)
+                context.log(f"the disk of {node} is full, and its log waits for space")
+                await context.hold(0.2, 1.5)
         finally:
             disk.free()
-        if not stage.cluster.is_running(node):
-            stage.complain(f"{node} ended on a full disk: {stage.cluster.last_words(node)}")
-            await stage.start(node)
+        if not context.cluster.is_running(node):
+            context.add_violation(
+                f"{node} ended on a full disk: {context.cluster.last_log_line(node)}"
+            )
+            await context.start(node)
     return is_made
 
 
@@ -63,58 +65,58 @@ def _is_out_of_space(data: Path) -> bool:
     return os.statvfs(data).f_bavail == 0 and any(data.glob("*.log.new"))
 
 
-async def _fail_sync(stage: Stage) -> bool:
+async def _fail_sync(context: FaultContext) -> bool:
     """Make one sync fail. The node must exit with an error message and must not retry the sync."""
-    node = await stage.pick()
-    said = stage.cluster.log_file(node).stat().st_size
-    with stage.marked("its disk fails", node):
-        meddling = Meddling(CALLS["fdatasync"], "error=EIO", 1)
-        is_hit, status = await _meddle_until_ended(stage, node, meddling)
+    node = await context.pick()
+    offset_bytes = context.cluster.log_file(node).stat().st_size
+    with context.marked("its disk fails", node):
+        injection = Injection(CALLS["fdatasync"], "error=EIO", 1)
+        is_hit, status = await _inject_until_ended(context, node, injection)
         if status is None:
             # The sync of a snapshot may fail. The node then continues without the snapshot.
-            if is_hit and not _has_failed_a_snapshot(stage.cluster.log_file(node), said):
-                stage.complain(f"{node} went on after a sync had failed")
+            if is_hit and not _has_failed_a_snapshot(context.cluster.log_file(node), offset_bytes):
+                context.add_violation(f"{node} continued after a sync had failed")
             return False
-        stage.tell(f"a sync of {node} failed with EIO")
-        words = stage.cluster.last_words(node)
+        context.log(f"a sync of {node} failed with EIO")
+        words = context.cluster.last_log_line(node)
         if status != DAMAGED_STATUS or not words.startswith("liferaft: "):
-            stage.complain(f"{node} ended with status {status} after a failed sync: {words}")
-        await stage.start(node)
+            context.add_violation(f"{node} ended with status {status} after a failed sync: {words}")
+        await context.start(node)
     return True
 
 
-def _has_failed_a_snapshot(log: Path, said: int) -> bool:
-    """Return whether a node has reported a failed snapshot in its log after `said` bytes."""
-    return b"no snapshot could be taken" in log.read_bytes()[said:]
+def _has_failed_a_snapshot(log: Path, offset_bytes: int) -> bool:
+    """Return whether a node has reported a failed snapshot in its log after `offset_bytes`."""
+    return b"no snapshot could be taken" in log.read_bytes()[offset_bytes:]
 
 
-async def _kill_at_call(stage: Stage) -> bool:
+async def _kill_at_call(context: FaultContext) -> bool:
     """Kill a node just before a system call that changes its disk."""
-    node = await stage.pick()
-    call = stage.random.choice((*_AT_EACH_WRITE, *_AT_EACH_FILE))
-    number = stage.random.randint(1, 30 if call in _AT_EACH_WRITE else 2)
-    with stage.marked("killed", node):
-        meddling = Meddling((call,), "signal=SIGKILL", number)
-        _, status = await _meddle_until_ended(stage, node, meddling)
+    node = await context.pick()
+    call = context.random.choice((*_AT_EACH_WRITE, *_AT_EACH_FILE))
+    number = context.random.randint(1, 30 if call in _AT_EACH_WRITE else 2)
+    with context.marked("killed", node):
+        injection = Injection((call,), "signal=SIGKILL", number)
+        _, status = await _inject_until_ended(context, node, injection)
         if status is None:
             return False  # the node does not make this call now
-        stage.tell(f"{node} is killed before its next {call} number {number}")
+        context.log(f"{node} is killed before its next {call} number {number}")
         if status != KILLED:
-            words = stage.cluster.last_words(node)
-            stage.complain(f"{node} ended with status {status}: {words}")
-        await stage.start(node)
+            words = context.cluster.last_log_line(node)
+            context.add_violation(f"{node} ended with status {status}: {words}")
+        await context.start(node)
     return True
 
 
-async def _meddle_until_ended(
-    stage: Stage, node: NodeId, meddling: Meddling
+async def _inject_until_ended(
+    context: FaultContext, node: NodeId, injection: Injection
 ) -> tuple[bool, int | None]:
     """Return whether strace injected an error, and the exit status or None if the node runs."""
-    trace = await Trace.attach(stage.cluster.pid(node), meddling, stage.trace_file())
+    trace = await Trace.attach(context.cluster.pid(node), injection, context.trace_file())
     status = None
     try:
         async with asyncio.timeout(HIT_TIMEOUT):
-            status = await stage.cluster.wait_ended(node)
+            status = await context.cluster.wait_ended(node)
     except TimeoutError:
         pass  # the status stays None
     finally:
@@ -122,74 +124,74 @@ async def _meddle_until_ended(
     return trace.has_injected(), status
 
 
-async def _slow_down(stage: Stage) -> bool:
+async def _slow_down(context: FaultContext) -> bool:
     """Delay every sync of a node."""
-    node = await stage.pick()
-    seconds = stage.random.uniform(0.02, 0.3)
-    meddling = Meddling(CALLS["fdatasync"], f"delay_exit={round(seconds * 1e6)}")
-    with stage.marked("slow disk", node):
-        trace = await Trace.attach(stage.cluster.pid(node), meddling, stage.trace_file())
+    node = await context.pick()
+    seconds = context.random.uniform(0.02, 0.3)
+    injection = Injection(CALLS["fdatasync"], f"delay_exit={round(seconds * 1e6)}")
+    with context.marked("slow disk", node):
+        trace = await Trace.attach(context.cluster.pid(node), injection, context.trace_file())
         try:
-            await stage.hold(1.0, 3.0)
+            await context.hold(1.0, 3.0)
         finally:
             await trace.detach()
     if is_made := trace.has_injected():
-        stage.tell(f"each sync of {node} took {seconds:.2f} s longer for a while")
+        context.log(f"each sync of {node} took {seconds:.2f} s longer for a while")
     return is_made
 
 
-async def _cut_power(stage: Stage) -> bool:
-    node = await stage.pick()
-    await _cut_power_of(stage, node)
+async def _cut_power(context: FaultContext) -> bool:
+    node = await context.pick()
+    await _cut_power_of(context, node)
     return True
 
 
-async def _cut_all_power(stage: Stage) -> bool:
-    await _cut_power_of(stage, *stage.cluster.nodes)
+async def _cut_all_power(context: FaultContext) -> bool:
+    await _cut_power_of(context, *context.cluster.nodes)
     return True
 
 
-async def _cut_power_before_syncs(stage: Stage) -> bool:
+async def _cut_power_before_syncs(context: FaultContext) -> bool:
     """Delay every sync before it starts, and cut the power of all nodes during the delay.
 
     If a node answers without waiting for its sync, the acknowledged write is lost.
     """
-    nodes = stage.cluster.nodes
-    meddling = Meddling(CALLS["fdatasync"], f"delay_enter={round(LATE_SYNC * 1e6)}")
+    nodes = context.cluster.nodes
+    injection = Injection(CALLS["fdatasync"], f"delay_enter={round(LATE_SYNC * 1e6)}")
     traces: list[Trace] = []
     async with AsyncExitStack() as stack:
         for node in nodes:
-            pid = stage.cluster.pid(node)
-            trace = await Trace.attach(pid, meddling, stage.trace_file())
+            pid = context.cluster.pid(node)
+            trace = await Trace.attach(pid, injection, context.trace_file())
             stack.push_async_callback(trace.detach)
             traces.append(trace)
-        with stage.marked("slow disk", *nodes):
-            await stage.hold(0.5, 1.5)
-        await _cut_power_of(stage, *nodes)
+        with context.marked("slow disk", *nodes):
+            await context.hold(0.5, 1.5)
+        await _cut_power_of(context, *nodes)
     return any(trace.has_injected() for trace in traces)
 
 
-async def _cut_power_of(stage: Stage, *nodes: NodeId) -> None:
-    with stage.marked("no power", *nodes):
-        await cut_power(stage.cluster, {node: stage.disks[node] for node in nodes})
-        stage.tell(f"the power of {', '.join(nodes)} is cut: what was not synced is gone")
-        await stage.start(*nodes)
+async def _cut_power_of(context: FaultContext, *nodes: NodeId) -> None:
+    with context.marked("no power", *nodes):
+        await cut_power(context.cluster, {node: context.disks[node] for node in nodes})
+        context.log(f"the power of {', '.join(nodes)} is cut: unsynced data is lost")
+        await context.start(*nodes)
 
 
-_LOOP: Final = (Need.LOOP,)
-_STRACE: Final = (Need.STRACE,)
+_LOOP: Final = (Requirement.LOOP,)
+_STRACE: Final = (Requirement.STRACE,)
 
 FAULTS: Final = (
-    Fault("full", Lane.NODES, "a disk without space until the log waits for it", _fill, _LOOP),
+    Fault("full", Lane.NODES, "a full disk, until the log waits for space", _fill, _LOOP),
     Fault("fsync", Lane.NODES, "a sync that fails with EIO", _fail_sync, _STRACE),
     Fault("slow", Lane.NODES, "syncs that take up to 0.3 s longer", _slow_down, _STRACE),
     Fault("crash-point", Lane.NODES, "SIGKILL before a call to the disk", _kill_at_call, _STRACE),
-    Fault("power", Lane.NODES, "the power of a node, with all not synced", _cut_power, _LOOP),
-    Fault("power-all", Lane.NODES, "the power of all nodes at once", _cut_all_power, _LOOP),
+    Fault("power", Lane.NODES, "a power cut of one node", _cut_power, _LOOP),
+    Fault("power-all", Lane.NODES, "a power cut of all nodes at once", _cut_all_power, _LOOP),
     Fault(
         "power-late",
         Lane.NODES,
-        "the power of all nodes while their syncs are held up",
+        "a power cut of all nodes while their syncs are delayed",
         _cut_power_before_syncs,
         (*_LOOP, *_STRACE),
     ),

@@ -7,7 +7,7 @@ from typing import Final
 from liferaft.errors import ConfigurationError
 from tools.chaos.faults import disk, membership, network, process
 from tools.chaos.faults.context import Fault
-from tools.chaos.requirements import lacking
+from tools.chaos.requirements import missing_requirements
 
 FAULTS: Final[Mapping[str, Fault]] = {
     fault.name: fault
@@ -30,11 +30,11 @@ def chosen(names: Sequence[str]) -> tuple[Fault, ...]:
 
 def skipped(faults: Sequence[Fault]) -> dict[str, str]:
     """Return the names of the faults that this machine does not support, with the reasons."""
-    reasons = {fault.name: lacking(fault.needs) for fault in faults}
+    reasons = {fault.name: missing_requirements(fault.needs) for fault in faults}
     return {name: reason for name, reason in reasons.items() if reason}
 
 
-def deal(faults: Sequence[Fault], random: random_module.Random) -> Iterator[Fault]:
+def shuffled_rounds(faults: Sequence[Fault], random: random_module.Random) -> Iterator[Fault]:
     """Yield faults endlessly, in rounds: each round has every fault once, in a random order."""
     deck = list(faults)
     while deck:

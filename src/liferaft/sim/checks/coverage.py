@@ -3,7 +3,7 @@
 A simulation in which no follower ever has a longer log than its leader proves nothing about that
 case. So each such situation has a name here, and the summary of `liferaft sim` lists those that no
 run reached. Marks are detected from outside, in the events, effects and state of each turn, so the
-code under test contains nothing for them.
+code under test needs no instrumentation.
 """
 
 from collections import Counter
@@ -59,7 +59,7 @@ SNAPSHOT_MARKS: Final = (
     "the log is compacted",
 )
 
-Look: TypeAlias = Callable[..., str | None]
+MarkDetector: TypeAlias = Callable[..., str | None]
 """Returns the mark that an event, effect or message hits, or None."""
 
 
@@ -73,16 +73,16 @@ def _restored(effect: RestoreSnapshot) -> str:
     return f"a snapshot is installed, and {kept}"
 
 
-OF_EVENTS: Final[Mapping[type[Event], Look]] = {
+OF_EVENTS: Final[Mapping[type[Event], MarkDetector]] = {
     SnapshotStored: lambda _: "a snapshot is taken",
     SnapshotFetched: lambda _: "a snapshot is fetched",
     SnapshotLost: lambda _: "a snapshot could not be fetched",
 }
-OF_RECEIVED: Final[Mapping[type[Message], Look]] = {InstallSnapshotReply: _answered}
-OF_SENT: Final[Mapping[type[Message], Look]] = {
+OF_RECEIVED: Final[Mapping[type[Message], MarkDetector]] = {InstallSnapshotReply: _answered}
+OF_SENT: Final[Mapping[type[Message], MarkDetector]] = {
     InstallSnapshot: lambda _: "a snapshot is offered",
 }
-OF_EFFECTS: Final[Mapping[type[Effect], Look]] = {
+OF_EFFECTS: Final[Mapping[type[Effect], MarkDetector]] = {
     RestoreSnapshot: _restored,
     Compact: lambda _: "the log is compacted",
 }
@@ -161,7 +161,7 @@ MARKS: Final = (
     "no server is reached in time",
     "a session expires",
     "a call is refused",
-    # Lives.
+    # Starts, crashes and restarts.
     "a node starts with entries of an earlier term",
     "a node refuses a damaged disk",
     "a node starts correctly on a damaged disk",
@@ -220,7 +220,7 @@ class Coverage:
         self._hits[mark] += 1
 
     def counts(self) -> dict[str, int]:
-        """Return how often each mark was hit, without those that never were."""
+        """Return how often each mark was hit; omit marks with no hits."""
         known = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
         return {mark: self._hits[mark] for mark in known if self._hits[mark]}
 
@@ -498,7 +498,7 @@ def _observe(core: RaftCore, writes: _Writes) -> _Before:
 _KNOWN: Final = frozenset((*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS))
 
 
-def _hits(look: Look) -> Callable[..., None]:
+def _hits(look: MarkDetector) -> Callable[..., None]:
     def hit_if_any(marks: Coverage, _before: _Before, _core: RaftCore, seen: object) -> None:
         mark = look(seen)
         if mark is not None:

@@ -55,7 +55,7 @@ class MembershipTracker:
 
     @property
     def are_settled(self) -> bool:
-        """Whether no change is in progress that completes without further requests."""
+        """Whether all membership changes that finish automatically have finished."""
         return not (self.committed.voters_outgoing or self.committed.promotions)
 
     @property

@@ -183,8 +183,8 @@ class NodeHistory:
     - `led_term`: as a leader, the term in which it became one.
     - `members`, `members_index`: as a leader, the configuration at the end of its last turn, and
       the index of its entry.
-    - `heard`, `contact_until`: as a leader, the time of the last answer of each member, on the
-      node's clock, and the time until which the answers of a quorum count as recent.
+    - `last_received`, `contact_until`: as a leader, the time of the last answer of each member, on
+      the node's clock, and the time until which the answers of a quorum count as recent.
     - `asked`: for each read id, the highest index that any node knew as committed when the read
       began.
     - `votes`: the voters that granted a vote to this node, by term.
@@ -204,7 +204,7 @@ class NodeHistory:
     led_term: int = 0
     members: Configuration | None = None
     members_index: int = 0
-    heard: dict[NodeId, float] = field(default_factory=dict)
+    last_received: dict[NodeId, float] = field(default_factory=dict)
     contact_until: float = 0.0
     asked: dict[int, int] = field(default_factory=dict)
     votes: dict[int, set[NodeId]] = field(default_factory=dict)
@@ -365,8 +365,8 @@ def check_kept(
         )
     if node.is_unknown:
         node.is_unknown = False
-    elif _is_void(node, state.log, kept):
-        _check_void(node_id, state.log, covered, committed_terms)
+    elif _is_log_discarded(node, state.log, kept):
+        _check_discarded_log(node_id, state.log, covered, committed_terms)
     else:
         _check_log_kept(node_id, node, state.log, kept)
     node.pending.clear()
@@ -388,13 +388,13 @@ def _check_hard_state_kept(node_id: NodeId, node: NodeHistory, now: HardState) -
         )
 
 
-def _is_void(node: NodeHistory, log: RaftLog, kept: int) -> bool:
-    """Return whether a log does not continue the first `kept` entries that were stored."""
+def _is_log_discarded(node: NodeHistory, log: RaftLog, kept: int) -> bool:
+    """Return whether the log was discarded: it does not continue the `kept` stored entries."""
     base = log.base_index
     return base > kept or (base > 0 and node.stored[base - 1] not in (ANY_TERM, log.runs[0].term))
 
 
-def _check_void(
+def _check_discarded_log(
     node_id: NodeId, log: RaftLog, covered: int, committed_terms: Sequence[int]
 ) -> None:
     """Check that a log that was discarded begins at the end of a committed snapshot."""
@@ -531,14 +531,14 @@ def _majorities(configuration: Configuration) -> tuple[tuple[NodeId, ...], ...]:
 
 
 def begin_contact(node: NodeHistory, core: RaftCore) -> None:
-    """Start to measure the contact of a new leader, or of a leader with a new configuration."""
-    node.heard = dict.fromkeys(core.state.peers, core.state.now)
+    """Restart the check-quorum timer for a new leader, or after a change of the configuration."""
+    node.last_received = dict.fromkeys(core.state.peers, core.state.now)
 
 
 def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) -> None:
     """Record answers; raise `InvariantViolated` if a leader continues without a quorum.
 
-    Section 6.2 of the dissertation. A node measures from the time at which it sent the question;
+    Section 6.2 of the dissertation. A node measures from the time at which it sent the heartbeat;
     this check measures from the arrival of the answer, which is more lenient.
     """
     state, now = core.state, core.state.now
@@ -547,10 +547,10 @@ def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) ->
             message = event.message
             is_answer = type(message) is AppendEntriesReply or type(message) is InstallSnapshotReply
             if is_answer and message.term == state.current_term:
-                node.heard[message.source] = now
+                node.last_received[message.source] = now
     if now < node.contact_until or not events:
         return
-    contact = quorum_reached({**node.heard, state.node_id: now}, state.configuration)
+    contact = quorum_reached({**node.last_received, state.node_id: now}, state.configuration)
     # Large entries take long to process, first on the leader and then on the followers.
     work = 2 * work_seconds(state.log.tail_bytes)
     node.contact_until = contact + 2 * state.config.election_timeout + work

@@ -1,9 +1,9 @@
-"""The simulated twin of `SystemDisk`: a disk in memory, with power failures and other faults.
+"""A simulated `SystemDisk`: a disk in memory, with power failures and other faults.
 
 `FaultyDisk` implements `Disk` for tests and for the simulator. Everything random comes from one
 seed. It is as strict as POSIX allows:
 
-- What was not synced can be lost in a power failure, in any part and in any order.
+- Unsynced data can be lost in a power failure, in any part and in any order.
 - A new or changed name can be lost until its directory is synced.
 - After a failed sync the data still reads as before, but no later sync writes it to the disk.
 
@@ -143,7 +143,7 @@ class Volume:
         self._settle()
 
     def change(self, change: Change) -> None:
-        """Apply a change to the cache. It is durable after a sync, or by chance."""
+        """Apply a change to the cache. Only a sync guarantees that it survives a power cut."""
         self._journal.append(change)
         if isinstance(change, Naming):
             _rename(self.names, change)
@@ -244,7 +244,7 @@ class Volume:
             _write(change.inode.durable, change)
 
     def _lose(self, change: Change) -> None:
-        """Make a change that was never synced durable completely, not at all, or in part."""
+        """Keep an unsynced change completely, in part, or not at all."""
         fate = self._random.choice(("kept", "lost", "torn"))
         self.lost_changes += fate == "lost"
         self.torn_writes += fate == "torn" and isinstance(change, Write)
@@ -537,7 +537,7 @@ class FaultyDisk(Disk):
             abort()
 
     async def wait_for_write(self) -> None:
-        """Wait until work that has changed something is in progress: the moment for a `crash`."""
+        """Wait until a write is in progress, so that a `crash` can interrupt it."""
         if not self.volume.is_writing:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._awaiting_writes.append(future)

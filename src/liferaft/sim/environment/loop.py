@@ -5,11 +5,11 @@ available; an attempt to use them raises an error, because they would make runs 
 that no task handles ends the run.
 
 The loop runs the code of several machines. Code in the context of a machine
-(`SimulatedHost.context`) sees the clock of that machine, and stops while the machine is paused.
+(`SimulatedMachine.context`) sees the clock of that machine, and stops while the machine is paused.
 Other code sees true time.
 
-The monotonic clock starts at any value and runs at its own rate, but never goes back. The wall
-clock may jump in both directions. "True" time is that of the event loop; no node can read it.
+A machine's monotonic clock starts at any value and runs at its own rate, but never goes back. The
+wall clock may jump in both directions. "True" time is that of the event loop; no node can read it.
 """
 
 import asyncio
@@ -76,7 +76,7 @@ class SimulationStuck(LiferaftError):
     """A deadlock in the simulated code: all tasks wait, and no timer is set."""
 
 
-class SimulatedHost:
+class SimulatedMachine:
     """A simulated machine: its clock, and the context in which its code runs."""
 
     def __init__(self, name: str, clock: Clock) -> None:
@@ -92,7 +92,7 @@ class SimulatedHost:
         return self._context.copy()
 
 
-_here: ContextVar[SimulatedHost | None] = ContextVar("liferaft_simulated_host", default=None)
+_here: ContextVar[SimulatedMachine | None] = ContextVar("liferaft_simulated_host", default=None)
 
 
 class _Handle(asyncio.TimerHandle):
@@ -136,7 +136,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._timers: list[tuple[float, int, _Handle]] = []
         self._timer_count = 0
         self._now_ready: deque[_Handle] = deque()
-        self._paused: list[SimulatedHost] = []
+        self._paused: list[SimulatedMachine] = []
 
     # The interface of asyncio.
 
@@ -231,19 +231,19 @@ class VirtualLoop(asyncio.BaseEventLoop):
         heapq.heappush(self._timers, (when, self._timer_count, handle))
         return handle
 
-    def pause(self, host: SimulatedHost) -> None:
+    def pause(self, host: SimulatedMachine) -> None:
         """Stop running code of this machine until `resume`. Its clock continues."""
         if host not in self._paused:
             self._paused.append(host)
 
-    def resume(self, host: SimulatedHost) -> None:
+    def resume(self, host: SimulatedMachine) -> None:
         """Run code of this machine again, beginning with the callbacks that were held back."""
         if host in self._paused:
             self._paused.remove(host)
             self._now_ready.extend(host.held)
             host.held.clear()
 
-    def is_paused(self, host: SimulatedHost) -> bool:
+    def is_paused(self, host: SimulatedMachine) -> bool:
         """Return whether the machine is paused."""
         return host in self._paused
 
@@ -257,7 +257,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         timers, ready = self._timers, self._now_ready
         while True:
             if not ready:
-                self._move_on()
+                self._advance_time()
             now = self.true_time
             while timers and timers[0][0] <= now:
                 ready.append(heapq.heappop(timers)[2])
@@ -275,7 +275,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             if self._stopping:  # type: ignore[attr-defined] # set by BaseEventLoop.stop
                 return
 
-    def _move_on(self) -> None:
+    def _advance_time(self) -> None:
         """Advance the clock to the next timer."""
         timers = self._timers
         while timers and timers[0][2]._cancelled:  # noqa: SLF001 - a class of this module

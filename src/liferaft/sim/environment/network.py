@@ -25,7 +25,7 @@ import msgspec
 
 from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreachable
 from liferaft.sim.environment.fault_log import note
-from liferaft.sim.environment.loop import SimulatedHost, running_loop
+from liferaft.sim.environment.loop import SimulatedMachine, running_loop
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
     FRAME_BYTES_MAX,
@@ -109,7 +109,7 @@ class SimulatedNetwork:
         """The conditions that were set last and not undone."""
         return self._conditions[-1]
 
-    def host(self, name: str, machine: SimulatedHost | None = None) -> Network:
+    def host(self, name: str, machine: SimulatedMachine | None = None) -> Network:
         """Return the network as seen by the host with this name, whose code runs on `machine`."""
         return _Host(self, name, machine)
 
@@ -177,7 +177,7 @@ class SimulatedNetwork:
         self._notify_healed()
 
     def crash(self, name: str) -> None:
-        """Close everything of a host. Each peer notices it after a moment, or not at all."""
+        """Close all connections of a crashed host. Peers notice after a moment, or never."""
         self._listeners.pop(name, None)
         for transport in self._transports.pop(name, []):
             transport.vanish(is_notified=self._random.random() < 0.5)
@@ -254,7 +254,9 @@ class SimulatedNetwork:
 class _Host:
     """The network of one host."""
 
-    def __init__(self, network: SimulatedNetwork, name: str, machine: SimulatedHost | None) -> None:
+    def __init__(
+        self, network: SimulatedNetwork, name: str, machine: SimulatedMachine | None
+    ) -> None:
         self._network = network
         self._name = name
         self._machine = machine
@@ -288,7 +290,7 @@ class _SimulatedListener:
         network: SimulatedNetwork,
         address: Address,
         accept: Callable[[Transport], None],
-        machine: SimulatedHost | None,
+        machine: SimulatedMachine | None,
     ) -> None:
         self._network = network
         self._address = address
@@ -319,7 +321,7 @@ class _SimulatedTransport:
     other: "_SimulatedTransport"
 
     def __init__(
-        self, network: SimulatedNetwork, local: str, peer: str, machine: SimulatedHost | None
+        self, network: SimulatedNetwork, local: str, peer: str, machine: SimulatedMachine | None
     ) -> None:
         self.local: Final = local
         self.context: Final = Context() if machine is None else machine.context
@@ -371,14 +373,14 @@ class _SimulatedTransport:
         await asyncio.shield(self._closed)
 
     def handle_peer_close(self) -> None:
-        """Handle that the other end was closed, after all frames that arrived before are read."""
+        """Handle the peer's close, after all earlier frames have been read."""
         if self._is_read_due:
             self._loop.call_soon(self.lose, context=self.context)
         else:
             self.lose()
 
     def lose(self) -> None:
-        """Handle that the other end is gone."""
+        """Handle the loss of the peer."""
         self._end(ConnectionLost(f"{self.peer} closed the connection"))
 
     def vanish(self, *, is_notified: bool) -> None:
@@ -421,9 +423,11 @@ class _SimulatedTransport:
             begin = max(self._last_arrival, self._loop.true_time + delay)
             end = self._last_arrival = begin + len(frame) / bytes_per_second
             if len(frame) > HIGH_WATER_BYTES:
-                self._notify_clogged(is_clogged=True)
+                self._notify_sending_paused(is_clogged=True)
                 self._loop.call_at_true(
-                    end, partial(self._notify_clogged, is_clogged=False), context=self.context
+                    end,
+                    partial(self._notify_sending_paused, is_clogged=False),
+                    context=self.context,
                 )
             for step in range(int((end - begin) / PROGRESS_INTERVAL)):
                 self._loop.call_at_true(
@@ -433,7 +437,7 @@ class _SimulatedTransport:
                 )
             self._loop.call_at_true(end, self.other.arrive, (frame,), context=self.other.context)
 
-    def _notify_clogged(self, *, is_clogged: bool) -> None:
+    def _notify_sending_paused(self, *, is_clogged: bool) -> None:
         if not self._is_closed and self._receiver is not None:
             if is_clogged:
                 self._receiver.sending_paused()

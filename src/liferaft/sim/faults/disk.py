@@ -175,7 +175,7 @@ Damage = Callable[[World, NodeId, random_module.Random], Callable[[], None] | No
 def _damaging(
     kind: str, damage: Damage, *, is_at_rest: bool = True
 ) -> Callable[[World, random_module.Random], Awaitable[None]]:
-    async def harm(world: World, draw: random_module.Random) -> None:
+    async def inject(world: World, draw: random_module.Random) -> None:
         """Damage the disk of one node, let the node use it, and repair it after a while."""
         node_id = draw.choice(world.node_ids)
         if not world.damage.can_damage(node_id):
@@ -190,11 +190,11 @@ def _damaging(
         if node_id in world.down:
             await world.start(node_id)
         await asyncio.sleep(draw.uniform(0.2, REPAIR_SECONDS))
-        world.damage.mend(node_id)
+        world.damage.repair(node_id)
         if node_id in world.down:
             await world.start(node_id)
 
-    return harm
+    return inject
 
 
 async def _has_closed_segments(world: World, node_id: NodeId, *, is_at_rest: bool) -> bool:
@@ -347,7 +347,7 @@ async def _forget(
     for _ in range(MOMENTS_MAX):
         if not is_possible():
             return
-        if world.damage.can_forget(node_id):
+        if world.damage.can_lose_data(node_id):
             break
         await asyncio.sleep(MOMENT)
     else:
@@ -359,8 +359,8 @@ async def _forget(
     world.damage.mark_rolled_back(node_id)
     if await world.start(node_id):
         world.marks.hit("a node starts after its disk was lost")
-    # Until they are restarted, the other nodes remember what this one acknowledged, and so make it
-    # end.
+    # The other nodes remember this node's acknowledgements until they restart, and make it stop
+    # when they see that it has lost data.
     await asyncio.sleep(draw.uniform(0.0, 0.5))
     for peer in world.node_ids:
         if peer != node_id and peer in world.nodes:

@@ -30,12 +30,12 @@ from liferaft.sim.world import World
 from liferaft.transport.address import Address, parse_address
 
 ASK_SECONDS: Final = 0.5
-"""Seconds to wait for a node's answer to the question which node leads."""
+"""Seconds to wait for a node to name the leader."""
 
 CALL_SECONDS: Final = 3.0
 """Seconds to wait for a membership change before its outcome counts as unknown."""
 
-PATIENCE: Final = 3.0
+RETRY_SECONDS: Final = 3.0
 """Seconds after which the operator gives up."""
 
 Work = Callable[[NodeAdmin], Awaitable[bool]]
@@ -52,13 +52,13 @@ class Operator:
         self._calls = 0
 
     async def ask(self, work: Work) -> bool:
-        """Repeat a request until the leader has executed it, or `PATIENCE` is over.
+        """Repeat a request until the leader has executed it, or `RETRY_SECONDS` have passed.
 
         Returns the result of `work`, or False. `work` must check at each attempt what remains to be
         done.
         """
         loop = asyncio.get_running_loop()
-        end = loop.time() + PATIENCE
+        end = loop.time() + RETRY_SECONDS
         while loop.time() < end:
             try:
                 leader = await self._leader()
@@ -92,7 +92,7 @@ class Operator:
         return None
 
     @asynccontextmanager
-    async def _admin(self, address: Address, timeout: float) -> AsyncIterator[NodeAdmin]:  # noqa: ASYNC109 - it is the stub's, for each call
+    async def _admin(self, address: Address, timeout: float) -> AsyncIterator[NodeAdmin]:  # noqa: ASYNC109 - passed to the stub
         self._calls += 1
         host = f"{self._name} {self._calls}"
         creator = CallerStubCreator(Interface.of(NodeAdmin))
@@ -114,7 +114,7 @@ class Operator:
 MACHINES_MAX: Final = 8
 """The largest number of machines at a time, unless a run begins with more."""
 
-Deed = Callable[[World, Random], Awaitable[None]]
+Action = Callable[[World, Random], Awaitable[None]]
 
 
 # Actions without a fault.
@@ -153,7 +153,7 @@ async def _ask_to_add(
 
 
 async def _promote(world: World, draw: Random) -> None:
-    """Promote a learner; add one before if there is none."""
+    """Promote a learner, adding one first if necessary."""
     if not world.members.committed.learners:
         name = await _fresh_node(world, draw)
         if name is None or not await _ask_to_add(world, draw, name, is_learner=True):
@@ -326,7 +326,7 @@ async def _split_joint_phase(world: World, draw: Random) -> None:
 
 
 def _smallest_majority(joint: Configuration, leader: NodeId, draw: Random) -> list[NodeId]:
-    """Return a majority of the new voters that has as few of the old ones as can be."""
+    """Return a majority of the new voters that contains as few old voters as possible."""
     voters = draw.sample(joint.voters, len(joint.voters))
     voters.sort(key=lambda each: (each != leader, each in joint.voters_outgoing))
     return voters[: len(voters) // 2 + 1]
@@ -353,7 +353,7 @@ async def _start(world: World, node_id: NodeId) -> None:
         await world.start(node_id)
 
 
-DEEDS: Final[Mapping[str, Deed]] = {
+ACTIONS: Final[Mapping[str, Action]] = {
     "add a node": _add,
     "promote a learner": _promote,
     "replace a node": _replace,
@@ -363,7 +363,7 @@ DEEDS: Final[Mapping[str, Deed]] = {
     "transfer": _transfer,
 }
 
-HARMS: Final[Mapping[str, Deed]] = {
+ACTIONS_WITH_FAULTS: Final[Mapping[str, Action]] = {
     "replace a dead node": _replace_dead,
     "remove an absent node": _remove_absent,
     "crash in a joint phase": _crash_in_joint_phase,
@@ -371,7 +371,7 @@ HARMS: Final[Mapping[str, Deed]] = {
     "crash at a change": _crash_at_change,
 }
 
-KINDS: Final[Mapping[str, Deed]] = {**DEEDS, **HARMS}
+KINDS: Final[Mapping[str, Action]] = {**ACTIONS, **ACTIONS_WITH_FAULTS}
 
 
 def draw_changes(seed: int, options: SimulationOptions, first_number: int) -> list[FaultStep]:
@@ -384,7 +384,7 @@ def draw_changes(seed: int, options: SimulationOptions, first_number: int) -> li
     is_drawn = draw.random() < 0.5 and not is_calm
     if options.changes == "no" or (options.changes == "some" and not is_drawn):
         return []
-    among = tuple(DEEDS if is_calm else KINDS)
+    among = tuple(ACTIONS if is_calm else KINDS)
     kinds = [kind for kind in among if draw.random() < 0.6] or list(among)
     if draw.random() < 0.7:
         kinds.append("add a node")  # otherwise most nodes would soon be removed

@@ -13,7 +13,7 @@ from liferaft.sim.environment.fault_log import note
 from liferaft.sim.triggers import Trigger
 from liferaft.sim.world import DISK_LATENCY_MIN, World
 
-AMID_A_WRITE: Final = 0.5
+DURING_WRITE_SHARE: Final = 0.5
 """Proportion of power failures that wait for a write. Disks are idle most of the time, and only
 writes that are not synced can be lost.
 """
@@ -31,7 +31,7 @@ async def restart(world: World, node_id: NodeId, *, after: float) -> None:
 
 async def await_power_cut(world: World, draw: random_module.Random, node_id: NodeId) -> None:
     """Wait until the power should fail: return immediately, or while the node writes."""
-    if draw.random() >= AMID_A_WRITE:
+    if draw.random() >= DURING_WRITE_SHARE:
         return
     note(node_id)
     try:
@@ -193,7 +193,7 @@ async def _pause(world: World, draw: random_module.Random) -> None:
 
 
 async def _pause_of_leader(world: World, draw: random_module.Random) -> None:
-    """Pause the leader for longer than an election; afterwards it still believes to lead."""
+    """Pause the leader for longer than an election, so that it resumes as a stale leader."""
     leader = world.leader()
     if leader is not None:
         world.counts["pause of the leader"] += 1

@@ -2,8 +2,8 @@
 
 The schedule is drawn before the run. Each step has its own random source, derived from the seed and
 the number of the step, starts at its own time and undoes itself. So a run can be repeated with only
-some of its steps, and these behave as before. `sim.seeds` uses this to find a short run with the
-same failure.
+some of its steps, and these behave as before. `sim.seeds.shrink` uses this to find a short run with
+the same failure.
 
 `KINDS` has all faults. The profile of a run selects families of them.
 """
@@ -87,13 +87,13 @@ class FaultInjector:
             await asyncio.sleep(max(0.0, step.at - loop.time()))
             if self._world.violations:
                 break
-            task = asyncio.create_task(self._carry_out(step))
+            task = asyncio.create_task(self._execute(step))
             self._running.add(task)
             task.add_done_callback(self._ended)
         await asyncio.sleep(max(0.0, seconds - loop.time()))
         await self._end_all()
 
-    async def _carry_out(self, step: FaultStep) -> None:
+    async def _execute(self, step: FaultStep) -> None:
         if len(self._world.node_ids) < 2 and step.kind in network.KINDS:
             return  # a single node has no connections to other nodes
         draw = random_module.Random(f"{self._world.seed} fault {step.number}")

@@ -23,7 +23,7 @@ async def _rolling_upgrade(world: World, draw: Random) -> None:
     """Restart every node in turn with a newer version, or only some of them."""
     world.counts["rolling upgrade"] += 1
     level, pause_max = world.programs.newest + 1, draw.choice((0.3, 3.0))
-    waiting, others = _by_turns(world, draw)
+    waiting, others = _upgrade_order(world, draw)
     count = draw.choice((len(others), draw.randint(0, len(others))))
     for node_id in (*waiting, *others[:count]):
         await _upgrade(world, node_id, level, after=draw.uniform(0.0, 0.2))
@@ -34,7 +34,7 @@ async def _upgrade_without_one(world: World, draw: Random) -> None:
     """Upgrade all nodes but one, which is down for longer than the leader waits for it."""
     world.counts["upgrade without one"] += 1
     level = world.programs.newest + 1
-    waiting, others = _by_turns(world, draw)
+    waiting, others = _upgrade_order(world, draw)
     for node_id in others[:1]:
         await world.shut_down(node_id)
     for node_id in (*waiting, *others[1:]):
@@ -43,7 +43,7 @@ async def _upgrade_without_one(world: World, draw: Random) -> None:
         await restart(world, node_id, after=COMPLETE_WITHIN + draw.uniform(1.0, 3.0))
 
 
-def _by_turns(world: World, draw: Random) -> tuple[Sequence[NodeId], Sequence[NodeId]]:
+def _upgrade_order(world: World, draw: Random) -> tuple[Sequence[NodeId], Sequence[NodeId]]:
     """Return the nodes that are not members yet, and the members, each in random order.
 
     Upgrade those that are not members first: a node that joins with too old a version ends.

@@ -80,7 +80,7 @@ function packFaults(room) {
   }
   return ends.length;
 }
-// The longer the run, the less room there is for labels before one zooms in.
+// A longer run leaves less room for labels until the user zooms in.
 let faultRows = Infinity;
 for (const share of [0.11, 0.05, 0.02, 0]) {
   if (faultRows > FAULT_ROWS_MAX) faultRows = packFaults(end * share);
@@ -255,7 +255,7 @@ function drawCommits(node) {
   pen.lineWidth = 1;
 }
 
-/** What a node did beside messages, once there is room to tell: a tick, and its name near by. */
+/** Draws a node's other steps as labelled ticks, if the zoom level leaves room for them. */
 function drawSteps(node) {
   const perPixel = (view.to - view.from) / (width - gutter);
   if (perPixel > 0.0012) return;
@@ -301,7 +301,7 @@ function drawCondition(span) {
   pen.restore();
 }
 
-/** The ends of a message's arrow; one that never arrived ends on its way. */
+/** The end points of a message's arrow. The arrow of a lost message stops short of its target. */
 function arrowsOf(message) {
   const isDown = message.target > message.source;
   const from = isDown ? bandTop(message.source) + BAND : bandTop(message.source);
@@ -315,7 +315,7 @@ function arrowsOf(message) {
 }
 
 function* visibleMessages() {
-  // A message is under way for less than this; who travels longer is found by its arrival.
+  // Most messages take less time than this. Slower ones are found by their arrival time.
   for (const message of messages) {
     if (message.sent > view.to) break;
     if (hidden.has(message.kind) || message.source < 0 || message.target < 0) continue;
@@ -336,7 +336,7 @@ function drawMessages() {
   if (hovered?.message) drawMessage(hovered.message, 1, 2.5);
 }
 
-/** How strongly each of so many messages is drawn: the denser, the fainter. */
+/** The opacity of messages: the more are visible, the fainter each is drawn. */
 function crowding(count) {
   const density = count / (width - gutter);
   return density < 0.12 ? 0.9 : clamp(0.11 / density, 0.07, 0.9);
@@ -440,7 +440,7 @@ function drawCursor() {
   pen.fillText(seconds(timeAt(pointer.x)), pointer.x + (pen.textAlign === "left" ? 5 : -5), OVERVIEW + AXIS + 4);
 }
 
-/** Where the view lies within the whole run. */
+/** Shows the position of the visible range within the whole run. */
 function drawOverview() {
   const across = time => gutter + time / end * (width - gutter - EDGE);
   pen.fillStyle = colours.panel;
@@ -503,7 +503,7 @@ function fitted(text, room) {
   return length > 2 ? `${text.slice(0, length)}…` : "";
 }
 
-// What is under the pointer.
+// Hit testing and tooltips.
 
 function distance(px, py, { x1, y1, x2, y2 }) {
   const dx = x2 - x1, dy = y2 - y1, length = dx * dx + dy * dy;
@@ -531,7 +531,7 @@ function find(px, py) {
   return node < run.nodes.length ? { node, time: timeAt(px) } : null;
 }
 
-/** The heading and the fields of what was found. */
+/** The heading and the fields of the item under the pointer. */
 function told({ message, fault, node, time }) {
   if (message) {
     const fields = [["sent", seconds(message.sent)]];
@@ -580,7 +580,7 @@ function made(tag, text) {
   return element;
 }
 
-// Moving about.
+// Panning and zooming.
 
 function show(from, to) {
   const span = clamp(to - from, Math.min(SPAN_MIN, end), end);
@@ -770,7 +770,7 @@ function fillLegend() {
   }
 }
 
-/** An address that ends in #1.2-1.5 shows these seconds. */
+/** A URL that ends in #1.2-1.5 shows that range of seconds. */
 function followAddress() {
   const found = /^#([\d.]+)-([\d.]+)$/.exec(location.hash);
   if (found) show(Number(found[1]), Number(found[2]));

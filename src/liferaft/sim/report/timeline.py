@@ -139,7 +139,7 @@ def page_data(
     violated_at = fault_log.violated_at
     if violated_at is None and summary.violation:
         violated_at = end
-    events = [*_changes(transitions, position), *_deeds(fault_log, position)]
+    events = [*_changes(transitions, position), *_fault_events(fault_log, position)]
     if violated_at is not None:
         events.append(NotableEvent(_rounded(violated_at), "violation", -1, summary.violation))
     return PageData(
@@ -314,7 +314,7 @@ def _configuration(transition: Transition) -> str:
     return f"the voters are {', '.join(voters)}{joint}"
 
 
-def _deeds(fault_log: FaultLog, position: dict[NodeId, int]) -> Iterator[NotableEvent]:
+def _fault_events(fault_log: FaultLog, position: dict[NodeId, int]) -> Iterator[NotableEvent]:
     """Yield faults, crashes, pauses and restarts."""
     for fault in fault_log.faults:
         notes = "; ".join(_condensed(fault.notes, position))

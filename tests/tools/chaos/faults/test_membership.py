@@ -9,12 +9,12 @@ from typing_extensions import override
 from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.ops.processes import LocalCluster, NodeDidNotStart
 from liferaft.raft.types import NodeId
-from tools.chaos.client_pool import Crew
-from tools.chaos.faults.context import Stage
+from tools.chaos.client_pool import ClientPool
+from tools.chaos.faults.context import FaultContext
 from tools.chaos.faults.disk import DAMAGED_STATUS
 from tools.chaos.faults.schedule import FAULTS
 from tools.chaos.options import ChaosOptions
-from tools.chaos.progress import SilentNarrator
+from tools.chaos.progress import SilentProgress
 from tools.chaos.run import ChaosRound, chaos_cluster
 
 WHOLE = b"a segment that is full"
@@ -50,11 +50,11 @@ class Refusing(LocalCluster):
         return self._ended[0]
 
     @override
-    def last_words(self, node: NodeId) -> str:
+    def last_log_line(self, node: NodeId) -> str:
         return self._ended[1]
 
     @override
-    def succeed(self, old: NodeId) -> NodeId:
+    def replace_node(self, old: NodeId) -> NodeId:
         raise Replaced
 
 
@@ -74,21 +74,22 @@ async def test_a_node_must_report_its_damaged_disk_and_is_replaced(
     tmp_path: Path, status: int, words: str, complaints: list[str]
 ) -> None:
     cluster = Refusing(tmp_path, status, words)
-    said: list[str] = []
-    stage = Stage(
+    offset_bytes: list[str] = []
+    context = FaultContext(
         cluster,
-        Crew(1, cluster.address, tmp_path, seed=1),
+        ClientPool(1, cluster.address, tmp_path, seed=1),
         {},
         random=random.Random(1),
-        tell=lambda _: None,
-        complain=said.append,
+        log=lambda _: None,
+        add_violation=offset_bytes.append,
     )
 
     with pytest.raises(Replaced):
-        await FAULTS["rot"].inflict(stage)
+        await FAULTS["rot"].inject(context)
 
     assert complaints == [
-        complaint[: len(expected)] for complaint, expected in zip(said, complaints, strict=True)
+        complaint[: len(expected)]
+        for complaint, expected in zip(offset_bytes, complaints, strict=True)
     ]
 
 
@@ -100,7 +101,7 @@ async def test_nodes_survive_bit_flips_interrupted_starts_and_connection_resets(
     names = {"rot", "crash-loop", "starve", "slow-connections", "reset"}
     options = ChaosOptions(seconds=0.0, faults=tuple(names))
     async with chaos_cluster(options, tmp_path) as (cluster, disks):
-        report = await ChaosRound(options, cluster, disks, SilentNarrator()).run()
+        report = await ChaosRound(options, cluster, disks, SilentProgress()).run()
 
     assert () == report.problems
     assert names == {name for name, times in report.faults.items() if times}

@@ -13,12 +13,12 @@ import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.ops.processes import LocalCluster, copies_of, has_ended
+from liferaft.ops.processes import LocalCluster, children_of, has_ended
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.options import ChaosOptions
-from tools.chaos.progress import SilentNarrator
+from tools.chaos.progress import SilentProgress
 from tools.chaos.run import ChaosRound, chaos_cluster
-from tools.chaos.strace import Meddling, Trace
+from tools.chaos.strace import Injection, Trace
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -79,10 +79,10 @@ async def delayed_copy(cluster: LocalCluster, place: Path) -> tuple[int, list[st
 
     A signal cannot be used: the system ends a stopped process when its parent ends.
     """
-    slow = Meddling(("getppid",), f"delay_enter={round(DELAY * 1e6)}")
+    slow = Injection(("getppid",), f"delay_enter={round(DELAY * 1e6)}")
     while True:
         await asyncio.sleep(0.001)
-        for copy in copies_of(cluster.pid("n1")):
+        for copy in children_of(cluster.pid("n1")):
             with suppress(ToolFailed, OSError):
                 trace = await Trace.attach(copy, slow, place / f"trace-{copy}", has_threads=False)
                 held = files_of(copy)
@@ -121,7 +121,7 @@ async def test_a_round_kills_nodes_during_snapshots_replaces_them_and_transfers_
     """The round has only snapshot and membership faults. The new node starts from a snapshot."""
     options = ChaosOptions(seconds=0.0, faults=("kill-snapshot", "replace", "transfer"))
     async with chaos_cluster(options, tmp_path) as (cluster, disks):
-        report = await ChaosRound(options, cluster, disks, SilentNarrator()).run()
+        report = await ChaosRound(options, cluster, disks, SilentProgress()).run()
         new = next(node for node in cluster.nodes if node not in ("n1", "n2", "n3"))
         snapshots = list((cluster.data(new) / "snapshots").glob("*.snapshot"))
 

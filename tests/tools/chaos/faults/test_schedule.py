@@ -13,8 +13,8 @@ from liferaft.errors import ConfigurationError
 from tools.chaos.__main__ import chaos
 from tools.chaos.faults import schedule
 from tools.chaos.faults.disk import DAMAGED_STATUS
-from tools.chaos.faults.schedule import FAULTS, chosen, deal, skipped
-from tools.chaos.requirements import Need
+from tools.chaos.faults.schedule import FAULTS, chosen, shuffled_rounds, skipped
+from tools.chaos.requirements import Requirement
 
 
 def test_all_faults_are_chosen_unless_some_are_named() -> None:
@@ -30,10 +30,10 @@ def test_the_error_for_an_unknown_fault_lists_the_valid_ones() -> None:
 def test_unsupported_faults_are_skipped_with_name_and_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def lacking(needs: Iterable[Need]) -> str:
-        return "needs root" if Need.LOOP in needs else ""
+    def missing_requirements(needs: Iterable[Requirement]) -> str:
+        return "needs root" if Requirement.LOOP in needs else ""
 
-    monkeypatch.setattr(schedule, "lacking", lacking)
+    monkeypatch.setattr(schedule, "missing_requirements", missing_requirements)
 
     names = ("full", "power", "power-all", "power-late")
 
@@ -50,14 +50,16 @@ def test_the_help_and_the_documentation_list_every_fault() -> None:
 
 def test_every_fault_is_scheduled_once_before_any_is_repeated() -> None:
     faults = chosen([])
-    dealt = list(itertools.islice(deal(faults, random_module.Random(1)), 2 * len(faults)))
+    dealt = list(
+        itertools.islice(shuffled_rounds(faults, random_module.Random(1)), 2 * len(faults))
+    )
 
     assert set(faults) == set(dealt[: len(faults)]) == set(dealt[len(faults) :])
     assert dealt[: len(faults)] != dealt[len(faults) :]
 
 
 def test_without_faults_the_schedule_is_empty() -> None:
-    assert [] == list(deal([], random_module.Random(1)))
+    assert [] == list(shuffled_rounds([], random_module.Random(1)))
 
 
 def test_a_failed_sync_must_end_a_node_with_the_exit_status_for_damage() -> None:

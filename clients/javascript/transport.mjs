@@ -1,13 +1,13 @@
-// Links to a host: over TCP, TLS and Unix sockets.
+// Connections to a server over TCP, TLS and Unix sockets.
 
 import net from "node:net";
 import tls from "node:tls";
 
 /**
- * Begin to connect, and call `onUp` once the socket carries bytes. `security` is null for a link
- * without TLS, else what Node's tls.connect takes: ca, cert, key, servername.
+ * Begin to connect, and call `onUp` when the socket is ready. `security` is null for a connection
+ * without TLS, or the options of Node's tls.connect: ca, cert, key, servername.
  */
-export function openLink(address, security, onUp) {
+export function openSocket(address, security, onUp) {
   const place = parseAddress(address);
   const socket = security
     ? tls.connect({ servername: nameOf(place), ...place, ...security, minVersion: "TLSv1.3" })
@@ -24,7 +24,7 @@ function parseAddress(text) {
   return { host, port: Number(text.slice(at + 1)) };
 }
 
-/** The name that goes with the handshake: an IP address is none. */
+/** The TLS server name (SNI); empty for an IP address. */
 function nameOf({ host }) {
   return host && !net.isIP(host) ? host : "";
 }
