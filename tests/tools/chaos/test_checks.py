@@ -64,7 +64,7 @@ def test_a_read_that_is_not_linearizable_is_detected() -> None:
     problems = check_round(calls, views_of(MILK), NODES).problems
 
     (problem,) = problems
-    assert problem.startswith("linearizability of the keys: on 'k': get answered nil (process 2)")
+    assert problem.startswith("linearizability of the keys: on 'k': no order allows process 2: get")
 
 
 def test_a_checker_timeout_is_inconclusive_and_not_a_violation() -> None:
