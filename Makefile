@@ -1,8 +1,8 @@
-# `make demo` and `make test` are all the set-up there is; both build .venv first.
+# Each target creates .venv first if it needs it, so `make demo` works in a fresh clone.
 PYTHON ?= python3
 BIN    := .venv/bin
 
-# Where this is set, each of the many processes of the tests would compile everything anew.
+# Unset it, or each of the many test processes would compile all modules again.
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: setup demo test verify fix lint types layers unit lock clean
@@ -22,7 +22,7 @@ demo: .venv/.ready
 
 test: lint types layers unit
 
-# verify never edits; fix does.
+# Static checks that change no file. `make fix` corrects what ruff can correct.
 verify: lint types layers
 
 lint: .venv/.ready
@@ -73,7 +73,7 @@ bench: .venv/.ready
 	@$(BIN)/python -m tools.bench rpc
 	@$(BIN)/python -m tools.bench raft
 
-# Maintainers: pin again. No address may end up in constraints.txt.
+# Pin the installed versions. constraints.txt has no URLs, so it works with any package index.
 lock: .venv/.ready
 	@$(BIN)/python -m pip freeze --exclude-editable --exclude pip | sort > constraints.txt
 

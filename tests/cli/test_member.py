@@ -83,7 +83,7 @@ def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
 
     assert (0, f"{target} is the leader\n") == (moved.returncode, moved.stdout)
     assert ExitStatus.REFUSED == stranger.returncode
-    assert "n9 is no voter of this cluster" in stranger.stderr
+    assert "n9 is not a voter of this cluster" in stranger.stderr
 
 
 def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:

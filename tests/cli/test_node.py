@@ -172,7 +172,7 @@ def test_an_invalid_lease_clock_error_is_refused(tmp_path: Path) -> None:
         _, errors = process.communicate(timeout=TIMEOUT)
 
     assert ExitStatus.USAGE == process.returncode
-    assert "lease_clock_error must be a share from 0 to below 1" in errors
+    assert "lease_clock_error must be at least 0 and less than 1" in errors
 
 
 def test_the_message_for_a_read_only_directory_warns_against_another_one(

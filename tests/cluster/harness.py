@@ -47,7 +47,7 @@ class ListMachine:
     def digest(self) -> str:
         return repr(self.lines)
 
-    def watch(self, interval: float, on_point: Callable[[int, int | None], None]) -> None:
+    def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None]) -> None:
         """Do nothing: the states are not compared."""
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:

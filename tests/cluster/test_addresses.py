@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from liferaft.cluster.addresses import (
-    MOVES_APART,
+    MOVE_BACK_AFTER,
     Addresses,
-    GivenPeers,
+    StoredPeers,
     is_usable,
-    read_given,
-    write_given,
+    read_stored_peers,
+    write_stored_peers,
 )
 from liferaft.cluster.envelope import Delivery, NodeInfo
 from liferaft.raft.messages import RequestVote
@@ -28,7 +28,7 @@ OLD = {"n1": "old:1", "n2": "old:2"}
 
 
 def test_a_changed_peers_option_is_valid_until_the_log_has_another_address() -> None:
-    given = GivenPeers(OLD).changed({"n1": "old:1", "n2": "new:2"}, {"n1": "log:1", "n2": "log:2"})
+    given = StoredPeers(OLD).changed({"n1": "old:1", "n2": "new:2"}, {"n1": "log:1", "n2": "log:2"})
     addresses = Addresses(given)
     addresses.learn({"n1": "log:1", "n2": "log:2"})
     before = dict(addresses.current)
@@ -40,7 +40,7 @@ def test_a_changed_peers_option_is_valid_until_the_log_has_another_address() -> 
 
 def test_a_changed_peers_option_is_still_valid_after_a_start_without_a_leader() -> None:
     log, peers = {"n1": "log:1", "n2": "log:2"}, {"n1": "old:1", "n2": "new:2"}
-    once = GivenPeers(OLD).changed(peers, log)
+    once = StoredPeers(OLD).changed(peers, log)
     again = once.changed(peers, log)
     addresses = Addresses(again)
     addresses.learn(log)
@@ -50,19 +50,19 @@ def test_a_changed_peers_option_is_still_valid_after_a_start_without_a_leader() 
 
 
 def test_an_announced_address_takes_precedence_over_a_forwarded_one() -> None:
-    addresses = Addresses(GivenPeers())
+    addresses = Addresses(StoredPeers())
     addresses.learn(OLD)
-    addresses.tell("n2", "told:2")
+    addresses.note_forwarded("n2", "told:2")
     told = addresses.current["n2"]
     addresses.announce("n2", "new:2", 0.0)
-    addresses.tell("n2", "told:2")
+    addresses.note_forwarded("n2", "told:2")
 
     assert ("told:2", "new:2") == (told, addresses.current["n2"])
     assert {"n2": "new:2"} == addresses.announced
 
 
 def test_addresses_in_the_log_are_not_announced() -> None:
-    addresses = Addresses(GivenPeers())
+    addresses = Addresses(StoredPeers())
     addresses.learn(OLD)
     addresses.announce("n2", "new:2", 0.0)
     addresses.learn({**OLD, "n2": "new:2"})
@@ -72,25 +72,29 @@ def test_addresses_in_the_log_are_not_announced() -> None:
 
 
 def test_a_node_that_alternates_between_two_addresses_is_reported() -> None:
-    addresses = Addresses(GivenPeers())
+    addresses = Addresses(StoredPeers())
     addresses.learn(OLD)
 
     assert addresses.announce("n2", "new:2", 0.0)
     assert not addresses.announce("n2", "old:2", 1.0)
     assert "new:2" == addresses.current["n2"]
-    assert addresses.announce("n2", "old:2", MOVES_APART)
+    assert addresses.announce("n2", "old:2", MOVE_BACK_AFTER)
 
 
 def test_the_peers_of_the_last_start_are_kept_and_a_damaged_file_is_ignored() -> None:
     disk = FaultyDisk(Random(1))
     disk.make_directory("/data")
-    given = GivenPeers(OLD, {"n2": "log:2"})
-    absent = read_given(disk, "/data")
-    write_given(disk, "/data", given)
-    found = read_given(disk, "/data")
+    given = StoredPeers(OLD, {"n2": "log:2"})
+    absent = read_stored_peers(disk, "/data")
+    write_stored_peers(disk, "/data", given)
+    found = read_stored_peers(disk, "/data")
     disk.flip("/data/peers", 5)
 
-    assert (GivenPeers(), given, GivenPeers()) == (absent, found, read_given(disk, "/data"))
+    assert (StoredPeers(), given, StoredPeers()) == (
+        absent,
+        found,
+        read_stored_peers(disk, "/data"),
+    )
 
 
 # Whole clusters.

@@ -69,7 +69,7 @@ async def test_a_node_stops_if_the_members_know_another_disk_for_its_name() -> N
     cluster = NodeCluster()
     await cluster.start()
     node = cluster.nodes["n1"]
-    is_taken = [node.is_on_disk(disk) for disk in (node.disks["n1"], "another")]
+    is_taken = [node.check_own_disk(disk) for disk in (node.disks["n1"], "another")]
     failure = node.failure
     await cluster.stop()
 

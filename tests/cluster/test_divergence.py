@@ -174,9 +174,9 @@ def test_different_results_with_equal_states_are_logged_only(
         cluster.run(story)
         assert [] == cluster.down
 
-    told = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert told
-    assert all("node n2: its state" in each and "some results" in each for each in told)
+    reported = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
+    assert reported
+    assert all("node n2: its state" in each and "some results" in each for each in reported)
 
 
 def test_equal_replicas_continue_and_report_the_compared_index(
@@ -263,9 +263,9 @@ class Machine:
         self.error: ConfigurationError | None = None
         self.point: Callable[[int, int | None], None] | None = None
 
-    def watch(self, interval: float, on_point: Callable[[int, int | None], None]) -> None:
+    def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None]) -> None:
         assert INTERVAL == interval
-        self.point = on_point
+        self.point = on_checkpoint
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         if self.error is not None:
@@ -282,7 +282,7 @@ class Others:
 
     def __init__(self, *names: NodeId) -> None:
         self.names = set(names)
-        self.told: list[tuple[NodeId, NodeId, int]] = []
+        self.reported: list[tuple[NodeId, NodeId, int]] = []
         self.answer: Callable[[ReplicaDigest], ReplicaDigest | None] = lambda digest: digest
 
     @asynccontextmanager
@@ -303,7 +303,7 @@ class Other:
         self, cluster_id: str, node_id: NodeId, digest: ReplicaDigest
     ) -> ReplicaDigest | None:
         assert "c" == cluster_id
-        self._others.told.append((self._node_id, node_id, digest.index))
+        self._others.reported.append((self._node_id, node_id, digest.index))
         return self._others.answer(digest)
 
 
@@ -355,7 +355,7 @@ def test_a_stopped_node_gets_the_digest_after_its_return() -> None:
         seat.others.names.add("n3")
         await asyncio.sleep(10.0)
         assert 1 == len(seat.failures)
-        assert ("n3", "n1", 5) in seat.others.told
+        assert ("n3", "n1", 5) in seat.others.reported
         await seat.comparison.stop()
 
     run_simulated(story)
@@ -394,7 +394,7 @@ def test_a_slower_node_sends_its_digest_later() -> None:
         seat.others.answer = lambda _: None
         seat.machine.reach(5)
         await asyncio.sleep(60.0)
-        assert 2 == len(seat.others.told)
+        assert 2 == len(seat.others.reported)
         for node_id in ("n2", "n3"):
             found = await seat.comparison.compare("c", node_id, _digest(5, "other"))
             assert found is not None
@@ -413,7 +413,7 @@ def test_a_node_stops_only_after_all_others_have_its_digest() -> None:
         seat = Seat(Others("n2", "n3"))
         seat.others.answer = lambda digest: _digest(digest.index, "other")
         told_then: list[int] = []
-        seat.on_failure = lambda: told_then.append(len(seat.others.told))
+        seat.on_failure = lambda: told_then.append(len(seat.others.reported))
         for node_id in ("n2", "n3"):
             await seat.comparison.compare("c", node_id, _digest(5, "other"))
         seat.machine.reach(5)
@@ -434,8 +434,8 @@ def test_digests_of_nodes_that_are_not_members_are_ignored() -> None:
             await seat.comparison.compare("c", node_id, _digest(5, "x"))
         await asyncio.sleep(20.0)
         assert [] == seat.failures
-        assert ["n1"] == list(seat.comparison.told)
-        assert "x" != seat.comparison.told["n1"][5].parts["Book.lines"]
+        assert ["n1"] == list(seat.comparison.reported)
+        assert "x" != seat.comparison.reported["n1"][5].parts["Book.lines"]
         await seat.comparison.stop()
 
     run_simulated(story)
@@ -447,7 +447,7 @@ def test_points_in_quick_succession_are_skipped() -> None:
         for index in range(1, 50):
             seat.machine.reach(index)
             await asyncio.sleep(0.01)
-        assert 2 == len(seat.others.told)
+        assert 2 == len(seat.others.reported)
         await asyncio.sleep(INTERVAL)
         seat.machine.reach(50)
         await asyncio.sleep(0.1)
@@ -462,7 +462,7 @@ def test_the_number_of_stored_digests_per_node_is_limited() -> None:
         seat = Seat(Others())
         for index in range(1, 2 * KEPT):
             await seat.comparison.compare("c", "n2", _digest(index, "x"))
-        assert KEPT == len(seat.comparison.told["n2"])
+        assert KEPT == len(seat.comparison.reported["n2"])
         await seat.comparison.stop()
 
     run_simulated(story)
@@ -476,7 +476,7 @@ def test_a_state_that_cannot_be_encoded_is_logged_and_the_node_continues(
         seat.machine.error = ConfigurationError("no type for it")
         seat.machine.reach(5)
         await asyncio.sleep(1.0)
-        assert [] == seat.others.told
+        assert [] == seat.others.reported
         await seat.comparison.stop()
 
     run_simulated(story)

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from liferaft.cluster.divergence import ENTRIES, ComparisonPoints
+from liferaft.cluster.divergence import ENTRIES, Checkpoints
 from liferaft.replicated.machine import SESSIONS_PART, ReplicatedMachine
 from tests.replicated.commands import ALICE, Log
 
@@ -20,45 +20,45 @@ class Book:
         return len(self._lines)
 
 
-def _watched(points: ComparisonPoints, *, index: int = 0, log_time: float = 0.0) -> Told:
-    told: Told = []
+def _watched(points: Checkpoints, *, index: int = 0, log_time: float = 0.0) -> Told:
+    reported: Told = []
     points.watch(
-        60.0, lambda at, answers: told.append((at, answers)), index=index, log_time=log_time
+        60.0, lambda at, answers: reported.append((at, answers)), index=index, log_time=log_time
     )
-    return told
+    return reported
 
 
-def _indexes(told: Told) -> list[int]:
-    return [index for index, _ in told]
+def _indexes(reported: Told) -> list[int]:
+    return [index for index, _ in reported]
 
 
 def test_the_first_command_of_each_interval_is_a_point() -> None:
-    points = ComparisonPoints()
-    told = _watched(points)
+    points = Checkpoints()
+    reported = _watched(points)
 
     for index, log_time in enumerate((0.0, 1.0, 59.9, 60.0, 119.0, 500.0, 501.0), 1):
         points.passed(index, log_time, b"")
 
-    assert [4, 6] == _indexes(told)
+    assert [4, 6] == _indexes(reported)
 
 
 def test_without_log_time_points_depend_on_the_number_of_entries() -> None:
-    points = ComparisonPoints()
-    told = _watched(points)
+    points = Checkpoints()
+    reported = _watched(points)
 
     for index in (1, ENTRIES - 1, ENTRIES, ENTRIES + 1, 3 * ENTRIES + 5):
         points.passed(index, 5.0, b"")
 
-    assert [ENTRIES, 3 * ENTRIES + 5] == _indexes(told)
+    assert [ENTRIES, 3 * ENTRIES + 5] == _indexes(reported)
 
 
 @pytest.mark.parametrize("begins_at", range(1, 300, 17))
 def test_a_replica_that_starts_with_a_snapshot_finds_the_same_points(begins_at: int) -> None:
     """Up to the next point it has not computed all results, so their checksum is None."""
     commands = [(index, 1000.0 + index * 1.7) for index in range(1, 400)]
-    first, second = ComparisonPoints(), ComparisonPoints()
+    first, second = Checkpoints(), Checkpoints()
     all_told = _watched(first)
-    told = _watched(second, index=begins_at, log_time=commands[begins_at - 1][1])
+    reported = _watched(second, index=begins_at, log_time=commands[begins_at - 1][1])
 
     for index, log_time in commands:
         first.passed(index, log_time, b"%d" % index)
@@ -67,11 +67,11 @@ def test_a_replica_that_starts_with_a_snapshot_finds_the_same_points(begins_at: 
 
     later = [each for each in all_told if each[0] > begins_at]
     assert len(later) > 1
-    assert [(later[0][0], None), *later[1:]] == told
+    assert [(later[0][0], None), *later[1:]] == reported
 
 
 def test_the_checksum_of_replies_covers_the_commands_between_two_points() -> None:
-    first, second = ComparisonPoints(), ComparisonPoints()
+    first, second = Checkpoints(), Checkpoints()
     one, other = _watched(first), _watched(second)
 
     for index, answer in enumerate((b"a", b"b", b"c", b"d", b"e"), 1):
@@ -83,7 +83,7 @@ def test_the_checksum_of_replies_covers_the_commands_between_two_points() -> Non
 
 
 def test_without_watch_no_points_are_reported() -> None:
-    points = ComparisonPoints()
+    points = Checkpoints()
     points.begin(5, 100.0)
 
     points.passed(ENTRIES * 2, 1e9, b"")
@@ -127,14 +127,14 @@ def test_installing_a_snapshot_advances_the_points() -> None:
     log = Log()
     machine = _machine_at(log, 30)
     behind = ReplicatedMachine({"Book": Book()})
-    told: Told = []
-    behind.watch(60.0, lambda index, answers: told.append((index, answers)))
+    reported: Told = []
+    behind.watch(60.0, lambda index, answers: reported.append((index, answers)))
 
     behind.prepare(list(machine.snapshot())).install()
     behind.apply(log.call(ALICE, 31, "write", "x", clock=1031.0))
     behind.apply(log.call(ALICE, 32, "write", "x", clock=1081.0))
 
-    assert [(33, None)] == told
+    assert [(33, None)] == reported
 
 
 def test_only_common_attributes_of_two_versions_of_a_class_are_compared() -> None:

@@ -3,11 +3,11 @@
 import pytest
 
 from liferaft.cluster.divergence import (
-    Judgement,
+    ComparisonResult,
     ReplicaDigest,
     Verdict,
+    compare_with_majority,
     differences,
-    judgement,
     verdict,
 )
 from liferaft.raft.types import Configuration, NodeId
@@ -26,8 +26,8 @@ THREE = Configuration(voters=("n1", "n2", "n3"))
         ({"n1": "a", "n8": "b", "n9": "b"}, Verdict.UNDECIDED),
     ],
 )
-def test_a_majority_of_the_voters_is_right(told: dict[NodeId, str], expected: Verdict) -> None:
-    assert expected == verdict("a", told, THREE)
+def test_a_majority_of_the_voters_is_right(reported: dict[NodeId, str], expected: Verdict) -> None:
+    assert expected == verdict("a", reported, THREE)
 
 
 def test_two_voters_with_different_states_both_stop() -> None:
@@ -43,10 +43,10 @@ def test_the_digest_of_a_learner_is_checked_but_does_not_count() -> None:
 
 def test_in_the_joint_phase_both_majorities_must_agree() -> None:
     joint = Configuration(voters=("n1", "n4", "n5"), voters_outgoing=("n1", "n2", "n3"))
-    told = {"n1": "a", "n2": "a", "n4": "b"}
+    reported = {"n1": "a", "n2": "a", "n4": "b"}
 
-    assert Verdict.UNDECIDED == verdict("a", told, joint)
-    assert Verdict.EQUAL == verdict("a", {**told, "n5": "a"}, joint)
+    assert Verdict.UNDECIDED == verdict("a", reported, joint)
+    assert Verdict.EQUAL == verdict("a", {**reported, "n5": "a"}, joint)
 
 
 def test_without_voters_there_is_no_verdict() -> None:
@@ -59,25 +59,29 @@ def _digest(index: int, lines: str, **others: str) -> ReplicaDigest:
 
 
 def test_every_part_counts_and_is_named() -> None:
-    told = {
+    reported = {
         "n1": _digest(1, "a", title="x"),
         "n2": _digest(1, "a", title="y"),
         "n3": _digest(1, "a", title="y"),
     }
 
-    assert Judgement(Verdict.DIFFERS, ("Book.title",)) == judgement(told["n1"], told, THREE)
-    assert Judgement(Verdict.EQUAL) == judgement(told["n2"], told, THREE)
-    assert "Book.title (n1 x, n2 y, n3 y)" == differences(told)
+    assert ComparisonResult(Verdict.DIFFERS, ("Book.title",)) == compare_with_majority(
+        reported["n1"], reported, THREE
+    )
+    assert ComparisonResult(Verdict.EQUAL) == compare_with_majority(reported["n2"], reported, THREE)
+    assert "Book.title (n1 x, n2 y, n3 y)" == differences(reported)
 
 
 def test_a_part_that_only_some_nodes_have_is_compared_among_them() -> None:
     """During an upgrade, only some nodes have the attributes of the new version."""
     old, new = _digest(1, "a"), _digest(1, "a", flag="off")
-    for told in ({"n1": old, "n2": old, "n3": new}, {"n1": old, "n2": new, "n3": new}):
-        for each in told.values():
-            assert Judgement(Verdict.EQUAL) == judgement(each, told, THREE)
+    for reported in ({"n1": old, "n2": old, "n3": new}, {"n1": old, "n2": new, "n3": new}):
+        for each in reported.values():
+            assert ComparisonResult(Verdict.EQUAL) == compare_with_majority(each, reported, THREE)
 
     wrong = _digest(1, "b", flag="off")
-    told = {"n1": old, "n2": old, "n3": wrong}
-    assert Judgement(Verdict.DIFFERS, ("Book.lines",)) == judgement(wrong, told, THREE)
-    assert Verdict.UNDECIDED is judgement(new, {"n3": new}, THREE).verdict
+    reported = {"n1": old, "n2": old, "n3": wrong}
+    assert ComparisonResult(Verdict.DIFFERS, ("Book.lines",)) == compare_with_majority(
+        wrong, reported, THREE
+    )
+    assert Verdict.UNDECIDED is compare_with_majority(new, {"n3": new}, THREE).verdict

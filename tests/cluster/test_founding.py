@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from liferaft.cluster.admin.service import Admin
 from liferaft.cluster.founding import (
     INVITATIONS_MAX,
-    SAY_AGAIN_AFTER,
-    ClusterSearch,
+    LOG_INTERVAL,
+    ClusterDiscovery,
+    IdentityReport,
     IdentitySource,
-    Standing,
 )
 from liferaft.cluster.node import Node
 from liferaft.errors import DataDirectoryError, LiferaftError, Removed, Unreachable
@@ -260,7 +260,7 @@ class Answers:
     configuration = Configuration(THREE)
     disks: Mapping[NodeId, str] = {}
 
-    def __init__(self, **standings: Standing) -> None:
+    def __init__(self, **standings: IdentityReport) -> None:
         self.standings = standings
 
     @asynccontextmanager
@@ -273,7 +273,7 @@ class _Source:
         self._answers = answers
         self._address = address
 
-    async def identify(self) -> Standing:
+    async def identify(self) -> IdentityReport:
         if self._address not in self._answers.standings:
             raise Unreachable(f"{self._address} is down")
         return self._answers.standings[self._address]
@@ -285,7 +285,7 @@ class Seat:
     def __init__(self, answers: Answers, directory: Directory, disk: FaultyDisk) -> None:
         self.joined: list[Founding | None] = []
         self.failures: list[LiferaftError] = []
-        self.search = ClusterSearch(
+        self.search = ClusterDiscovery(
             directory,
             founders=THREE,
             addresses={node_id: node_id for node_id in THREE},
@@ -307,8 +307,8 @@ async def searching(answers: Answers) -> AsyncIterator[Seat]:
     await seat.search.stop()
 
 
-def founder(node_id: NodeId, **changes: object) -> Standing:
-    return replace(Standing(node_id, "blue", f"d{node_id[1:]}", founders=THREE), **changes)
+def founder(node_id: NodeId, **changes: object) -> IdentityReport:
+    return replace(IdentityReport(node_id, "blue", f"d{node_id[1:]}", founders=THREE), **changes)
 
 
 FOUNDING = Founding.of("blue", {"n1": "d1", "n2": "d2", "n3": "d3"})
@@ -400,11 +400,11 @@ async def test_a_node_whose_name_belongs_to_another_disk_ends() -> None:
     ],
 )
 async def test_a_waiting_node_logs_the_reason_once_a_minute(
-    standing: Standing, told: str, caplog: pytest.LogCaptureFixture
+    standing: IdentityReport, told: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.WARNING):
         async with searching(Answers(n2=standing)) as seat:
-            await asyncio.sleep(1.5 * SAY_AGAIN_AFTER)
+            await asyncio.sleep(1.5 * LOG_INTERVAL)
             lines = [r.getMessage() for r in caplog.records if told in r.getMessage()]
 
             assert 2 == len(lines)

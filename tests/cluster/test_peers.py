@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from liferaft.cluster.envelope import Delivery, NodeInfo, apart, sealed
+from liferaft.cluster.envelope import Delivery, NodeInfo, detach_large_data, encode_envelope
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.peers import ANNOUNCED_MAX, PEER_TIMING, Mailbox, Peers
 from liferaft.raft.messages import AppendEntries, Message, RequestVote
@@ -26,7 +26,7 @@ class Remembering:
         self.received += delivery.messages
         self.source_disks.append(delivery.source.disk_id)
 
-    def is_on_disk(self, disk_id: str) -> bool:
+    def check_own_disk(self, disk_id: str) -> bool:
         return disk_id == "d2"
 
 
@@ -43,7 +43,9 @@ def test_a_message_for_this_node_is_passed_on() -> None:
     receiver = Remembering()
     mailbox = Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation)
 
-    mailbox.deliver("blue", sealed(NodeInfo(""), "", (vote_request("n2"), vote_request("n2"))))
+    mailbox.deliver(
+        "blue", encode_envelope(NodeInfo(""), "", (vote_request("n2"), vote_request("n2")))
+    )
 
     assert [vote_request("n2")] * 2 == receiver.received
 
@@ -56,8 +58,8 @@ def test_a_message_of_another_cluster_is_dropped_and_logged_once(
     mailbox = Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation)
 
     with caplog.at_level(logging.WARNING, "liferaft.cluster"):
-        mailbox.deliver("red", sealed(NodeInfo(""), "", (vote_request("n2"),)))
-        mailbox.deliver("red", sealed(NodeInfo(""), "", (vote_request("n2"),)))
+        mailbox.deliver("red", encode_envelope(NodeInfo(""), "", (vote_request("n2"),)))
+        mailbox.deliver("red", encode_envelope(NodeInfo(""), "", (vote_request("n2"),)))
 
     assert [] == receiver.received
     assert 1 == len(caplog.records)
@@ -67,7 +69,7 @@ def test_a_message_for_another_node_is_dropped() -> None:
     receiver = Remembering()
     mailbox = Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation)
 
-    mailbox.deliver("blue", sealed(NodeInfo(""), "", (vote_request("n3"),)))
+    mailbox.deliver("blue", encode_envelope(NodeInfo(""), "", (vote_request("n3"),)))
 
     assert [] == receiver.received
 
@@ -78,7 +80,7 @@ def test_a_long_name_of_an_unknown_node_is_shortened(
     mailbox = Mailbox(lambda: "blue", "n2", Remembering(), invited=no_invitation)
 
     with caplog.at_level(logging.WARNING, "liferaft.cluster"):
-        mailbox.deliver("red\n" * 100_000, sealed(NodeInfo(""), "", (vote_request("n2"),)))
+        mailbox.deliver("red\n" * 100_000, encode_envelope(NodeInfo(""), "", (vote_request("n2"),)))
 
     [record] = caplog.records
     assert len(record.getMessage()) < 500
@@ -89,8 +91,8 @@ def test_a_message_for_the_disk_that_had_this_name_before_is_dropped() -> None:
     receiver = Remembering()
     mailbox = Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation)
 
-    mailbox.deliver("blue", sealed(NodeInfo("d1"), "d2-lost", (vote_request("n2"),)))
-    mailbox.deliver("blue", sealed(NodeInfo("d1"), "d2", (vote_request("n2"),)))
+    mailbox.deliver("blue", encode_envelope(NodeInfo("d1"), "d2-lost", (vote_request("n2"),)))
+    mailbox.deliver("blue", encode_envelope(NodeInfo("d1"), "d2", (vote_request("n2"),)))
 
     assert ["d1"] == receiver.source_disks
 
@@ -154,8 +156,8 @@ def test_the_data_of_a_large_entry_is_sent_next_to_the_envelope() -> None:
     receiver = Remembering()
     message = append_of(bytes(LARGE_BYTES))
 
-    bare, data = apart(message)
-    envelope = sealed(NodeInfo("d1"), "d2", (bare,))
+    bare, data = detach_large_data(message)
+    envelope = encode_envelope(NodeInfo("d1"), "d2", (bare,))
     Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation).deliver("blue", envelope, data)
 
     assert len(envelope) < 100
@@ -164,7 +166,7 @@ def test_the_data_of_a_large_entry_is_sent_next_to_the_envelope() -> None:
 
 def test_small_entries_stay_in_the_envelope() -> None:
     for message in (append_of(b"small"), append_of(bytes(LARGE_BYTES), b""), vote_request("n2")):
-        assert (message, b"") == apart(message)
+        assert (message, b"") == detach_large_data(message)
 
 
 def test_data_without_an_entry_for_it_is_dropped(caplog: pytest.LogCaptureFixture) -> None:
@@ -172,8 +174,8 @@ def test_data_without_an_entry_for_it_is_dropped(caplog: pytest.LogCaptureFixtur
     mailbox = Mailbox(lambda: "blue", "n2", receiver, invited=no_invitation)
 
     with caplog.at_level(logging.WARNING, "liferaft.cluster"):
-        mailbox.deliver("blue", sealed(NodeInfo(), "", (vote_request("n2"),)), b"data")
-        mailbox.deliver("blue", sealed(NodeInfo(), "", ()), b"data")
+        mailbox.deliver("blue", encode_envelope(NodeInfo(), "", (vote_request("n2"),)), b"data")
+        mailbox.deliver("blue", encode_envelope(NodeInfo(), "", ()), b"data")
 
     assert [] == receiver.received
     assert "an envelope has data" in caplog.text

@@ -267,7 +267,7 @@ async def test_a_node_does_not_start_if_entries_were_only_in_a_damaged_snapshot(
             await cluster.start()
     await recover_alone(disk, "/data", "what is left")
 
-    (await open_snapshots(disk, "/data", "what is left")).check_reached(lambda *_: False)
+    (await open_snapshots(disk, "/data", "what is left")).check_nothing_lost(lambda *_: False)
 
 
 def cluster_id_of(cluster: NodeCluster) -> str:

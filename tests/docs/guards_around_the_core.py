@@ -26,7 +26,7 @@ NODE = (
     ),
     Guard(
         29,
-        "cluster.founding:ClusterSearch._take",
+        "cluster.founding:ClusterDiscovery._process_report",
         "if founding and all(s.proposal == founding.cluster for s in self._seen.values()):",
         "if founding:",
         "tests/cluster/test_founding.py::test_a_cluster_is_founded_when_all_founders_see_the_same_disks",
@@ -57,7 +57,7 @@ DISK = (
     ),
     Guard(
         28,
-        "cluster.node:Node.is_on_disk",
+        "cluster.node:Node.check_own_disk",
         'if self.member_table.own.disk_id in ("", disk_id):',
         "if True:",
         "tests/cluster/test_data_directory.py::test_a_node_stops_if_the_members_know_another_disk_for_its_name",
@@ -71,7 +71,7 @@ DISK = (
     ),
     Guard(
         28,
-        "cluster.founding:ClusterSearch._take_founded",
+        "cluster.founding:ClusterDiscovery._take_founded",
         'elif said.members[own] not in ("", directory.disk_id):',
         "elif False:",
         "tests/cluster/test_founding.py::test_a_node_whose_name_belongs_to_another_disk_ends",
@@ -141,7 +141,7 @@ DISK = (
     ),
     Guard(
         39,
-        "raft.core:_first_state",
+        "raft.core:_initial_state",
         "if raft_log.last_term > hard_state.current_term:",
         "if False:",
         "tests/raft/test_core.py::test_a_log_with_a_later_term_than_the_stored_one_is_rejected",
@@ -245,7 +245,7 @@ CLIENTS = (
     ),
     Guard(
         46,
-        "cluster.divergence:ComparisonPoints.begin",
+        "cluster.divergence:Checkpoints.begin",
         "        self._begin(index, log_time)\n        self._is_whole = index == 0\n",
         "        self._begin(index, log_time)\n",
         "tests/cluster/test_divergence_schedule.py::test_a_replica_that_starts_with_a_snapshot_finds_the_same_points",
@@ -339,7 +339,7 @@ SNAPSHOTS = (
     ),
     Guard(
         36,
-        "storage.snapshots.store:SnapshotStore._name",
+        "storage.snapshots.store:SnapshotStore._publish",
         "        sync_directory(self._disk, self._directory)\n        for name",
         "        for name",
         "tests/storage/snapshots/test_store.py::test_trap_36_the_name_of_a_snapshot_survives_a_power_failure",

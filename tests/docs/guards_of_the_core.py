@@ -41,14 +41,14 @@ ELECTIONS = (
     ),
     Guard(
         3,
-        "raft.core:RaftCore._pass_term_gate",
+        "raft.core:RaftCore._check_term",
         "message.term == state.current_term or isinstance(message, RequestVote)",
         "message.term == state.current_term or isinstance(message, RequestVote | RequestVoteReply)",
         "tests/raft/test_election.py::test_a_vote_of_an_earlier_election_does_not_count",
     ),
     Guard(
         4,
-        "raft.log:RaftLog.is_behind",
+        "raft.log:RaftLog.is_not_ahead_of",
         "return EntryId(self.last_term, self.last_index) <= last_log",
         "return self.last_index <= last_log.index",
         "tests/raft/test_election.py::test_only_a_candidate_with_an_up_to_date_log_gets_a_vote",
@@ -301,7 +301,7 @@ MEMBERSHIP = (
     ),
     Guard(
         23,
-        "raft.membership:_obstacle",
+        "raft.membership:_check_ready",
         "if is_uncommitted or state.configuration.voters_outgoing:",
         "if state.configuration.voters_outgoing:",
         "tests/raft/test_membership.py::test_no_change_while_a_change_of_learners_is_not_committed",
@@ -375,7 +375,7 @@ SNAPSHOTS = (
     ),
     Guard(
         31,
-        "raft.core:_first_state",
+        "raft.core:_initial_state",
         "    if not raft_log.base_index <= covered <= raft_log.last_index:",
         "    if False:",
         "tests/raft/test_core.py::test_trap_31_a_gap_between_snapshot_and_log_is_rejected",

@@ -5,7 +5,7 @@ from random import Random
 
 import msgspec
 
-from liferaft.cluster.envelope import Delivery, NodeInfo, sealed
+from liferaft.cluster.envelope import Delivery, NodeInfo, encode_envelope
 from liferaft.cluster.peers import Mailbox
 from liferaft.errors import InvariantViolated
 from liferaft.raft.config import RaftConfig
@@ -84,7 +84,7 @@ def carry_out(core: RaftCore, event: Received | TimePassed, *, now: float) -> No
                 encode_hard_state(effect.hard_state)
             core.step(Stored(effect.mark), now)
         elif isinstance(effect, Send):
-            sealed(NodeInfo(), "", (effect.message,))
+            encode_envelope(NodeInfo(), "", (effect.message,))
     core.take_effects()
 
 
@@ -97,7 +97,7 @@ class _Receiver:
     def receive(self, delivery: Delivery) -> None:
         self._received += delivery.messages
 
-    def is_on_disk(self, disk_id: str) -> bool:
+    def check_own_disk(self, disk_id: str) -> bool:
         return not disk_id
 
 
@@ -147,10 +147,10 @@ def message_examples() -> Iterable[bytes]:
         AppendEntriesReply(6, "b", "a", False, 0, 4, -1, -(2**63), 1),
     ]
     for message in messages:
-        yield sealed(NodeInfo("d1", 1), "", (message,))
-    yield sealed(NodeInfo(), "", tuple(messages))
-    yield sealed(NodeInfo(), "d2", tuple(messages))
-    yield sealed(NodeInfo(), "", (msgspec.structs.replace(messages[0], target="z"),))
+        yield encode_envelope(NodeInfo("d1", 1), "", (message,))
+    yield encode_envelope(NodeInfo(), "", tuple(messages))
+    yield encode_envelope(NodeInfo(), "d2", tuple(messages))
+    yield encode_envelope(NodeInfo(), "", (msgspec.structs.replace(messages[0], target="z"),))
 
 
 TARGETS = (Target("raft_messages", run_raft_messages, (), message_examples),)

@@ -195,7 +195,7 @@ async def test_streams_are_lines_of_json(gateway: Gateway) -> None:
         ("POST", "/todo/items", {"headers": {"liferaft-timeout": "nan"}}, 400, "must be a number"),
     ],
 )  # fmt: skip
-async def test_an_invalid_request_gets_an_error_response_with_the_reason(  # noqa: PLR0917 - a table
+async def test_an_invalid_request_gets_an_error_response_with_the_reason(
     method: str, path: str, how: dict[str, Any], status: int, detail: str, gateway: Gateway
 ) -> None:
     async with client_of(gateway) as client:

@@ -144,7 +144,7 @@ def test_invalid_messages_and_those_for_other_nodes_are_ignored_and_counted(
     core.step(Received(message), 0.0)
 
     assert [] == core.take_effects()
-    assert (0, 1) == (core.current_term, core.statistics().unsound_messages)
+    assert (0, 1) == (core.current_term, core.statistics().invalid_messages)
 
 
 def test_only_the_leader_and_a_granted_vote_restart_the_timer() -> None:
@@ -358,7 +358,7 @@ def test_one_message_cannot_exhaust_the_terms(kind: type) -> None:
 
     assert 1 + TERM_STEP_MAX == after
     assert [b"still"] == cluster.nodes["a"].commands
-    assert 1000 == cluster["a"].statistics().unsound_messages
+    assert 1000 == cluster["a"].statistics().invalid_messages
 
 
 def test_a_term_within_the_limit_is_adopted() -> None:
@@ -367,7 +367,7 @@ def test_a_term_within_the_limit_is_adopted() -> None:
     cluster.step("a", Received(message_of_term(AppendEntries, term=1 + TERM_STEP_MAX)))
 
     assert (1 + TERM_STEP_MAX, "c") == (cluster["a"].current_term, cluster["a"].leader)
-    assert 0 == cluster["a"].statistics().unsound_messages
+    assert 0 == cluster["a"].statistics().invalid_messages
 
 
 @pytest.mark.parametrize("target", ["a", "b"])
@@ -380,7 +380,7 @@ def test_a_term_above_the_limit_does_not_depose_a_leader(kind: type, target: str
     cluster.step(target, Received(message_of_term(kind, target=target)))
 
     assert (1, "a") == (cluster[target].current_term, cluster[target].leader)
-    assert 1 == cluster[target].statistics().unsound_messages
+    assert 1 == cluster[target].statistics().invalid_messages
 
 
 def test_the_sender_of_a_term_above_the_limit_is_not_followed() -> None:

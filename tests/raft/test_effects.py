@@ -78,9 +78,9 @@ def test_written_since_is_the_start_of_the_oldest_unfinished_write() -> None:
     log = RaftLog(LogSummary())
     outbox.take(HardState(2), log, 1.0)
     outbox.take(HardState(3), log, 2.0)
-    before = outbox.written_since()
+    before = outbox.oldest_write_began()
     outbox.stored(1)
-    between = outbox.written_since()
+    between = outbox.oldest_write_began()
     outbox.stored(2)
 
-    assert (1.0, 2.0, None) == (before, between, outbox.written_since())
+    assert (1.0, 2.0, None) == (before, between, outbox.oldest_write_began())

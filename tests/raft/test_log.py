@@ -55,7 +55,7 @@ def test_logs_are_compared_by_last_term_then_by_length(terms: list[int], other: 
     other_end = EntryId(max(other, default=0), len(other))
     is_as_up_to_date = (max(other, default=0), len(other)) >= (max(terms, default=0), len(terms))
 
-    assert is_as_up_to_date == log_of(*terms).is_behind(other_end)
+    assert is_as_up_to_date == log_of(*terms).is_not_ahead_of(other_end)
 
 
 def test_appended_entries_must_continue_the_log() -> None:

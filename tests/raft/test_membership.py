@@ -419,10 +419,10 @@ def test_a_voter_becomes_a_learner() -> None:
         (Configuration(voters=("b", "a")), "sorted"),
         (Configuration(voters=("a",), learners=("a",)), "both voter and learner"),
         (Configuration(voters=("a",), voters_outgoing=("b",)), "must not be a joint configuration"),
-        (Configuration(voters=("a",), promotions=(Promotion("b"),)), "is no learner"),
+        (Configuration(voters=("a",), promotions=(Promotion("b"),)), "is not a learner"),
         (
             Configuration(voters=("a",), learners=("b",), promotions=(Promotion("b", "x"),)),
-            "is no voter",
+            "is not a voter",
         ),
     ],
 )

@@ -17,7 +17,7 @@ from liferaft.raft.messages import (
     RequestVote,
     RequestVoteReply,
     TimeoutNow,
-    is_sound,
+    is_valid,
 )
 from liferaft.raft.types import Configuration, Entry, EntryKind, Snapshot
 from tests.raft.harness import entries_of
@@ -60,7 +60,7 @@ def test_every_message_is_valid_after_encoding_and_decoding(message: Message) ->
     decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=Message)
 
     assert message == decoded
-    assert is_sound(decoded)
+    assert is_valid(decoded)
 
 
 @pytest.mark.parametrize(
@@ -108,4 +108,4 @@ def test_every_message_is_valid_after_encoding_and_decoding(message: Message) ->
     ],
 )
 def test_messages_that_no_correct_node_sends_are_invalid(message: Message) -> None:
-    assert not is_sound(message)
+    assert not is_valid(message)

@@ -91,7 +91,7 @@ def test_without_a_target_the_most_up_to_date_reachable_voter_is_chosen() -> Non
 
 
 @pytest.mark.parametrize(
-    ("target", "problem"), [("x", "x is no voter of this cluster"), ("a", None)]
+    ("target", "problem"), [("x", "x is not a voter of this cluster"), ("a", None)]
 )
 def test_a_transfer_to_a_non_member_or_to_the_leader_itself_ends_at_once(
     target: str, problem: str | None
@@ -107,7 +107,7 @@ def test_a_learner_cannot_take_over() -> None:
     cluster = lead(3, learners=["l"])
     cluster.transfer("a", "l")
 
-    assert [TransferEnded("l", "l is no voter of this cluster")] == ends(cluster)
+    assert [TransferEnded("l", "l is not a voter of this cluster")] == ends(cluster)
 
 
 def test_a_single_voter_cannot_transfer_leadership() -> None:
@@ -148,7 +148,7 @@ def test_a_voter_that_is_being_removed_cannot_take_over() -> None:
     cluster.change("a", Configuration(voters=("a", "b")))
     cluster.transfer("a", "c")
 
-    assert "c is no voter" in (ends(cluster)[0].problem or "")
+    assert "c is not a voter" in (ends(cluster)[0].problem or "")
 
 
 def test_a_higher_term_ends_the_transfer() -> None:

@@ -16,7 +16,7 @@ from liferaft.replicated.command import Command, CommandKind, pack, unpack
     code=st.integers(0, 2**64 - 1),
     frame=st.binary(),
 )
-def test_a_packed_command_can_be_unpacked(  # noqa: PLR0917 - one for each field
+def test_a_packed_command_can_be_unpacked(
     session: bytes, wall_now: float, reading: int, seed: int, code: int, frame: bytes
 ) -> None:
     data = pack(

@@ -155,7 +155,7 @@ class Replicas(RuleBasedStateMachine):
         seed=st.integers(0, 3),
         at=TIMES,
     )
-    def call(  # noqa: PLR0917 - hypothesis gives them by name
+    def call(
         self,
         session: bytes,
         number: int,

@@ -190,7 +190,7 @@ def forget_the_hard_state_at_a_start(patch: pytest.MonkeyPatch) -> None:
 
 def vote_without_comparing_logs(patch: pytest.MonkeyPatch) -> None:
     """Trap 4: a voter must refuse a candidate whose log is less up to date (section 5.4.1)."""
-    patch.setattr(RaftLog, "is_behind", lambda *_: True)
+    patch.setattr(RaftLog, "is_not_ahead_of", lambda *_: True)
 
 
 @under("network")
@@ -279,25 +279,25 @@ def count_votes_of_an_earlier_campaign(patch: pytest.MonkeyPatch) -> None:
     This needs a delayed reply that decides the next election. That happens in about one of 200 runs
     of whole clusters, so only tools/core_sim uses this patch.
     """
-    gate = RaftCore._pass_term_gate
+    gate = RaftCore._check_term
 
     def broken(self: RaftCore, message: Message) -> bool:
         is_late = message.term < self._state.current_term and isinstance(message, RequestVoteReply)
         return is_late or gate(self, message)
 
-    patch.setattr(RaftCore, "_pass_term_gate", broken)
+    patch.setattr(RaftCore, "_check_term", broken)
 
 
 @under("network")
 def take_entries_of_an_earlier_term(patch: pytest.MonkeyPatch) -> None:
     """Figure 2: reply false if term < currentTerm."""
-    gate = RaftCore._pass_term_gate
+    gate = RaftCore._check_term
 
     def broken(self: RaftCore, message: Message) -> bool:
         is_late = message.term < self._state.current_term and isinstance(message, AppendEntries)
         return is_late or gate(self, message)
 
-    patch.setattr(RaftCore, "_pass_term_gate", broken)
+    patch.setattr(RaftCore, "_check_term", broken)
 
 
 def go_on_leading_after_a_later_term(patch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ def _let_count(patch: pytest.MonkeyPatch, choose: Callable[[Iterable[int]], int]
     target = MemberTable._target
 
     def broken(self: MemberTable, configuration: Configuration) -> Configuration:
-        level = choose(said.level for said in self._heard.values())
+        level = choose(said.level for said in self._infos.values())
         wanted = target(self, configuration)
         return replace(wanted, level=max(level, wanted.level))
 

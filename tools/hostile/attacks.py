@@ -256,7 +256,7 @@ NUMBERS: Final = (-(2**63), -1, 10**9, 2**40, 2**62, 2**62 + 1, 2**63 - 1, 2**63
 
 
 def _message(attacker: Attacker) -> Message:
-    """Return a message that no correct node sends, from a sender that is no member.
+    """Return a message that no correct node sends, from a sender that is not a member.
 
     Without authentication, an attacker could also imitate a member with valid messages. This attack
     does not cover that.

@@ -1,6 +1,6 @@
 """One node of a cluster at run time. Only this package uses `raft`, `storage` and `rpc` together.
 
-`node.Node` is the main class. It opens the data directory, makes the other parts, and connects
+`node.Node` is the main class. It opens the data directory, creates the other parts, and connects
 them. `driver.Driver` runs the Raft core, which does no I/O itself.
 
 A command takes this way through the package:
@@ -15,13 +15,14 @@ A command takes this way through the package:
 
 Modules by topic:
 
-- Life of a node: `config` (settings), `node` (start, stop, received messages), `founding` (which
+- Lifecycle: `config` (settings), `node` (start, stop, received messages), `founding` (which
   cluster a new node belongs to), `shutdown` (orderly stop), `event_log` (log lines about elections,
   snapshots and slow disks), `recovery` (after the loss of the majority).
-- Raft: `driver`, and `pending` for commands, reads and membership changes without an outcome.
+- Raft: `driver` (event loop, timer, disk), `executor` (one turn of the core), `pending` (commands,
+  reads and membership changes that wait for their outcome).
 - Other nodes: `peers` (connections), `envelope` (message format), `addresses` (which address is
-  valid), `member_table` (disks and feature levels), `peers_check` (a wrong `--peers`).
+  valid), `member_table` (disks and feature levels), `peers_option` (warns about a wrong `--peers`).
 - State: `snapshots` (take, fetch, restore), `state_transfer` (when a node cannot apply an entry),
   `code_versions` (rolling upgrades), `divergence` (comparison of the replicas).
-- Operators: `admin` (the interface), `administration` (its implementation).
+- Operators: `admin/` (status, membership changes, backups).
 """

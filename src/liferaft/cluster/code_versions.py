@@ -1,7 +1,7 @@
-"""Which code the members run, and which of them may lead therefore.
+"""Keeps leadership on a node that runs the same code as the majority.
 
 Each command in the log names the code of its leader, and only members with the same code can apply
-it. So a node takes commands as a leader only while a majority of the voters runs its code. During a
+it. So a leader accepts commands only while a majority of the voters runs its code. During a
 rolling upgrade the old code leads until a majority runs the new one; then the leader hands over.
 """
 
@@ -34,8 +34,8 @@ class CodeVersions:
         self._handing_over: asyncio.Task[None] | None = None
         self._explained_at = float("-inf")
 
-    def heard(self, node_id: NodeId, code: int, driver: Driver) -> None:
-        """Learn which code a member runs."""
+    def note_message(self, node_id: NodeId, code: int, driver: Driver) -> None:
+        """Record the code fingerprint that a member has sent."""
         if self._codes.get(node_id) != code:
             self._codes[node_id] = code
             self.check(driver)
@@ -46,13 +46,14 @@ class CodeVersions:
         return leader is not None and self._codes.get(leader) == self._own
 
     def check(self, driver: Driver, *, wait: float = 0.0) -> None:
-        """Let this node take commands or not; called after each change of the role or the members.
+        """Decide whether this node accepts commands, after a change of its role or the members.
 
-        It hands over after `wait` seconds: a new leader may remember the code that a member ran
-        before its last restart, and first needs a message from it.
+        A leader without the majority's code transfers leadership after `wait` seconds: a new leader
+        may remember the code that a member ran before its last restart, and first needs a message
+        from it.
         """
         is_majority = self._has_majority(self._own, driver)
-        driver.close_for("other code", is_closed=not is_majority)
+        driver.refuse_commands("other code", is_active=not is_majority)
         if driver.core.role == "leader" and not is_majority and self._handing_over is None:
             work = self._hand_over(driver, wait)
             self._handing_over = asyncio.get_running_loop().create_task(work)
@@ -103,7 +104,7 @@ class CodeVersions:
         )
 
     async def stop(self) -> None:
-        """End what is under way."""
+        """Cancel the attempts to transfer leadership."""
         if self._handing_over is not None:
             self._handing_over.cancel()
             await asyncio.gather(self._handing_over, return_exceptions=True)

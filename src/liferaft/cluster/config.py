@@ -44,8 +44,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).
     - `token`: the file with the node's own token, which needs the role "peer" on the other nodes.
 
-    Two settings are decisions of an operator for the case that no node can apply an entry of the
-    log:
+    With two settings an operator decides how to continue when no node can apply an entry:
 
     - `accepts_changed_code`: whether this node executes commands that were written for other code
       of the hosted classes.
@@ -84,7 +83,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
 def checked(config: NodeConfig) -> NodeConfig:
     """Return `config` unchanged, or raise `ConfigurationError` or `AddressError`."""
     if config.node_id not in config.peers:
-        known = ", ".join(sorted(config.peers)) or "nobody"
+        known = ", ".join(sorted(config.peers)) or "none"
         raise ConfigurationError(
             f"node {config.node_id!r} is not among the peers ({known}): "
             "name every node of the cluster, this one included"

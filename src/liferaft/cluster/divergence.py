@@ -3,11 +3,11 @@
 All replicas that applied the same entries must have the same state. Commands that depend on the
 process, for example on the order of a set, violate this. So the nodes compare digests:
 
-- `ComparisonPoints` finds the log indexes at which all replicas take a digest. The state machine
-  calls it for each command.
+- `Checkpoints` finds the *checkpoints*: the log indexes at which all replicas take a digest. The
+  state machine calls it for each command.
 - `Comparison` takes the digest in a forked process, sends it to every member, and collects theirs.
-- `judgement` decides. A node stops if a majority of the voters has another state, also if it leads.
-  If no state can get a majority, no state is known to be right, and all nodes stop.
+- `compare_with_majority` decides. A node stops if a majority of the voters has another state, also
+  if it leads. If no state can get a majority, no state is known to be right, and all nodes stop.
 
 Nodes that do not answer are left out. So are parts of the state that only some nodes have, because
 the cluster may be in the middle of an upgrade. Raft's core and log are not involved.
@@ -43,8 +43,8 @@ class ReplicaDigest(msgspec.Struct, frozen=True):
 
     `parts` are the digests of the parts of the state, by name. The text after "#" in a name is the
     type of the part, so that parts of two versions of a class are not compared. `answers` is a
-    checksum of all results since the previous point, None if this replica did not compute all of
-    them.
+    checksum of all results since the previous checkpoint, None if this replica did not compute all
+    of them.
     """
 
     index: int
@@ -53,7 +53,7 @@ class ReplicaDigest(msgspec.Struct, frozen=True):
 
 
 class Verdict(Enum):
-    """The relation between a replica and the majority."""
+    """The result of comparing a replica with the majority."""
 
     EQUAL = "equal"
     DIFFERS = "differs"
@@ -64,17 +64,19 @@ class Verdict(Enum):
 ValueT = str | int
 
 
-def verdict(own: ValueT, told: Mapping[NodeId, ValueT], configuration: Configuration) -> Verdict:
-    """Return the relation between `own` and the values of the nodes.
+def verdict(
+    own: ValueT, reported: Mapping[NodeId, ValueT], configuration: Configuration
+) -> Verdict:
+    """Compare `own` with the value of the majority.
 
-    `told` has the known values, that of this node included. `SPLIT` means that no value has a
+    `reported` has the known values, that of this node included. `SPLIT` means that no value has a
     quorum of the voters, and none can get one from the voters that have not answered yet.
     """
     if not configuration.voters:
         return Verdict.UNDECIDED
-    is_open = vote_result(dict.fromkeys(told, False), configuration) is not VoteResult.LOST
-    for value in dict.fromkeys(told.values()):
-        votes = {node_id: each == value for node_id, each in told.items()}
+    is_open = vote_result(dict.fromkeys(reported, False), configuration) is not VoteResult.LOST
+    for value in dict.fromkeys(reported.values()):
+        votes = {node_id: each == value for node_id, each in reported.items()}
         result = vote_result(votes, configuration)
         if result is VoteResult.WON:
             return Verdict.EQUAL if value == own else Verdict.DIFFERS
@@ -82,66 +84,65 @@ def verdict(own: ValueT, told: Mapping[NodeId, ValueT], configuration: Configura
     return Verdict.UNDECIDED if is_open else Verdict.SPLIT
 
 
-class Judgement(msgspec.Struct, frozen=True):
-    """The relation between the state of a replica and the majority, and the differing parts."""
+class ComparisonResult(msgspec.Struct, frozen=True):
+    """The verdict on a whole state, and the parts of the state that caused it."""
 
     verdict: Verdict
     parts: tuple[str, ...] = ()
 
 
-def judgement(
-    own: ReplicaDigest, told: Mapping[NodeId, ReplicaDigest], configuration: Configuration
-) -> Judgement:
-    """Return the relation between the state of `own` and the states of the nodes.
+def compare_with_majority(
+    own: ReplicaDigest, reported: Mapping[NodeId, ReplicaDigest], configuration: Configuration
+) -> ComparisonResult:
+    """Compare each part of `own` with the majority, and return the worst verdict.
 
-    `told` has the known digests, that of this node included. A part that some nodes do not have is
-    compared among the others: during an upgrade, only some nodes have the new attributes and
+    `reported` has the known digests, that of this node included. A part that some nodes do not have
+    is compared among the others: during an upgrade, only some nodes have the new attributes and
     objects.
     """
     found: dict[Verdict, list[str]] = {each: [] for each in Verdict}
     for part, digest in sorted(own.parts.items()):
-        digests = {node: each.parts[part] for node, each in told.items() if part in each.parts}
+        digests = {node: each.parts[part] for node, each in reported.items() if part in each.parts}
         result = verdict(digest, digests, configuration)
-        if result is not Verdict.UNDECIDED or len(digests) == len(told):
+        if result is not Verdict.UNDECIDED or len(digests) == len(reported):
             found[result].append(part)
     for worst in (Verdict.SPLIT, Verdict.DIFFERS, Verdict.UNDECIDED):
         if found[worst]:
-            return Judgement(worst, tuple(found[worst]))
-    return Judgement(Verdict.EQUAL if found[Verdict.EQUAL] else Verdict.UNDECIDED)
+            return ComparisonResult(worst, tuple(found[worst]))
+    return ComparisonResult(Verdict.EQUAL if found[Verdict.EQUAL] else Verdict.UNDECIDED)
 
 
-def differences(told: Mapping[NodeId, ReplicaDigest]) -> str:
+def differences(reported: Mapping[NodeId, ReplicaDigest]) -> str:
     """Return the parts in which the nodes differ, with their digests; empty if there are none."""
     differing: list[str] = []
-    for part in sorted({part for digest in told.values() for part in digest.parts}):
-        digests = {node: each.parts[part] for node, each in told.items() if part in each.parts}
+    for part in sorted({part for digest in reported.values() for part in digest.parts}):
+        digests = {node: each.parts[part] for node, each in reported.items() if part in each.parts}
         if len(set(digests.values())) > 1:
             shown = ", ".join(f"{node_id} {digest[:8]}" for node_id, digest in digests.items())
-            differing.append(f"{_named(part)} ({shown})")
+            differing.append(f"{_part_name(part)} ({shown})")
     return "; ".join(differing)
 
 
-def _named(part: str) -> str:
+def _part_name(part: str) -> str:
     return part.partition("#")[0]
 
 
-def sentence(
-    node_id: NodeId, index: int, told: Mapping[NodeId, ReplicaDigest], found: Judgement
+def divergence_message(
+    node_id: NodeId, index: int, reported: Mapping[NodeId, ReplicaDigest], found: ComparisonResult
 ) -> str:
     """Return the error message for a node that stops."""
-    where = ", ".join(map(_named, found.parts))
+    where = ", ".join(map(_part_name, found.parts))
     if found.verdict is Verdict.SPLIT:
         return (
             f"after entry {index} no majority has the same state: {where} differs"
-            f" ({differences(told)}). A command has different effects on different nodes, so it is"
-            " unknown which state and which earlier results are right. Correct the class"
+            f" ({differences(reported)}). A command has different effects on different nodes, so"
+            " it is unknown which state and which earlier results are right. Correct the class"
             " (docs/guides/replicated.md, Deterministic commands), and continue with the state of"
-            " one node"
-            " (`liferaft recover`)"
+            " one node (`liferaft recover`)"
         )
     return (
         f"after entry {index} the state of node {node_id} is not that of a majority: {where}"
-        f" differs ({differences(told)}). Its earlier results may have been wrong, and its data"
+        f" differs ({differences(reported)}). Its earlier results may have been wrong, and its data"
         " directory cannot be used any more: replace it by an empty node (`liferaft member"
         " replace`), and look for a command that has different effects on different nodes"
         " (docs/guides/replicated.md, Deterministic commands)"
@@ -149,12 +150,11 @@ def sentence(
 
 
 ENTRIES: Final = 1 << 20
-"""Entries of the log after which there is a point in any case; about a minute on a busy cluster. It
-bounds the commands between two points while log time hardly advances, because leaders change all
-the time."""
+"""The maximum number of entries between two checkpoints; about a minute on a busy cluster. It
+applies when log time hardly advances because leaders change frequently."""
 
-OnPoint = Callable[[int, int | None], None]
-"""Called at each point with its index and a checksum of all results since the previous point.
+OnCheckpoint = Callable[[int, int | None], None]
+"""Called at each checkpoint with its index and a checksum of the results since the last one.
 
 The checksum is None if this replica did not compute all of them, because it began with a snapshot.
 """
@@ -164,42 +164,44 @@ def _ignore(_index: int, _answers: int | None) -> None:
     """Do nothing: the states are not compared."""
 
 
-class ComparisonPoints:
+class Checkpoints:
     """Finds the log indexes at which the replicas are compared.
 
-    A point is the first command in each interval of log time, and the first after each `ENTRIES`
-    entries of the log. Both depend on the replicated state only. So all replicas find the same
-    points without exchanging messages, also those that began with a snapshot.
+    A checkpoint is the first command in each interval of log time, and the first after each
+    `ENTRIES` entries of the log. Both depend on the replicated state only. So all replicas find the
+    same checkpoints without exchanging messages, also those that began with a snapshot.
     """
 
     def __init__(self) -> None:
         self._interval = math.inf
-        self._on_point: OnPoint = _ignore
+        self._on_checkpoint: OnCheckpoint = _ignore
         self._answers = 0
-        self._is_whole = False
+        self._has_all_results = False
         self._next_index: float = math.inf
         self._next_time = math.inf
 
-    def watch(self, interval: float, on_point: OnPoint, *, index: int, log_time: float) -> None:
-        """Report a point every `interval` seconds of log time, beginning with this state."""
-        self._interval, self._on_point = interval, on_point
+    def watch(
+        self, interval: float, on_checkpoint: OnCheckpoint, *, index: int, log_time: float
+    ) -> None:
+        """Report a checkpoint every `interval` seconds of log time from now on."""
+        self._interval, self._on_checkpoint = interval, on_checkpoint
         self.begin(index, log_time)
 
     def begin(self, index: int, log_time: float) -> None:
         """Continue after the entry `index`; the results before it are unknown."""
         self._begin(index, log_time)
-        self._is_whole = index == 0
+        self._has_all_results = index == 0
 
     def passed(self, index: int, log_time: float, answer: bytes) -> None:
         """Process a command that was applied, and its result."""
         self._answers = zlib.crc32(answer, self._answers)
         if log_time >= self._next_time or index >= self._next_index:
-            answers = self._answers if self._is_whole else None
+            answers = self._answers if self._has_all_results else None
             self._begin(index, log_time)
-            self._on_point(index, answers)
+            self._on_checkpoint(index, answers)
 
     def _begin(self, index: int, log_time: float) -> None:
-        self._answers, self._is_whole = 0, True
+        self._answers, self._has_all_results = 0, True
         if self._interval < math.inf:
             self._next_index = (index // ENTRIES + 1) * ENTRIES
             self._next_time = (log_time // self._interval + 1) * self._interval
@@ -218,13 +220,13 @@ READY_AFTER: Final = 0.75
 """The fraction of an interval after which the next fork is prepared."""
 
 KEPT: Final = 16
-"""Digests that are kept for each member: the number of points that a follower may be behind."""
+"""Digests kept for each member: the number of checkpoints that a follower may be behind."""
 
-TELL_SECONDS_MAX: Final = 2.0
+SEND_TIMEOUT: Final = 2.0
 """Seconds for sending a digest to one member, including repeated calls."""
 
-TELL_AGAIN_AFTER: Final = 0.5
-TELL_AGAIN_AFTER_MAX: Final = 8.0
+RETRY_INTERVAL: Final = 0.5
+RETRY_INTERVAL_MAX: Final = 8.0
 """Seconds until an unreachable member is tried again. The time doubles up to the maximum."""
 
 _log = logging.getLogger("liferaft.cluster")
@@ -232,12 +234,12 @@ _log = logging.getLogger("liferaft.cluster")
 
 @role("peer")
 class ReplicaComparison(Protocol):
-    """The comparison with another node."""
+    """The remote object through which nodes exchange digests."""
 
     async def compare(
         self, cluster: str, node_id: NodeId, digest: ReplicaDigest
     ) -> ReplicaDigest | None:
-        """Take the digest of another replica, and return that of this one at the same entry.
+        """Record the digest of another replica, and return that of this one at the same entry.
 
         Returns None if this replica has not reached the entry, took no digest there, or no longer
         has it.
@@ -251,8 +253,8 @@ Reach = Callable[[NodeId], AbstractAsyncContextManager[ReplicaComparison]]
 class ComparedMachine(Protocol):
     """A state machine whose replicas can be compared."""
 
-    def watch(self, interval: float, on_point: Callable[[int, int | None], None], /) -> None:
-        """Call `on_point` after each command that is a point; see `ComparisonPoints`."""
+    def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None], /) -> None:
+        """Call `on_checkpoint` after each checkpoint; see `Checkpoints`."""
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         """Yield the state that all replicas must have in common, as (part, piece).
@@ -291,22 +293,22 @@ class Comparison:
         self._configuration = configuration
         self._on_diverged = on_diverged
         self._loop = asyncio.get_running_loop()
-        self.told: Final[dict[NodeId, dict[int, ReplicaDigest]]] = {}
+        self.reported: Final[dict[NodeId, dict[int, ReplicaDigest]]] = {}
         """The last `KEPT` digests of each member, this node included, by log index."""
-        self._news = asyncio.Event()
+        self._digest_received = asyncio.Event()
         self._next_at = float("-inf")
         self._taking: asyncio.Future[bytes] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._ready: asyncio.TimerHandle | None = None
+        self._prepare_timer: asyncio.TimerHandle | None = None
         if interval:
-            machine.watch(interval, self._passed)
-            self._get_ready_later()
+            machine.watch(interval, self._checkpoint_reached)
+            self._prepare_fork_later()
 
     async def stop(self) -> None:
         """Cancel all work."""
         self._next_at = float("inf")
-        if self._ready is not None:
-            self._ready.cancel()
+        if self._prepare_timer is not None:
+            self._prepare_timer.cancel()
         tasks: list[asyncio.Future[bytes] | asyncio.Task[None]] = [*self._tasks]
         if self._taking is not None:
             tasks.append(self._taking)
@@ -319,27 +321,27 @@ class Comparison:
     async def compare(
         self, cluster: str, node_id: NodeId, digest: ReplicaDigest
     ) -> ReplicaDigest | None:
-        """Take the digest of another replica, and return that of this one at the same entry."""
+        """Record the digest of another replica, and return that of this one at the same entry."""
         if cluster != self._cluster():
             return None
         if node_id != self._node_id and node_id in members(self._configuration()):
-            self._learn(node_id, digest)
-        return self.told.get(self._node_id, {}).get(digest.index)
+            self._record(node_id, digest)
+        return self.reported.get(self._node_id, {}).get(digest.index)
 
-    def _learn(self, node_id: NodeId, digest: ReplicaDigest) -> None:
-        kept = self.told.setdefault(node_id, {})
+    def _record(self, node_id: NodeId, digest: ReplicaDigest) -> None:
+        kept = self.reported.setdefault(node_id, {})
         if kept.get(digest.index) == digest:
             return
         kept[digest.index] = digest
         while len(kept) > KEPT:
             del kept[min(kept)]
         self._report(digest.index)
-        self._news.set()
+        self._digest_received.set()
 
     def _report(self, index: int) -> None:
         """Log the differences between the known digests of an entry."""
-        told = self._digests(index)
-        if self._node_id in told and (differing := differences(told)):
+        reported = self._digests(index)
+        if self._node_id in reported and (differing := differences(reported)):
             _log.error(
                 "node %s: the replicas differ after entry %d in %s",
                 self._node_id,
@@ -348,40 +350,42 @@ class Comparison:
             )
 
     def _digests(self, index: int) -> dict[NodeId, ReplicaDigest]:
-        told = sorted(self.told.items())
-        return {node_id: kept[index] for node_id, kept in told if index in kept}
+        reported = sorted(self.reported.items())
+        return {node_id: kept[index] for node_id, kept in reported if index in kept}
 
     # The digest of this node.
 
-    def _passed(self, index: int, answers: int | None) -> None:
+    def _checkpoint_reached(self, index: int, answers: int | None) -> None:
         """Start to compare the present state.
 
-        Points that follow quickly are skipped. A node that applies an old log after its start
+        Checkpoints in quick succession are skipped. A node that applies an old log after its start
         passes many of them, and a difference in the state does not disappear.
         """
         now = self._loop.time()
         if self._taking is not None or now < self._next_at:
             return
         self._next_at = now + self._interval / 2
-        self._get_ready_later()
+        self._prepare_fork_later()
         try:
             digests = _digested(self._machine.digest_pieces())
             taking = asyncio.ensure_future(self._disk.write_in_background(digests, b"".join))
         except (OSError, LiferaftError) as error:
-            self._complain(index, error)
+            self._log_failure(index, error)
             return
         for task in self._tasks:
             task.cancel()
         self._taking = taking
         self._keep(self._loop.create_task(self._compare(index, answers, taking)))
 
-    def _get_ready_later(self) -> None:
-        """Schedule the preparation for the fork at the next point, so that the fork is short."""
-        if self._ready is not None:
-            self._ready.cancel()
-        self._ready = self._loop.call_later(READY_AFTER * self._interval, self._get_ready)
+    def _prepare_fork_later(self) -> None:
+        """Schedule the preparation that shortens the fork at the next checkpoint."""
+        if self._prepare_timer is not None:
+            self._prepare_timer.cancel()
+        self._prepare_timer = self._loop.call_later(
+            READY_AFTER * self._interval, self._prepare_fork
+        )
 
-    def _get_ready(self) -> None:
+    def _prepare_fork(self) -> None:
         self._keep(self._loop.create_task(self._disk.prepare_background_write()))
 
     def _keep(self, task: asyncio.Task[None]) -> None:
@@ -392,28 +396,28 @@ class Comparison:
         try:
             parts = msgspec.msgpack.decode(await taking, type=dict[str, str])
         except (OSError, LiferaftError) as error:
-            self._complain(index, error)
+            self._log_failure(index, error)
             return
         finally:
             self._taking = None
         own = ReplicaDigest(index, parts, answers)
-        self._learn(self._node_id, own)
+        self._record(self._node_id, own)
         all_members = members(self._configuration())
-        untold = [node_id for node_id in all_members if node_id != self._node_id]
-        pause = TELL_AGAIN_AFTER
+        remaining = [node_id for node_id in all_members if node_id != self._node_id]
+        pause = RETRY_INTERVAL
         while True:
-            self._news.clear()
-            untold = await self._tell(untold, own)
-            if self._is_judged(own):
+            self._digest_received.clear()
+            remaining = await self._exchange(remaining, own)
+            if self._conclude(own):
                 return
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause if untold else None):
-                    await self._news.wait()
-            pause = min(2 * pause, TELL_AGAIN_AFTER_MAX)
+                async with asyncio.timeout(pause if remaining else None):
+                    await self._digest_received.wait()
+            pause = min(2 * pause, RETRY_INTERVAL_MAX)
 
-    async def _tell(self, targets: Iterable[NodeId], own: ReplicaDigest) -> list[NodeId]:
+    async def _exchange(self, targets: Iterable[NodeId], own: ReplicaDigest) -> list[NodeId]:
         """Send the digest to these nodes and store theirs; return the nodes that did not answer."""
-        asked = [(node_id, self._tell_one(node_id, own)) for node_id in targets]
+        asked = [(node_id, self._exchange_with(node_id, own)) for node_id in targets]
         reached = await asyncio.gather(*(each for _, each in asked))
         return [
             node_id
@@ -421,39 +425,44 @@ class Comparison:
             if not is_reached
         ]
 
-    async def _tell_one(self, node_id: NodeId, own: ReplicaDigest) -> bool:
+    async def _exchange_with(self, node_id: NodeId, own: ReplicaDigest) -> bool:
         try:
-            with deadline(TELL_SECONDS_MAX):
+            with deadline(SEND_TIMEOUT):
                 async with self._reach(node_id) as replica:
                     theirs = await replica.compare(self._cluster(), self._node_id, own)
         except (LiferaftError, OSError):
             return False
         if theirs is not None and theirs.index == own.index:
-            self._learn(node_id, theirs)
+            self._record(node_id, theirs)
         return True
 
     # The decision.
 
-    def _is_judged(self, own: ReplicaDigest) -> bool:
+    def _conclude(self, own: ReplicaDigest) -> bool:
         """Return whether the comparison at this entry is complete; stop this node if it differs."""
         configuration = self._configuration()
-        told = self._digests(own.index)
-        found = judgement(own, told, configuration)
+        reported = self._digests(own.index)
+        found = compare_with_majority(own, reported, configuration)
         if found.verdict in (Verdict.DIFFERS, Verdict.SPLIT):
-            self._on_diverged(ReplicaDiverged(sentence(self._node_id, own.index, told, found)))
+            self._on_diverged(
+                ReplicaDiverged(divergence_message(self._node_id, own.index, reported, found))
+            )
         elif found.verdict is Verdict.EQUAL:
             self.compared_index = own.index
-            self._judge_answers(own, told, configuration)
+            self._compare_results(own, reported, configuration)
         return found.verdict is not Verdict.UNDECIDED
 
-    def _judge_answers(
-        self, own: ReplicaDigest, told: Mapping[NodeId, ReplicaDigest], configuration: Configuration
+    def _compare_results(
+        self,
+        own: ReplicaDigest,
+        reported: Mapping[NodeId, ReplicaDigest],
+        configuration: Configuration,
     ) -> None:
         """Log results that differ although the states are equal.
 
         The node continues: each client gets only one result, and the state is not affected.
         """
-        answers = {n: each.answers for n, each in told.items() if each.answers is not None}
+        answers = {n: each.answers for n, each in reported.items() if each.answers is not None}
         if own.answers is None:
             return
         if verdict(own.answers, answers, configuration) in (Verdict.DIFFERS, Verdict.SPLIT):
@@ -465,7 +474,7 @@ class Comparison:
                 own.index,
             )
 
-    def _complain(self, index: int, error: Exception) -> None:
+    def _log_failure(self, index: int, error: Exception) -> None:
         _log.error(
             "node %s: its state after entry %d cannot be compared with the other nodes': %s",
             self._node_id,

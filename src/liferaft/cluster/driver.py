@@ -157,11 +157,11 @@ SnapshotsMaker = Callable[[Callable[[Event], None], Callable[[], Position]], Sna
 """Makes the `Snapshots` of a driver. The parameters post an event to the driver, and return the
 position of the state machine."""
 
-READ_FIRST_AFTER: Final = 0.02
-"""Seconds by which a Raft timeout may be late before the network is read first."""
+TIMER_LATE_AFTER: Final = 0.02
+"""If the timer fires later than this many seconds, received messages are processed before it."""
 
-READ_FIRST_SECONDS: Final = 0.005
-"""Seconds for reading the network: a few event loop iterations."""
+TIMER_GRACE: Final = 0.005
+"""Seconds for processing those messages: a few event loop iterations."""
 
 
 class Log(Protocol):
@@ -239,7 +239,7 @@ class Driver:
         self._on_configuration = on_configuration
         self._on_halt = on_halt
         self._on_role = on_role
-        self._closed_for: set[str] = set()
+        self._refusal_reasons: set[str] = set()
         self.halt: Halt | None = None
         """The reason why no entries are applied at present, None if they are."""
         self._observer = observer
@@ -251,7 +251,7 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self._has_read_first = False
+        self._has_deferred_timer = False
         self._is_scheduled = False
         self._is_stopped = False
         self._leader_waiters: list[asyncio.Future[None]] = []
@@ -293,8 +293,8 @@ class Driver:
         for task in self._disk_reads:
             task.cancel()
         await asyncio.gather(*self._disk_reads, return_exceptions=True)
-        self._tell_leader_waiters()
-        self._tell_applied_waiters()
+        self._wake_leader_waiters()
+        self._wake_applied_waiters()
         self._proposals.take()
         while self._proposals.is_asked:
             self._proposals.rejected(Rejected(leader=None))
@@ -348,18 +348,18 @@ class Driver:
 
     def propose(self, command: bytes, proposal: Proposal) -> None:
         """Queue a command. `proposal` gets the outcome."""
-        if self._is_stopped or (self._closed_for and self.core.role == "leader"):
+        if self._is_stopped or (self._refusal_reasons and self.core.role == "leader"):
             proposal.rejected(None, is_overloaded=False)
             return
         self._proposals.add(command, proposal)
         self._schedule()
 
-    def close_for(self, reason: str, *, is_closed: bool) -> None:
-        """Refuse commands as a leader for this reason, or stop doing so for this reason."""
-        if is_closed:
-            self._closed_for.add(reason)
+    def refuse_commands(self, reason: str, *, is_active: bool) -> None:
+        """Add or remove a reason to refuse commands. A leader accepts them if there is none."""
+        if is_active:
+            self._refusal_reasons.add(reason)
         else:
-            self._closed_for.discard(reason)
+            self._refusal_reasons.discard(reason)
 
     def read(self, read: Read, kind: ReadKind = ReadKind.QUORUM) -> None:
         """Queue a linearizable read. `read` is called when the state machine may be read."""
@@ -404,7 +404,7 @@ class Driver:
             self._applied_waiters.append((index, waiting))
             await waiting
 
-    def _tell_applied_waiters(self) -> None:
+    def _wake_applied_waiters(self) -> None:
         waiting, self._applied_waiters = self._applied_waiters, []
         for index, future in waiting:
             if index > self.applied_index and not self._is_stopped:
@@ -420,7 +420,7 @@ class Driver:
             return False
         return self._loop.time() > state.role.contact + 3 * state.config.heartbeat_interval
 
-    def _tell_leader_waiters(self) -> None:
+    def _wake_leader_waiters(self) -> None:
         waiting, self._leader_waiters = self._leader_waiters, []
         for future in waiting:
             if not future.done():
@@ -451,9 +451,9 @@ class Driver:
         self._applying.run_slice()
         self._executor.answer_reads()
         if self._leader_waiters and not self._is_leader_silent():
-            self._tell_leader_waiters()
+            self._wake_leader_waiters()
         if self._applied_waiters:
-            self._tell_applied_waiters()
+            self._wake_applied_waiters()
         may_take = self.halt is None
         self._snapshots.after_turn(self.applied_index, self._log.written_bytes, may_take=may_take)
         if self._applying:
@@ -479,13 +479,13 @@ class Driver:
         if late < 0:
             self._arm_timer()
             return
-        if late > READ_FIRST_AFTER and not self._has_read_first:
+        if late > TIMER_LATE_AFTER and not self._has_deferred_timer:
             # The event loop was blocked, so heartbeats of a live leader may still be unread.
-            self._has_read_first = True
-            self._timer_at = self._loop.time() + READ_FIRST_SECONDS
+            self._has_deferred_timer = True
+            self._timer_at = self._loop.time() + TIMER_GRACE
             self._timer = self._loop.call_at(self._timer_at, self._time_passed)
             return
-        self._has_read_first = False
+        self._has_deferred_timer = False
         self.post(TimePassed())
 
     def _persist(self, effect: Persist) -> None:

@@ -1,11 +1,11 @@
-"""The format of the messages between nodes, which other versions of the program can read.
+"""The format of the messages between nodes, which is compatible across versions of liferaft.
 
 An envelope contains the messages of one node for another. The call that carries it never changes.
 The envelope and the messages in it are arrays that may get more fields at the end: a reader ignores
 unknown fields, and uses the defaults of missing ones. Messages of an unknown kind are dropped.
 
-The data of a large entry is sent next to the envelope (`apart`), because encoding it would copy it
-several times on the event loop.
+The data of a large entry is sent next to the envelope (`detach_large_data`), because encoding it
+would copy it several times on the event loop.
 """
 
 from collections.abc import Mapping, Sequence
@@ -59,7 +59,7 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True):
     moved: dict[NodeId, str] = {}
 
 
-class _Opened(msgspec.Struct, frozen=True, array_like=True):
+class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
     """An envelope whose messages are not decoded yet."""
 
     source: NodeInfo
@@ -88,12 +88,12 @@ class Delivery(msgspec.Struct, frozen=True):
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(_Envelope).decode
-_open: Final = msgspec.msgpack.Decoder(_Opened).decode
+_decode_raw: Final = msgspec.msgpack.Decoder(_RawEnvelope).decode
 _decode_message: Final = msgspec.msgpack.Decoder(Message).decode
-_FAULTS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+_DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
-def sealed(
+def encode_envelope(
     source: NodeInfo,
     target_disk: str,
     messages: tuple[Message, ...],
@@ -105,7 +105,7 @@ def sealed(
     return _encode(_Envelope(source, target_disk, messages, acknowledged, moved or {}))
 
 
-def apart(message: Message) -> tuple[Message, bytes]:
+def detach_large_data(message: Message) -> tuple[Message, bytes]:
     """Return a message without the data of its only entry, and this data, if it is large.
 
     Otherwise return the unchanged message and no data.
@@ -117,16 +117,16 @@ def apart(message: Message) -> tuple[Message, bytes]:
     return message, b""
 
 
-def opened(envelope: bytes, data: bytes = b"") -> Delivery:
+def decode_envelope(envelope: bytes, data: bytes = b"") -> Delivery:
     """Return the contents of an envelope, without messages of an unknown kind.
 
-    `data` is the data that `apart` separated. Raises `ProtocolError` if the bytes are not an
-    envelope, or if `data` belongs to no entry.
+    `data` is the data that `detach_large_data` separated. Raises `ProtocolError` if the bytes are
+    not an envelope, or if `data` belongs to no entry.
     """
     try:
         found = _decode(envelope)
-    except _FAULTS:
-        delivery = _opened_one_by_one(envelope)
+    except _DECODE_ERRORS:
+        delivery = _decode_known_messages(envelope)
     else:
         delivery = Delivery(
             found.source, found.target_disk, found.messages, found.acknowledged, found.moved
@@ -143,16 +143,16 @@ def _with_data(delivery: Delivery, data: bytes) -> Delivery:
     raise ProtocolError("an envelope has data, and no entry for it")
 
 
-def _opened_one_by_one(envelope: bytes) -> Delivery:
+def _decode_known_messages(envelope: bytes) -> Delivery:
     try:
-        found = _open(envelope)
-    except _FAULTS as error:
+        found = _decode_raw(envelope)
+    except _DECODE_ERRORS as error:
         raise ProtocolError(f"an envelope cannot be decoded: {error}") from error
     messages: list[Message] = []
     for each in found.messages:
         try:
             messages.append(_decode_message(each))
-        except _FAULTS:
+        except _DECODE_ERRORS:
             continue
     unknown = len(found.messages) - len(messages)
     return Delivery(

@@ -1,9 +1,9 @@
 """The log lines that tell an operator about a node: leader, members, disk, snapshots.
 
-The parts of a node report here, and this module decides what is worth a line. A cluster in which
-nothing changes logs nothing. In one that changes all the time each topic is limited: `BURST` lines
-at once, then one per `INTERVAL` seconds. A line about the leader is only delayed by that, and then
-describes the present state; of other lines, the next one says how many were left out.
+The parts of a node report their events here. A stable cluster logs nothing. Each topic is rate
+limited: `BURST` lines at once, then one per `INTERVAL` seconds. A line about the leader is delayed
+by the limit, and then describes the current state. Other lines are dropped, and the next line gives
+their number.
 
 docs/guides/operations.md lists the lines, with what to do about each.
 """
@@ -28,10 +28,10 @@ INTERVAL: Final = 30.0
 """Seconds after which a topic that has logged its burst may log one more line."""
 
 NO_LEADER_TIMEOUTS: Final = 10
-"""Election timeouts without a leader that are worth a warning; an election needs one or two."""
+"""Election timeouts without a leader after which the node warns; an election needs one or two."""
 
 SLOW_WRITE: Final = 1.0
-"""Seconds that a write of the log may take without a line; a healthy disk needs milliseconds."""
+"""Seconds that a write of the log may take without a warning; a healthy disk needs milliseconds."""
 
 STALLED_WRITE: Final = 5.0
 """Seconds after which a write that has not ended yet is reported."""
@@ -40,7 +40,7 @@ _log: Final = logging.getLogger("liferaft.cluster")
 
 
 class _Topic:
-    """Limits the lines about one topic, as a token bucket does."""
+    """A token bucket that limits the log lines about one topic."""
 
     def __init__(self, now: float) -> None:
         self.left_out = 0
@@ -66,16 +66,16 @@ class EventLog:
         self._topics: dict[str, _Topic] = {}
         self._is_started = False
         # The term and its leader that were logged last.
-        self._shown: tuple[int, NodeId | None] = (0, None)
-        self._is_leader_news = False
+        self._logged_leader: tuple[int, NodeId | None] = (0, None)
+        self._has_role_changed = False
         self._handed_over_to: NodeId | None = None
         # Since when no leader is known, and whether that was logged.
         self._leaderless_since: float | None = None
-        self._is_absence_shown = False
+        self._is_absence_logged = False
         self._configuration = Configuration(voters=())
         # The writes of the log that are under way: the mark of each, and when it began.
         self._writes: deque[tuple[int, float]] = deque()
-        self._is_stall_shown = False
+        self._is_stall_logged = False
         self._is_disk_full = False
         self.unreached: Callable[[], list[str]] = list
         """Returns the nodes that are not reached, each with its address and the reason."""
@@ -95,13 +95,13 @@ class EventLog:
             self._topics[name] = _Topic(self._loop.time())
         return self._topics[name]
 
-    # The node's life.
+    # Start and stop.
 
     def started(self, core: RaftCore, *, cluster_id: str, data: str, address: str) -> None:
-        """Log the start, with what the node found in its data directory."""
+        """Log the start, with a summary of the data directory."""
         self._is_started = True
         self._leaderless_since = self._loop.time()
-        self._shown = (core.current_term, None)
+        self._logged_leader = (core.current_term, None)
         self._configuration = core.configuration
         _log.info(
             "node %s: started at %s; cluster %s, data directory %s, last log entry %d of term %d;"
@@ -125,7 +125,7 @@ class EventLog:
         _log.info("node %s: cluster %s; %s", self._node_id, cluster, _described(configuration))
 
     def stopped(self) -> None:
-        """Log the end of a node that was started."""
+        """Log the stop, if the start was logged."""
         if self._is_started:
             self._is_started = False
             _log.info("node %s: stopped", self._node_id)
@@ -133,51 +133,51 @@ class EventLog:
     # The leader.
 
     def role_changed(self) -> None:
-        """Know that the role, the term or the leader changed; `turn_ended` looks at them."""
-        self._is_leader_news = True
+        """Record that the role, the term or the leader changed; `turn_ended` logs it."""
+        self._has_role_changed = True
 
     def transfer_ended(self, effect: TransferEnded) -> None:
-        """Know whether this node has handed over leadership, and so loses it on purpose."""
+        """Record a successful transfer, so that the change of leader is logged as planned."""
         if effect.problem is None:
             self._handed_over_to = effect.target
 
     def turn_ended(self, core: RaftCore) -> None:
-        """Look at the node after a turn of its driver."""
-        if self._is_leader_news:
-            self._look_at_leader(core)
+        """Log a new leader, a missing leader or a stalled disk; called after each turn."""
+        if self._has_role_changed:
+            self._check_leader(core)
         if (
             self._leaderless_since is not None
-            and not self._is_absence_shown
-            and not self._is_disk_full  # That is the reason then, and was logged.
+            and not self._is_absence_logged
+            and not self._is_disk_full  # A full disk is the cause, and was logged already.
         ):
-            self._look_at_absence(core, self._leaderless_since)
-        if self._writes and not self._is_stall_shown and not self._is_disk_full:
-            self._look_at_writes(self._writes[0][1])
+            self._check_missing_leader(core, self._leaderless_since)
+        if self._writes and not self._is_stall_logged and not self._is_disk_full:
+            self._check_stalled_write(self._writes[0][1])
 
-    def _look_at_leader(self, core: RaftCore) -> None:
+    def _check_leader(self, core: RaftCore) -> None:
         now = self._loop.time()
-        shown_term, shown_leader = self._shown
+        shown_term, shown_leader = self._logged_leader
         term, leader = core.current_term, core.leader
         if leader is None:
-            self._is_leader_news = False
+            self._has_role_changed = False
             if self._leaderless_since is None:
                 self._leaderless_since = now
             if shown_leader == self._node_id and shown_term == term:
                 self._majority_lost(core)
             return
-        if (term, leader) != self._shown or self._is_absence_shown:
+        if (term, leader) != self._logged_leader or self._is_absence_logged:
             if not self._topic("leader").take(now):
-                return  # The next turn looks again.
+                return  # The next turn tries again.
             self._leader_found(term, leader, now)
-        self._is_leader_news = False
-        self._shown = (term, leader)
-        self._leaderless_since, self._is_absence_shown = None, False
+        self._has_role_changed = False
+        self._logged_leader = (term, leader)
+        self._leaderless_since, self._is_absence_logged = None, False
         self._handed_over_to = None
 
     def _majority_lost(self, core: RaftCore) -> None:
-        """Log that the leader has stepped down, which it does in its own term for one reason."""
-        self._is_absence_shown = True
-        self._shown = (core.current_term, None)
+        """Log that the leader stepped down although no higher term has begun."""
+        self._is_absence_logged = True
+        self._logged_leader = (core.current_term, None)
         self._line(
             "majority",
             logging.WARNING,
@@ -191,19 +191,19 @@ class EventLog:
     def _leader_found(self, term: int, leader: NodeId, now: float) -> None:
         text = "this node is" if leader == self._node_id else f"{leader} is"
         text += f" the leader of term {term}"
-        if self._shown[1] == self._node_id != leader:
+        if self._logged_leader[1] == self._node_id != leader:
             is_planned = self._handed_over_to is not None
             text += "; this node handed over leadership" if is_planned else "; this node led before"
-        if self._is_absence_shown and self._leaderless_since is not None:
+        if self._is_absence_logged and self._leaderless_since is not None:
             text += f"; this node knew no leader for {now - self._leaderless_since:.1f} s"
         _log.info("node %s: %s", self._node_id, text)
 
-    def _look_at_absence(self, core: RaftCore, since: float) -> None:
+    def _check_missing_leader(self, core: RaftCore, since: float) -> None:
         seconds = self._loop.time() - since
         voters = core.configuration.voters
         if not voters or seconds < NO_LEADER_TIMEOUTS * core.state.config.election_timeout:
             return
-        self._is_absence_shown = True
+        self._is_absence_logged = True
         self._line(
             "majority",
             logging.WARNING,
@@ -224,7 +224,7 @@ class EventLog:
         """Log which members were added, promoted, removed or moved, once that is committed."""
         after = effect.configuration
         if not effect.is_committed or after.voters_outgoing:
-            return  # It may be taken back, or is only half of a change.
+            return  # It may still be overwritten, or is a joint configuration.
         before, self._configuration = self._configuration, after
         changes = _changes(before, after)
         if members(after) and not members(before):
@@ -236,17 +236,17 @@ class EventLog:
     # The disk.
 
     def write_began(self, mark: int) -> None:
-        """Know that a write of the log is under way."""
+        """Record the start time of a log write."""
         self._writes.append((mark, self._loop.time()))
 
     def write_ended(self, mark: int) -> None:
-        """Know that everything up to the mark is on stable storage."""
+        """Record that all writes up to `mark` are synced, and warn if they were slow."""
         if not self._writes or self._writes[0][0] > mark:
             return
         seconds = self._loop.time() - self._writes[0][1]
         while self._writes and self._writes[0][0] <= mark:
             self._writes.popleft()
-        self._is_stall_shown = False
+        self._is_stall_logged = False
         if seconds >= SLOW_WRITE:
             self._line(
                 "disk",
@@ -255,10 +255,10 @@ class EventLog:
                 seconds,
             )
 
-    def _look_at_writes(self, since: float) -> None:
+    def _check_stalled_write(self, since: float) -> None:
         seconds = self._loop.time() - since
         if seconds >= STALLED_WRITE:
-            self._is_stall_shown = True
+            self._is_stall_logged = True
             self._line(
                 "disk",
                 logging.WARNING,
@@ -268,7 +268,7 @@ class EventLog:
             )
 
     def disk_full(self, reason: DiskFull | None) -> None:
-        """Log that writes wait for space on the disk, or, without a reason, that they continue."""
+        """Log that writes wait for space on the disk, or that they continue (None)."""
         self._is_disk_full = reason is not None
         if reason is not None:
             _log.error("node %s: %s", self._node_id, reason)

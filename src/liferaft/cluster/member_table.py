@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.cluster.addresses import Addresses, GivenPeers
+from liferaft.cluster.addresses import Addresses, StoredPeers
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.envelope import NOTHING, NodeInfo
 from liferaft.errors import ChangeRefused, OutcomeUnknown
@@ -34,7 +34,7 @@ COMPLETE_WITHIN: Final = 5.0
 """Seconds for which the leader waits for information about all members, to write one entry only."""
 
 TRY_AGAIN_AFTER: Final = 1.0
-"""Seconds until the next attempt after another membership change was in the way."""
+"""Seconds between two attempts; another membership change may block the first."""
 
 
 class MemberTable:
@@ -45,13 +45,13 @@ class MemberTable:
         self.own: Final = own
         self._founding: Founding | None = None
         self._disks: Mapping[NodeId, str] = {}
-        self.addresses = Addresses(GivenPeers())
+        self.addresses = Addresses(StoredPeers())
         self._acknowledged: dict[NodeId, tuple[str, EntryId]] = {}
-        self._heard: dict[NodeId, NodeInfo] = {node_id: own}
-        self._heard_at = 0.0
+        self._infos: dict[NodeId, NodeInfo] = {node_id: own}
+        self._info_changed_at = 0.0
         # A configuration that already contains all information. Most messages bring nothing new,
         # and this saves the comparison.
-        self._without_news: Configuration | None = None
+        self._complete_configuration: Configuration | None = None
         self._tried_at = float("-inf")
         self._writing: asyncio.Task[None] | None = None
 
@@ -71,7 +71,7 @@ class MemberTable:
         self._disks = {**founding.disks, **self._disks}
 
     def learn(self, configuration: Configuration) -> None:
-        """Take the disks from the latest configuration."""
+        """Update the disk ids from the latest configuration."""
         founders = {} if self._founding is None else self._founding.disks
         self._disks = {**founders, **dict(configuration.disks)}
 
@@ -93,7 +93,7 @@ class MemberTable:
     def note_acknowledged(self, disk_id: str, messages: Sequence[Message]) -> None:
         """Remember the entries and terms that a node has acknowledged.
 
-        Only messages count that a node sends after the entries or the vote are synced.
+        This uses only the replies that a node sends after it has synced its entries or its vote.
         """
         for message in messages:
             if type(message) is AppendEntriesReply and message.is_success:
@@ -106,27 +106,27 @@ class MemberTable:
             if disk_id != known_disk or stored > known:
                 self._acknowledged[message.source] = (disk_id, stored)
 
-    def heard(self, node_id: NodeId, said: NodeInfo, driver: Driver) -> None:
+    def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> None:
         """Store the information that a node sends about itself, and write it to the log if due.
 
         A forwarded message has no such information; its level is 0.
         """
-        if not said.level:
+        if not info.level:
             return
-        if self._heard.get(node_id) != said:
-            self._heard[node_id] = said
-            self._heard_at = asyncio.get_running_loop().time()
-            self._without_news = None
+        if self._infos.get(node_id) != info:
+            self._infos[node_id] = info
+            self._info_changed_at = asyncio.get_running_loop().time()
+            self._complete_configuration = None
         if driver.core.role == "leader" and not self._writing:
             self._write_if_due(driver)
 
-    def has_news(self, configuration: Configuration) -> bool:
+    def has_updates(self, configuration: Configuration) -> bool:
         """Return whether the configuration lacks some of the known information."""
-        if configuration is self._without_news:
+        if configuration is self._complete_configuration:
             return False
         if self._target(configuration) != configuration:
             return True
-        self._without_news = configuration
+        self._complete_configuration = configuration
         return False
 
     def _write_if_due(self, driver: Driver) -> None:
@@ -134,24 +134,24 @@ class MemberTable:
         if now < self._tried_at + TRY_AGAIN_AFTER:
             return
         configuration = driver.core.configuration
-        if not self.has_news(configuration):
+        if not self.has_updates(configuration):
             return
         target = self._target(configuration)
         all_members = set(members(configuration))
-        is_complete = all_members <= set(self._heard)
-        if is_complete or now > self._heard_at + COMPLETE_WITHIN:
+        is_complete = all_members <= set(self._infos)
+        if is_complete or now > self._info_changed_at + COMPLETE_WITHIN:
             self._tried_at = now
             self._writing = asyncio.get_running_loop().create_task(self._write(driver, target))
 
     def _target(self, configuration: Configuration) -> Configuration:
         """Return the configuration with all known information about its members."""
         all_members = members(configuration)
-        heard = {node_id: said for node_id, said in self._heard.items() if node_id in all_members}
-        disks = {node_id: said.disk_id for node_id, said in heard.items() if said.disk_id}
+        infos = {node_id: info for node_id, info in self._infos.items() if node_id in all_members}
+        disks = {node_id: info.disk_id for node_id, info in infos.items() if info.disk_id}
         disks |= {node_id: disk for node_id, disk in self._disks.items() if node_id in all_members}
-        addresses = {node_id: said.address for node_id, said in heard.items() if said.address}
-        levels = [said.level for said in heard.values()]
-        level = min(levels) if len(heard) == len(all_members) else 0
+        addresses = {node_id: info.address for node_id, info in infos.items() if info.address}
+        levels = [info.level for info in infos.values()]
+        level = min(levels) if len(infos) == len(all_members) else 0
         return replace(
             configuration,
             addresses=tuple(sorted({**dict(configuration.addresses), **addresses}.items())),

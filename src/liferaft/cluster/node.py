@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from liferaft.cluster.addresses import Addresses, is_usable, read_given, write_given
+from liferaft.cluster.addresses import Addresses, is_usable, read_stored_peers, write_stored_peers
 from liferaft.cluster.admin.interface import (
     ADMIN_OBJECT,
     NodeAdmin,
@@ -42,14 +42,14 @@ from liferaft.cluster.envelope import LEVEL, Delivery, NodeInfo
 from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.founding import (
     IDENTITY_OBJECT,
-    ClusterSearch,
+    ClusterDiscovery,
     IdentitySource,
-    forgotten,
-    rejoining,
+    replacement_advice,
+    wrong_directory_error,
 )
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, Peers, RaftPeer
-from liferaft.cluster.peers_option import PeersCheck
+from liferaft.cluster.peers_option import PeersOptionCheck
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.snapshots import (
     SNAPSHOT_OBJECT,
@@ -125,7 +125,7 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
 
 
 class Node:
-    """A member of a cluster. Make it in its event loop, start it once, and stop it once.
+    """A member of a cluster. Create it in its event loop, start it once, and stop it once.
 
     `dispatchers` makes the objects that clients call. `level` is the feature level that the node
     announces (see `envelope.LEVEL`); tests pass another one.
@@ -241,7 +241,7 @@ class Node:
         )
         self._parts.push_async_callback(server.stop)
         driver = self._make_driver(core, wal, peers)
-        search = ClusterSearch(
+        discovery = ClusterDiscovery(
             directory,
             founders=first.voters,
             addresses={**dict(first.addresses), **config.peers},
@@ -251,24 +251,24 @@ class Node:
             on_joined=self._joined,
             on_failure=driver.fail,
         )
-        self._parts.push_async_callback(search.stop)
+        self._parts.push_async_callback(discovery.stop)
         self._make_parts(driver, peers)
-        # The driver is stopped first. While another part is waited for, it would take more turns,
-        # on a disk that may be gone, and could start again what has just been stopped.
+        # The driver is stopped first. Otherwise it would keep running while the other components
+        # stop, and could restart their tasks.
         self._parts.push_async_callback(self._stop_driver, driver)
         self._driver = driver
 
-        self._host(server, driver, search)
+        self._host(server, driver, discovery)
         await server.start()
         self._event_log.started(
             core, cluster_id=config.cluster_id, data=config.data, address=config.address
         )
         peers.start()
         driver.start()
-        search.start()
+        discovery.start()
         work = [self._watch_directory(directory, driver)]
         if directory.founding is not None:
-            check = PeersCheck(
+            check = PeersOptionCheck(
                 config.node_id,
                 directory.founding.cluster,
                 config.peers,
@@ -305,7 +305,7 @@ class Node:
         elif newest is not None:
             newest = replace(newest, configuration=first)
         core = self._make_core(first, recovered, newest)
-        store.check_reached(core.state.log.has)
+        store.check_nothing_lost(core.state.log.has)
         if store.newest is not None:
             state = store.state(store.newest)
             prepared = await self._disk.run(partial(self._machine.prepare, state))
@@ -342,13 +342,13 @@ class Node:
         """
         own, directory = self.config.node_id, self.config.data
         try:
-            before = await self._disk.run(lambda: read_given(self._disk, directory))
+            before = await self._disk.run(lambda: read_stored_peers(self._disk, directory))
         except OSError as error:
             raise DiskFailed(f"the addresses in {directory} could not be read: {error}") from error
         given = before.changed(self.config.peers, log)
         if given != before:
             try:
-                await self._disk.run(lambda: write_given(self._disk, directory, given))
+                await self._disk.run(lambda: write_stored_peers(self._disk, directory, given))
             except OSError as error:
                 # The next start then treats --peers as changed once more, which does no harm.
                 _log.warning("node %s could not keep its --peers in %s: %s", own, directory, error)
@@ -387,7 +387,7 @@ class Node:
         )
 
     def _make_parts(self, driver: Driver, peers: Peers) -> None:
-        """Make the parts that work on behalf of the driver, or use it."""
+        """Create the components that depend on the driver."""
         config = self.config
         self._parts.push_async_callback(self._codes.stop)
         self._state_transfer = StateTransfer(
@@ -420,14 +420,14 @@ class Node:
             reach_snapshots=peers.reach_snapshots,
         )
 
-    def _host(self, server: Server, driver: Driver, search: ClusterSearch) -> None:
-        """Host the objects of the other nodes and of operators, and those of the clients."""
+    def _host(self, server: Server, driver: Driver, discovery: ClusterDiscovery) -> None:
+        """Serve the internal objects for peers and operators, and the replicated objects."""
         serve_directory(server)
-        mailbox = Mailbox(self._cluster, self.config.node_id, self, search.invited)
+        mailbox = Mailbox(self._cluster, self.config.node_id, self, discovery.invited)
         reserved = {
             # Messages are delivered on the event loop, in their order, and not on a thread.
             PEER_OBJECT: ObjectDispatcher(mailbox, Interface.of(RaftPeer), threads=0),
-            IDENTITY_OBJECT: ObjectDispatcher(search, Interface.of(IdentitySource)),
+            IDENTITY_OBJECT: ObjectDispatcher(discovery, Interface.of(IdentitySource)),
             SNAPSHOT_OBJECT: ObjectDispatcher(self.snapshot_provider, Interface.of(SnapshotSource)),
             COMPARISON_OBJECT: ObjectDispatcher(self.comparison, Interface.of(ReplicaComparison)),
             SHUTDOWN_OBJECT: ObjectDispatcher(self._shutdown, Interface.of(ShutdownPeer)),
@@ -507,7 +507,7 @@ class Node:
                     DataDirectoryError(
                         f"{directory.path} was deleted, replaced or moved away while node {own} was"
                         " running, so nothing more can be stored in it. Put the directory back and"
-                        f" start the node again, or {rejoining(own)}"
+                        f" start the node again, or {replacement_advice(own)}"
                     )
                 )
                 return
@@ -617,17 +617,17 @@ class Node:
                 and node_id in self.addresses
                 and is_usable(address, self.addresses[node_id])
             ):
-                table.addresses.tell(node_id, address)
+                table.addresses.note_forwarded(node_id, address)
                 self._reach(node_id)
         table.note_acknowledged(source.disk_id, messages)
-        table.heard(peer, source, self._driver)
+        table.note_message(peer, source, self._driver)
         if source.level:
-            self._codes.heard(peer, source.code, self._driver)
-            self._shutdown.heard(peer, source.boot_id)
+            self._codes.note_message(peer, source.code, self._driver)
+            self._shutdown.note_message(peer, source.boot_id)
         for message in messages:
             self._driver.post(Received(message))
 
-    def is_on_disk(self, disk_id: str) -> bool:
+    def check_own_disk(self, disk_id: str) -> bool:
         """Return whether this is the id of the node's own disk; report a failure if not.
 
         Members send the id of the disk with which a node took part. If this node has another one,
@@ -635,7 +635,7 @@ class Node:
         """
         if self.member_table.own.disk_id in ("", disk_id):
             return True
-        self._fail(forgotten(self.config.data, self.config.node_id, self._cluster()))
+        self._fail(wrong_directory_error(self.config.data, self.config.node_id, self._cluster()))
         return False
 
     def _is_older_copy(self, driver: Driver, acknowledged: EntryId) -> bool:
@@ -648,7 +648,7 @@ class Node:
                 f"{self.config.data} was set back to an older copy: node {own} has acknowledged"
                 f" entry {acknowledged.index} in term {acknowledged.term}, and the directory ends"
                 f" with entry {core.last_index} in term {core.current_term}. It cannot take part"
-                f" under this name any more: {rejoining(own)}"
+                f" under this name any more: {replacement_advice(own)}"
             )
         )
         return True

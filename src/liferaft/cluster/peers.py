@@ -24,7 +24,13 @@ from typing_extensions import TypeForm
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
 from liferaft.cluster.divergence import Reach as ReachReplica
-from liferaft.cluster.envelope import Delivery, NodeInfo, apart, opened, sealed
+from liferaft.cluster.envelope import (
+    Delivery,
+    NodeInfo,
+    decode_envelope,
+    detach_large_data,
+    encode_envelope,
+)
 from liferaft.cluster.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
@@ -59,7 +65,7 @@ NAME_SHOWN_MAX: Final = 80
 _log = logging.getLogger("liferaft.cluster")
 
 
-def shown(name: str) -> str:
+def printable(name: str) -> str:
     """Return a text of another process in a form that is safe in a log line."""
     return ascii(name if len(name) <= NAME_SHOWN_MAX else f"{name[:NAME_SHOWN_MAX]}...")
 
@@ -139,7 +145,7 @@ class PeerConnections(Generic[StubT]):
         try:
             parse_addresses(address)
         except AddressError as error:
-            _log.warning("the address of node %s cannot be read: %s", shown(node_id), error)
+            _log.warning("the address of node %s cannot be read: %s", printable(node_id), error)
             return False
         if len(self._announced) >= ANNOUNCED_MAX:
             oldest = next(iter(self._announced))
@@ -234,19 +240,19 @@ class RaftPeer(Protocol):
 
     @oneway
     def deliver(self, cluster: str, envelope: bytes, data: bytes = b"") -> None:
-        """Take an envelope from another node of the cluster with this identity.
+        """Receive an envelope from another node of the cluster with this identity.
 
         `data` is the data of the only entry in the envelope, or is empty.
         """
 
 
 class Receiver(Protocol):
-    """The node behind a `Mailbox`."""
+    """The node to which a `Mailbox` passes its messages."""
 
     def receive(self, delivery: Delivery) -> None:
-        """Take messages of one other node."""
+        """Process messages of one other node."""
 
-    def is_on_disk(self, disk_id: str) -> bool:
+    def check_own_disk(self, disk_id: str) -> bool:
         """Return whether this is the id of the node's own disk; report a failure if not."""
 
 
@@ -268,17 +274,17 @@ class Mailbox:
         self._invited = invited
         self._node_id = node_id
         self._receiver = receiver
-        self._complaints: set[str] = set()
+        self._warned: set[str] = set()
 
     def deliver(self, cluster: str, envelope: bytes, data: bytes = b"") -> None:
-        """Take messages from the node's own cluster, and drop others."""
+        """Pass on messages from the node's own cluster, and drop others."""
         try:
-            delivery = opened(envelope, data)
+            delivery = decode_envelope(envelope, data)
         except ProtocolError as error:
-            self._complain(shown(str(error)))
+            self._warn_once(printable(str(error)))
             return
         if delivery.unknown:
-            self._complain("messages of an unknown kind")
+            self._warn_once("messages of an unknown kind")
         messages = delivery.messages
         if not messages:
             return
@@ -287,26 +293,26 @@ class Mailbox:
             self._invited(source, delivery.source.address)
             return
         if cluster != own:
-            at = f" at {shown(delivery.source.address)}" if delivery.source.address else ""
-            self._complain(
-                f"messages of cluster {shown(cluster)}, from its node {shown(source)}{at}, which"
-                f" uses this address for its node {shown(messages[0].target)}"
+            at = f" at {printable(delivery.source.address)}" if delivery.source.address else ""
+            self._warn_once(
+                f"messages of cluster {printable(cluster)}, from its node {printable(source)}{at},"
+                f" which uses this address for its node {printable(messages[0].target)}"
             )
             return
         for message in messages:
             if message.target != self._node_id:
-                self._complain(f"messages for node {shown(message.target)}")
+                self._warn_once(f"messages for node {printable(message.target)}")
                 return
             if message.source != messages[0].source:
-                self._complain("messages of several nodes in one envelope")
+                self._warn_once("messages of several nodes in one envelope")
                 return
         target_disk = delivery.target_disk
-        if not target_disk or self._receiver.is_on_disk(target_disk):
+        if not target_disk or self._receiver.check_own_disk(target_disk):
             self._receiver.receive(delivery)
 
-    def _complain(self, problem: str) -> None:
-        if problem not in self._complaints and len(self._complaints) < 100:
-            self._complaints.add(problem)
+    def _warn_once(self, problem: str) -> None:
+        if problem not in self._warned and len(self._warned) < 100:
+            self._warned.add(problem)
             _log.warning(
                 "node %s of cluster %s got %s, and dropped them: correct the address in --peers",
                 self._node_id,
@@ -330,7 +336,7 @@ def envelopes(
     disk_id = known.disks.get(target, "")
     if all(message.source == known.node_id for message in messages):
         return [
-            sealed(
+            encode_envelope(
                 known.own,
                 disk_id,
                 messages,
@@ -338,12 +344,12 @@ def envelopes(
                 moved=known.addresses.announced,
             )
         ]
-    sealed_each: list[bytes] = []
+    separate: list[bytes] = []
     for message in messages:
         is_own = message.source == known.node_id
-        passed_on = NodeInfo(address=addresses.get(message.source, ""))
-        sealed_each.append(sealed(known.own if is_own else passed_on, disk_id, (message,)))
-    return sealed_each
+        forwarded = NodeInfo(address=addresses.get(message.source, ""))
+        separate.append(encode_envelope(known.own if is_own else forwarded, disk_id, (message,)))
+    return separate
 
 
 def _may_overtake(message: Message) -> bool:
@@ -416,7 +422,7 @@ class Peers:
         entry_connections = self._entry_connections if is_ready else self._connections
         gathered: list[Message] = []
         for message in with_entries:
-            bare, data = apart(message)
+            bare, data = detach_large_data(message)
             if data:
                 self._send(entry_connections, target, tuple(gathered))
                 self._send(entry_connections, target, (bare,), data)

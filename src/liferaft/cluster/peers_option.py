@@ -1,7 +1,7 @@
-"""Reports a `--peers` that says something else than the members of a cluster that exists.
+"""Warns when `--peers` differs from the members of an existing cluster.
 
-`--peers` decides who the members are only when the cluster is founded. Later it tells addresses and
-nothing else, so a node that an operator adds or removes there neither joins nor leaves.
+`--peers` determines the members only when the cluster is founded. Later it only supplies addresses,
+so adding a node to it or removing one does not change the membership.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
 
 TRY_AGAIN_AFTER: Final = 0.5
-"""Seconds between two attempts to learn from the leader who the members are."""
+"""Seconds between two attempts to catch up with the leader."""
 
 _log = logging.getLogger("liferaft.cluster")
 
 
-class PeersCheck:
-    """Compares the `--peers` of one start with the members. `before` is that of the last start."""
+class PeersOptionCheck:
+    """Compares `--peers` with the members. `before` is `--peers` of the previous start."""
 
     def __init__(
         self,
@@ -61,8 +61,8 @@ class PeersCheck:
                 )
             else:
                 _log.warning(
-                    "node %s: --peers names %s at %s, which is no member of cluster %s, and --peers"
-                    " adds no members. Add it: liferaft member add %s %s %s",
+                    "node %s: --peers names %s at %s, which is not a member of cluster %s, and"
+                    " --peers adds no members. Add it: liferaft member add %s %s %s",
                     *(self._node_id, node, address, self._cluster, own, node, address),
                 )
         for node in self._dropped():
@@ -73,7 +73,7 @@ class PeersCheck:
             )
 
     def _missing(self) -> list[NodeId]:
-        """Return the nodes in `--peers` that are no members, and never were."""
+        """Return the nodes in `--peers` that have never been members."""
         configuration = self._driver.core.configuration
         known = {*members(configuration), *configuration.retired}
         return sorted(set(self._peers) - known)
@@ -84,7 +84,7 @@ class PeersCheck:
         return sorted(dropped & set(members(self._driver.core.configuration)))
 
     async def _catch_up(self) -> None:
-        """Wait until this node knows all that was committed before."""
+        """Wait until this node has applied all entries that are committed now."""
         while True:
             barrier = Barrier(lambda _: NoLeader("no leader answers"))
             self._driver.read(barrier, ReadKind.FOLLOW)
@@ -102,6 +102,6 @@ class PeersCheck:
                 async with self._reach(address) as source:
                     founding = (await source.identify()).founding
         except (LiferaftError, OSError) as error:
-            _log.debug("node %s: %s does not say who it is: %s", self._node_id, address, error)
+            _log.debug("node %s: %s did not report its identity: %s", self._node_id, address, error)
             return ""
         return "" if founding is None or founding.cluster == self._cluster else founding.cluster

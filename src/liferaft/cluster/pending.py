@@ -36,13 +36,13 @@ class Proposal(Protocol):
     """Waits for the outcome of a command. Exactly one of the methods is called, once."""
 
     def applied(self, outcome: bytes) -> None:
-        """Take the result of the command, which was applied."""
+        """Handle the result of the applied command."""
 
     def lost(self, leader: NodeId | None) -> None:
-        """Learn that the command may or may not be applied, by `leader` or a later one."""
+        """Handle an unknown outcome: `leader` or a later one may still apply the command."""
 
     def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
-        """Learn that the command was not appended to the log and will not be applied."""
+        """Handle a rejection: the command was not appended to the log and will not be applied."""
 
 
 class Proposals:
@@ -142,8 +142,8 @@ class Changes:
         """Reject the oldest requested change."""
         hint = f"; {effect.leader} does" if effect.leader else ""
         is_elsewhere = "does not lead" in effect.reason
-        sentence = effect.reason + (hint if is_elsewhere else "")
-        _fail(self._asked.popleft(), ChangeRefused(sentence))
+        text = effect.reason + (hint if is_elsewhere else "")
+        _fail(self._asked.popleft(), ChangeRefused(text))
 
     def configuration_changed(self, effect: ConfigurationChanged) -> None:
         """Complete the changes up to a committed configuration."""
@@ -168,8 +168,8 @@ class Changes:
         """Report the appended changes as lost, because this node no longer leads."""
         accepted, self._accepted = self._accepted, []
         for _, future in accepted:
-            sentence = "this node no longer leads; check the members before you try again"
-            _fail(future, OutcomeUnknown(sentence))
+            text = "this node no longer leads; check the members before you try again"
+            _fail(future, OutcomeUnknown(text))
 
     def lose_all(self) -> None:
         """End all requests, because this node stops."""
@@ -209,7 +209,7 @@ class Read(Protocol):
         """
 
     def rejected(self, leader: NodeId | None) -> None:
-        """Learn that this node cannot answer; `leader` may be able to, if it is known."""
+        """Handle a rejection. `leader` is the node to try next, if it is known."""
 
 
 class Barrier:

@@ -1,12 +1,12 @@
-"""The orderly stop of a node: afterwards nothing in the log is left to apply, on any node.
+"""Graceful shutdown of a node, which leaves no unapplied command in the log.
 
 Entries are never applied by changed code, so a cluster that is stopped for an upgrade of its
 classes must have applied all its commands before:
 
 - A leader that stops takes no more commands, waits until those in its log are applied, and hands
   over to another node.
-- Another node that stops tells the leader first. If the rest is no majority, the leader takes no
-  more commands: they could not be committed, and would wait in the log for the next start.
+- A follower that stops notifies the leader first. If the other nodes are not a majority, the leader
+  takes no more commands: they could not be committed, and would wait in the log for the next start.
 - A node leaves only after another one has the same state, if any other one answers. It could be the
   last one that can execute the commands in the log: the others may run changed code already.
 - Each node stores its state in a snapshot, so the next start applies no entry again.
@@ -41,18 +41,21 @@ _log: Final = logging.getLogger("liferaft.cluster")
 
 @role("peer")
 class ShutdownPeer(Protocol):
-    """The orderly stop of one node, for the other nodes."""
+    """The remote object through which a node announces its shutdown to the leader."""
 
     async def leave(self, cluster: str, node_id: NodeId, boot_id: int) -> None:
-        """Know that a node is about to stop; returns when no command needs it any more."""
+        """Announce that a node is stopping. Returns when no pending command needs that node."""
 
 
 Reach = Callable[[NodeId], AbstractAsyncContextManager[ShutdownPeer]]
-"""Connects to a node's `ShutdownPeer` for a while."""
+"""Connects to a node's `ShutdownPeer`."""
 
 
 class Shutdown:
-    """Stops one node in order, and lets others do so. `boot_id` tells a start from the next one."""
+    """Prepares the shutdown of this node, and implements `ShutdownPeer` for the others.
+
+    `boot_id` is different after each start of the node.
+    """
 
     def __init__(
         self,
@@ -73,24 +76,24 @@ class Shutdown:
         self._leaving: dict[NodeId, int] = {}
         self._is_closed = False
 
-    # Of this node.
+    # Shutdown of this node.
 
     async def run(self) -> None:
-        """Prepare to stop; gives up on each step that the rest of the cluster does not allow."""
+        """Prepare to stop. Each step that depends on other nodes has a timeout."""
         driver = self._driver
         seconds = 2 * driver.core.state.config.election_timeout
-        driver.close_for("shutdown", is_closed=True)  # it may be elected meanwhile
+        driver.refuse_commands("shutdown", is_active=True)  # it may be elected meanwhile
         if driver.core.role == "leader":
             await self._wait_applied()
             await self._hand_over(seconds)
-        # The successor must know, too: without this node it may be alone.
+        # Notify the new leader too: without this node it may have no majority.
         await self._tell_leader(seconds)
         await self._wait_applied()
         await self._wait_copied()
         await self._store_state()
 
     async def _wait_applied(self) -> None:
-        """Wait until all entries of the log are applied, as long as that can happen."""
+        """Wait until all entries of the log are applied, unless that has become impossible."""
         loop, driver, core = asyncio.get_running_loop(), self._driver, self._driver.core
         until = loop.time() + APPLY_SECONDS_MAX
         applied = loop.create_task(driver.wait_applied(core.last_index))
@@ -160,10 +163,10 @@ class Shutdown:
                 error,
             )
 
-    # Of the others.
+    # Shutdown of other nodes.
 
     async def leave(self, cluster: str, node_id: NodeId, boot_id: int) -> None:
-        """Take no more commands if too few nodes are left without `node_id`."""
+        """Refuse new commands if too few nodes are left without `node_id`."""
         driver = self._driver
         if cluster != self._cluster() or driver.core.role != "leader":
             return
@@ -172,22 +175,22 @@ class Shutdown:
         if self._is_closed:
             await driver.wait_applied(driver.core.last_index)
 
-    def heard(self, node_id: NodeId, boot_id: int) -> None:
-        """Learn that a node is there; it is back if it was started again."""
+    def note_message(self, node_id: NodeId, boot_id: int) -> None:
+        """Record a message from a node. A new `boot_id` shows that the node has restarted."""
         if self._leaving.get(node_id, boot_id) != boot_id:
             del self._leaving[node_id]
             self._check()
         elif self._is_closed:
-            self._check()  # others may be there that had not answered this leader before
+            self._check()  # this sender may complete a quorum
 
     def role_changed(self) -> None:
-        """Forget who is leaving: they told the leader of another term."""
+        """Discard the shutdown announcements when this node stops leading."""
         if self._leaving and self._driver.core.role != "leader":
             self._leaving.clear()
             self._check()
 
     def _check(self) -> None:
-        """Take commands only while a quorum answers without the nodes that are leaving."""
+        """Accept commands only while a quorum answers without the nodes that are leaving."""
         core = self._driver.core
         role = core.state.role
         self._is_closed = False
@@ -197,4 +200,4 @@ class Shutdown:
             staying |= {**dict.fromkeys(self._leaving, False), self._node_id: True}
             result = vote_result(staying, core.configuration)
             self._is_closed = result is not VoteResult.WON
-        self._driver.close_for("no majority", is_closed=self._is_closed)
+        self._driver.refuse_commands("no majority", is_active=self._is_closed)

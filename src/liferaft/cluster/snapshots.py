@@ -41,8 +41,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """When a node takes a snapshot, and how fast it fetches one.
 
     A snapshot is taken when the log after the previous snapshot reaches `entries` or `log_bytes`,
-    and has at least `ratio` times the size of the previous snapshot. The last condition prevents
-    that a large state is written again and again for a few small changes.
+    and has at least `ratio` times the size of the previous snapshot. The last condition keeps a
+    large state from being rewritten for a few small changes.
 
     - `entries`: number of log entries; a node applies them again when it starts.
     - `log_bytes`: size of the log in bytes.
@@ -71,7 +71,7 @@ def checked_policy(policy: SnapshotPolicy) -> SnapshotPolicy:
         if getattr(policy, name) < 1:
             raise ConfigurationError(f"{name} must be at least 1, not {getattr(policy, name)}")
     if not (math.isfinite(policy.ratio) and policy.ratio >= 0):
-        raise ConfigurationError(f"ratio must be a number from 0 on, not {policy.ratio}")
+        raise ConfigurationError(f"ratio must be at least 0, not {policy.ratio}")
     if not policy.fetch_bytes_per_second > 0:
         raise ConfigurationError(
             f"fetch_bytes_per_second must be above 0, not {policy.fetch_bytes_per_second}"
@@ -91,7 +91,7 @@ ANSWER_SECONDS_MAX: Final = 1.0
 others."""
 
 PIECE_SECONDS_MAX: Final = 5.0
-"""Seconds for one piece, including repeated calls. Then the source is given up."""
+"""Seconds for one piece, including repeated calls. After that the fetch fails."""
 
 
 @role("peer")

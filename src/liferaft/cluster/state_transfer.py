@@ -1,10 +1,10 @@
-"""Takes the state of another member when this node cannot apply an entry of the log.
+"""Fetches the state of another member when this node cannot apply an entry of the log.
 
 That happens when the entry was written for another version of the hosted classes, or when there was
 too little memory for its command. A member that has applied the entry has the state that follows
-from it, so this node installs a snapshot of that state and continues behind it.
+from it, so this node installs a snapshot of that state and continues after it.
 
-Where no member has applied the entry, an operator must decide how to continue: see
+If no member has applied the entry, an operator must decide how to continue: see
 `OverridableMachine`. This node acts on the decision only after a majority, itself included, has
 said that it has not applied the entry. The other nodes then take the state from this one, so all
 replicas stay equal.
@@ -23,10 +23,10 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
 
 ASK_INTERVAL: Final = 1.0
-"""Seconds between two rounds of questions to all members."""
+"""Seconds between two polls of all members."""
 
 DECIDE_AFTER: Final = 3.0
-"""Seconds of a halt in which another member may still apply the entry."""
+"""Seconds to wait for another member to apply the entry before an operator's override is used."""
 
 OFFER_SECONDS_MAX: Final = 60.0
 """How long a member may need to take a snapshot of its state."""
@@ -38,7 +38,7 @@ _log: Final = logging.getLogger("liferaft.cluster")
 
 
 class OverridableMachine(Protocol):
-    """A state machine that an operator can tell how to pass an entry that it cannot apply."""
+    """A state machine that lets an operator force or skip an entry that it cannot apply."""
 
     def override(self, halt: Halt, last_index: int, /) -> bool:
         """Prepare to apply the entry as the operator has decided; return False without a decision.
@@ -48,7 +48,7 @@ class OverridableMachine(Protocol):
 
 
 class StateTransfer:
-    """Ends the halt of one node, as soon as that is possible.
+    """Lets a halted state machine continue, with a fetched state or an operator's override.
 
     `has_leaders_code` tells whether this node runs the same code as the leader, or leads.
     """
@@ -73,12 +73,12 @@ class StateTransfer:
         self._explained: tuple[int, float] = (0, 0.0)
 
     def begin(self) -> None:
-        """Know that the node has halted."""
+        """Start the recovery from a halt, unless it is running."""
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def stop(self) -> None:
-        """End what is under way."""
+        """Cancel the recovery."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -3,8 +3,8 @@
 The package implements the paper "In Search of an Understandable Consensus Algorithm (Extended
 Version)" by Ongaro and Ousterhout, and these parts of Ongaro's dissertation: pre-vote,
 check-quorum, leadership transfer, learners, ReadIndex and leader leases. It has no clock, does no
-I/O and starts no threads. A *driver* connects it to the real world: cluster/driver.py in a node,
-the simulator, or a test.
+I/O and starts no threads. A *driver* connects it to disk, network and clock; nodes use
+`cluster.driver`.
 
 How an event becomes effects:
 

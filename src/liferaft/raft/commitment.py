@@ -42,6 +42,7 @@ def advance_commit_index(state: RaftState, leader: Leader) -> None:
         )
     if stored_index <= state.commit_index:
         return
+    # Figure 2, Leaders, rule 4: `stored_index` is N.
     state.commit_index = next_commit_index(
         commit_index=state.commit_index,
         stored_index=stored_index,

@@ -91,7 +91,7 @@ def checked(config: RaftConfig) -> RaftConfig:
     error = config.lease_clock_error
     if error is not None and not 0 <= error < 1:
         raise ConfigurationError(
-            f"lease_clock_error must be a share from 0 to below 1, or None, not {error}"
+            f"lease_clock_error must be at least 0 and less than 1, or None, not {error}"
         )
     shortest = config.heartbeat_interval * HEARTBEATS_PER_ELECTION_TIMEOUT_MIN
     if config.election_timeout < shortest:

@@ -33,13 +33,13 @@ def checked(configuration: Configuration) -> Configuration:
     outgoing = set(configuration.voters_outgoing) - set(configuration.voters)
     if others := set(configuration.learners_next) - outgoing:
         raise ConfigurationError(
-            f"{_names(others)} cannot become a learner: it is no outgoing voter"
+            f"{_names(others)} cannot become a learner: it is not an outgoing voter"
         )
     for promotion in configuration.promotions:
         if promotion.node not in configuration.learners:
-            raise ConfigurationError(f"{promotion.node} cannot be promoted: it is no learner")
+            raise ConfigurationError(f"{promotion.node} cannot be promoted: it is not a learner")
         if promotion.replaces and promotion.replaces not in configuration.voters:
-            raise ConfigurationError(f"{promotion.replaces} cannot be replaced: it is no voter")
+            raise ConfigurationError(f"{promotion.replaces} cannot be replaced: it is not a voter")
     if again := set(members(configuration)) & set(configuration.retired):
         raise ConfigurationError(
             f"{_names(again)} was removed before, so its name cannot be used again: choose another"

@@ -73,7 +73,7 @@ from liferaft.raft.messages import (
     RequestVote,
     RequestVoteReply,
     TimeoutNow,
-    is_sound,
+    is_valid,
 )
 from liferaft.raft.reads import (
     answer_confirmed,
@@ -140,7 +140,7 @@ class RaftCore:
         random: random_module.Random,
         snapshot: Snapshot | None = None,
     ) -> None:
-        self._state = _first_state(
+        self._state = _initial_state(
             node_id,
             config=config,
             configuration=configuration,
@@ -246,7 +246,7 @@ class RaftCore:
         return self._state.configurations.at(index)
 
     def statistics(self) -> CoreStatistics:
-        """Return the numbers that operators see."""
+        """Return the counters and indexes for monitoring."""
         return statistics_of(self._state)
 
     def step(self, event: Event, now: float) -> None:
@@ -298,7 +298,7 @@ class RaftCore:
         return effects
 
     def _apply(self, effects: list[Effect]) -> bool:
-        """Issue committed entries; return False if the next one is not in memory.
+        """Emit `Apply` for committed entries; return False if the next one is not in memory.
 
         All Servers, rule 1: "If commitIndex > lastApplied: increment lastApplied, apply
         log[lastApplied] to state machine."
@@ -342,12 +342,12 @@ class RaftCore:
 
     def _received(self, event: Received) -> None:
         message, node_id = event.message, self._state.node_id
-        if message.target != node_id or message.source == node_id or not is_sound(message):
-            self._state.unsound_messages += 1
-        elif self._pass_term_gate(message):
+        if message.target != node_id or message.source == node_id or not is_valid(message):
+            self._state.invalid_messages += 1
+        elif self._check_term(message):
             self._handle_message[type(message)](message)
 
-    def _pass_term_gate(self, message: Message) -> bool:
+    def _check_term(self, message: Message) -> bool:
         """Compare the terms; return whether the message has the current term and must be handled.
 
         All Servers, rule 2: "If RPC request or response contains term T > currentTerm: set
@@ -386,7 +386,7 @@ class RaftCore:
         )
         is_reached = term == message.term
         if not is_reached:
-            state.unsound_messages += 1
+            state.invalid_messages += 1
             if has_live_leader(state):
                 return False  # an invalid term must not depose a leader
         if term > state.current_term:
@@ -424,7 +424,7 @@ class RaftCore:
         # The message has the current term, so the leader of this term sent it.
         state = self._state
         if isinstance(state.role, Follower) and is_voter(state.configuration, state.node_id):
-            state.campaigns += 1
+            state.elections_started += 1
             start_election(state, self._outbox, is_transfer=True)
 
     def _install_snapshot(self, message: InstallSnapshot) -> None:
@@ -465,7 +465,7 @@ class RaftCore:
             forget_departed(state, leader)
 
     def _is_disk_stalled(self) -> bool:
-        since, state = self._outbox.written_since(), self._state
+        since, state = self._outbox.oldest_write_began(), self._state
         return since is not None and state.now - since > state.config.disk_stall_max
 
     def _advance(self, leader: Leader) -> None:
@@ -577,7 +577,7 @@ class TermLimit:
         return min(term, max(self._highest, current_term))
 
 
-def _first_state(
+def _initial_state(
     node_id: NodeId,
     *,
     config: RaftConfig,

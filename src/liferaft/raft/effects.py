@@ -215,7 +215,7 @@ class Outbox:
         while self._writes and self._writes[0][0] <= mark:
             self._writes.popleft()
 
-    def written_since(self) -> float | None:
+    def oldest_write_began(self) -> float | None:
         """Return when the oldest unfinished write began, or None if all are finished."""
         return self._writes[0][1] if self._writes else None
 

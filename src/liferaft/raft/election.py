@@ -56,7 +56,7 @@ def start_prevote(state: RaftState, outbox: Outbox) -> None:
     reject_forwarded(state, None, outbox)
     state.role = role = PreCandidate(votes={state.node_id: True})
     state.restart_election_timer()
-    state.campaigns += 1
+    state.elections_started += 1
     for request in vote_requests(state, is_prevote=True):
         outbox.send(request)
     conclude_election(state, role, outbox)  # the only voter needs no answer
@@ -160,7 +160,7 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> RequestVoteRe
     if not _can_grant(state, request):
         return _vote_reply(state, request, term=state.current_term, is_granted=False)
     if request.is_prevote:
-        # A pre-vote is no promise: it changes neither the vote, nor the term, nor the timer.
+        # A pre-vote is not binding: it changes neither the vote, nor the term, nor the timer.
         return _vote_reply(state, request, term=request.term, is_granted=True)
     state.hard_state = replace(state.hard_state, voted_for=request.source)
     state.restart_election_timer()
@@ -182,7 +182,9 @@ def _can_grant(state: RaftState, request: RequestVote) -> bool:
     else:
         can_vote = state.hard_state.voted_for == request.source
     # 2. "... and candidate's log is at least as up-to-date as receiver's log, grant vote."
-    return can_vote and state.log.is_behind(EntryId(request.last_log_term, request.last_log_index))
+    return can_vote and state.log.is_not_ahead_of(
+        EntryId(request.last_log_term, request.last_log_index)
+    )
 
 
 def has_live_leader(state: RaftState) -> bool:

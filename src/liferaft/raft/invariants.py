@@ -90,13 +90,13 @@ def _check_leader(state: RaftState, leader: Leader) -> None:
             f"uncommitted_bytes is {leader.uncommitted_bytes} for {leader.uncommitted}"
         )
     for peer, progress in leader.progress.items():
-        is_sound = (
+        is_valid = (
             progress.match_index < progress.next_index <= state.log.last_index + 1
             and progress.round_acked <= progress.round_sent <= leader.round
             and progress.inflight_bytes == sum(size for _, size in progress.inflight)
             and all(progress.match_index < last for last, _ in progress.inflight)
         )
-        if not is_sound:
+        if not is_valid:
             raise InvariantViolated(f"the progress of {peer} contradicts itself: {progress}")
 
 

@@ -128,7 +128,7 @@ class RaftLog:
         """
         return self.base_index <= index <= self.last_index and self.term_at(index) == term
 
-    def is_behind(self, last_log: EntryId) -> bool:
+    def is_not_ahead_of(self, last_log: EntryId) -> bool:
         """Return whether a log that ends with `last_log` is at least as up-to-date as this one.
 
         Section 5.4.1: "If the logs have last entries with different terms, then the log with the
@@ -299,7 +299,7 @@ def _check(summary: LogSummary) -> None:
     """Raise `InvariantViolated` if the summary contradicts itself."""
     firsts = [run.first for run in summary.runs]
     indexes = [entry.index for entry in summary.tail]
-    is_sound = (
+    is_valid = (
         summary.first >= 1
         and summary.last >= summary.first - 1
         and firsts[:1] == ([summary.first] if summary.last >= summary.first else [])
@@ -308,7 +308,7 @@ def _check(summary: LogSummary) -> None:
         and indexes == list(range(summary.last - len(indexes) + 1, summary.last + 1))
         and len(indexes) <= summary.last - summary.first + 1
     )
-    if not is_sound:
+    if not is_valid:
         raise InvariantViolated(
             f"the log on disk is inconsistent: entries {summary.first} to {summary.last},"
             f" terms start at {firsts}"

@@ -44,7 +44,7 @@ def begin_change(
     state: RaftState, leader: Leader, target: Configuration
 ) -> ChangeAccepted | ChangeRejected:
     """Begin to change the members to those of `target`, or return why that is impossible."""
-    reason = _obstacle(state, leader) or _flaw(state, target)
+    reason = _check_ready(state, leader) or _check_target(state, target)
     if reason is not None:
         return ChangeRejected(state.node_id, reason)
     _append(state, leader, first_step(state.configuration, target))
@@ -90,7 +90,7 @@ def resign_if_removed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
     become_follower(state, None, outbox)
 
 
-def _obstacle(state: RaftState, leader: Leader) -> str | None:
+def _check_ready(state: RaftState, leader: Leader) -> str | None:
     """Return why no change can begin at present."""
     if leader.transfer is not None:
         # The target could not catch up with the log while the leader appends to it.
@@ -103,7 +103,7 @@ def _obstacle(state: RaftState, leader: Leader) -> str | None:
     return None
 
 
-def _flaw(state: RaftState, target: Configuration) -> str | None:
+def _check_target(state: RaftState, target: Configuration) -> str | None:
     """Return why `target` is invalid."""
     current = state.configuration
     if target.voters_outgoing or target.learners_next:

@@ -196,21 +196,21 @@ Message = (
 )
 
 
-def is_sound(message: Message) -> bool:
+def is_valid(message: Message) -> bool:
     """Return whether a correct node could have sent this message.
 
     The core checks every message once, when it is received. All handlers rely on the result.
     """
-    if not (0 <= message.term <= NUMBER_MAX and _is_sound_name(message.source)):
+    if not (0 <= message.term <= NUMBER_MAX and _is_valid_name(message.source)):
         return False
-    return _SOUND[type(message)](message)
+    return _VALIDATORS[type(message)](message)
 
 
-def _is_sound_vote_request(message: RequestVote) -> bool:
+def _is_valid_vote_request(message: RequestVote) -> bool:
     return 0 <= message.last_log_term < message.term and _are_indexes(message.last_log_index)
 
 
-def _is_sound_append_reply(message: AppendEntriesReply) -> bool:
+def _is_valid_append_reply(message: AppendEntriesReply) -> bool:
     return _are_indexes(
         message.match_index,
         message.rejected_index,
@@ -220,23 +220,23 @@ def _is_sound_append_reply(message: AppendEntriesReply) -> bool:
     )
 
 
-def _is_sound_snapshot_offer(message: InstallSnapshot) -> bool:
-    return _is_sound_snapshot(message.snapshot, message.term) and _are_indexes(message.round)
+def _is_valid_snapshot_offer(message: InstallSnapshot) -> bool:
+    return _is_valid_snapshot(message.snapshot, message.term) and _are_indexes(message.round)
 
 
-def _is_sound_snapshot_reply(message: InstallSnapshotReply) -> bool:
+def _is_valid_snapshot_reply(message: InstallSnapshotReply) -> bool:
     return _are_indexes(message.snapshot_index, message.match_index, message.round)
 
 
-def _is_sound_read(message: ReadIndex) -> bool:
+def _is_valid_read(message: ReadIndex) -> bool:
     return _are_indexes(message.read)
 
 
-def _is_sound_read_reply(message: ReadIndexReply) -> bool:
+def _is_valid_read_reply(message: ReadIndexReply) -> bool:
     return _are_indexes(message.read, message.index)
 
 
-def _is_sound_snapshot(snapshot: Snapshot, term: int) -> bool:
+def _is_valid_snapshot(snapshot: Snapshot, term: int) -> bool:
     try:
         checked(snapshot.configuration)
     except ConfigurationError:
@@ -245,7 +245,7 @@ def _is_sound_snapshot(snapshot: Snapshot, term: int) -> bool:
     return is_place and _are_indexes(snapshot.size_bytes, snapshot.checksum)
 
 
-def _is_sound_name(name: NodeId) -> bool:
+def _is_valid_name(name: NodeId) -> bool:
     return 0 < len(name) <= NODE_ID_CHARACTERS_MAX
 
 
@@ -253,7 +253,7 @@ def _are_indexes(*numbers: int) -> bool:
     return min(numbers) >= 0 and max(numbers) <= NUMBER_MAX
 
 
-def _is_sound_append(message: AppendEntries) -> bool:
+def _is_valid_append(message: AppendEntries) -> bool:
     index, term = message.prev_log_index, message.prev_log_term
     if not _are_indexes(index, term, message.leader_commit, message.round):
         return False
@@ -275,14 +275,14 @@ def _is_configuration(data: bytes) -> bool:
     return True
 
 
-_SOUND: Final[dict[type, Callable[..., bool]]] = {
-    AppendEntries: _is_sound_append,
-    AppendEntriesReply: _is_sound_append_reply,
-    RequestVote: _is_sound_vote_request,
-    InstallSnapshot: _is_sound_snapshot_offer,
-    InstallSnapshotReply: _is_sound_snapshot_reply,
-    ReadIndex: _is_sound_read,
-    ReadIndexReply: _is_sound_read_reply,
+_VALIDATORS: Final[dict[type, Callable[..., bool]]] = {
+    AppendEntries: _is_valid_append,
+    AppendEntriesReply: _is_valid_append_reply,
+    RequestVote: _is_valid_vote_request,
+    InstallSnapshot: _is_valid_snapshot_offer,
+    InstallSnapshotReply: _is_valid_snapshot_reply,
+    ReadIndex: _is_valid_read,
+    ReadIndexReply: _is_valid_read_reply,
     RequestVoteReply: lambda _: True,
     TimeoutNow: lambda _: True,
 }

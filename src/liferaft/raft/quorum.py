@@ -65,6 +65,6 @@ def _majority_vote(votes: Mapping[NodeId, bool], voters: tuple[NodeId, ...]) -> 
     refused = sum(votes.get(voter) is False for voter in voters)
     if granted >= majority:
         return VoteResult.WON
-    if granted + len(voters) - granted - refused < majority:
+    if len(voters) - refused < majority:
         return VoteResult.LOST
     return VoteResult.PENDING

@@ -1,7 +1,7 @@
 """Linearizable reads without a log entry: ReadIndex and leader leases (dissertation, section 6.4).
 
 1. "If the leader has not yet marked an entry from its current term committed, it waits until it has
-   done so." Only then it knows all committed entries.
+   done so." Only then does it know all committed entries.
 2. "The leader saves its current commit index in a local variable readIndex."
 3. The leader sends a round of heartbeats that begins after the read arrived. When a quorum has
    answered it, no other node was leader when the read arrived.

@@ -148,8 +148,8 @@ class Leader:
     def acknowledge(self, source: NodeId, number: int) -> Progress | None:
         """Record that a node answered round `number`; return its progress.
 
-        Return None if the reply must be ignored: the sender is no member, or the round did not
-        begin.
+        Return None if the reply must be ignored: the sender is not a member, or the round has not
+        begun.
         """
         progress = self.progress.get(source)
         if progress is None or number > self.round:
@@ -190,18 +190,18 @@ class RaftState:
     commit_index: int  # "index of highest log entry known to be committed"
     last_applied: int  # "index of highest log entry applied to state machine", issued in an `Apply`
 
-    # Election. `campaigns` counts the elections and pre-votes that this node started. With leader
-    # leases, a restarted node votes for no candidate before `no_votes_until`.
+    # Election. `elections_started` counts the elections and pre-votes that this node started. With
+    # leader leases, a restarted node votes for no candidate before `no_votes_until`.
     election_deadline: float
     role: Role = field(default_factory=Follower)
-    campaigns: int = 0
+    elections_started: int = 0
     no_votes_until: float = 0.0
 
     # Whether the state machine cannot apply the entry after `last_applied`.
     is_halted: bool = False
 
     # The number of received messages that no correct node could have sent to this one.
-    unsound_messages: int = 0
+    invalid_messages: int = 0
 
     # The latest snapshot on stable storage, and the one that the driver fetches from the leader.
     snapshot: Snapshot | None = None
@@ -290,7 +290,7 @@ class FollowerStatistics(msgspec.Struct, frozen=True):
 
 
 class CoreStatistics(msgspec.Struct, frozen=True):
-    """A core at one moment. `campaigns` and `unsound_messages` count from its start."""
+    """A core at one moment. `elections_started` and `invalid_messages` count from its start."""
 
     node_id: NodeId
     role: str
@@ -302,8 +302,8 @@ class CoreStatistics(msgspec.Struct, frozen=True):
     stable_index: int
     tail_bytes: int
     uncommitted_bytes: int
-    campaigns: int
-    unsound_messages: int
+    elections_started: int
+    invalid_messages: int
     base_index: int
     snapshot_index: int
     followers: tuple[FollowerStatistics, ...]
@@ -324,8 +324,8 @@ def statistics_of(state: RaftState) -> CoreStatistics:
         stable_index=state.log.stable_index,
         tail_bytes=state.log.tail_bytes,
         uncommitted_bytes=leader.uncommitted_bytes if leader is not None else 0,
-        campaigns=state.campaigns,
-        unsound_messages=state.unsound_messages,
+        elections_started=state.elections_started,
+        invalid_messages=state.invalid_messages,
         base_index=state.log.base_index,
         snapshot_index=0 if state.snapshot is None else state.snapshot.index,
         followers=tuple(

@@ -35,7 +35,7 @@ def begin_transfer(state: RaftState, leader: Leader, target: NodeId | None, outb
         end_transfer(leader, outbox, f"cancelled: {chosen} was asked to continue as leader")
         outbox.answer(TransferEnded(chosen, None))
     elif chosen not in state.configuration.voters:
-        outbox.answer(TransferEnded(chosen, f"{chosen} is no voter of this cluster"))
+        outbox.answer(TransferEnded(chosen, f"{chosen} is not a voter of this cluster"))
     elif leader.transfer is None or leader.transfer.target != chosen:
         end_transfer(leader, outbox, f"cancelled by a transfer to {chosen}")
         leader.transfer = Transfer(chosen, state.now + state.config.election_timeout)

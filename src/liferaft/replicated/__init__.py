@@ -20,8 +20,7 @@ Modules by topic:
 
 - Commands: `command` (format in the log), `determinism` (time and random numbers in commands),
   `log_time` (the cluster's monotonic clock), `fingerprint` (which code may execute a command).
-- Snapshots: `snapshot` (format), `object_state` (the state of one object), `attribute_types`
-  (declared types), `round_trip` (check that nothing is lost by encoding).
-- Comparison of replicas: `digest`; `cluster.divergence` does the rest.
+- Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
+- Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.
 """

@@ -44,7 +44,7 @@ class Ticket:
         self.admitted_at: Final = admitted_at
 
 
-class _Held:
+class _SessionUsage:
     """The open commands of one session."""
 
     __slots__ = ("count", "size_bytes")
@@ -55,7 +55,7 @@ class _Held:
 
 
 class Admission:
-    """The open commands on one node, of all its objects and clients."""
+    """Counts and limits the open commands of a node: those accepted and not yet answered."""
 
     def __init__(self, *, wait_max: float, queue_bytes_max: int) -> None:
         """Limit the waiting time to `wait_max` seconds, many times the time of a single command.
@@ -68,8 +68,8 @@ class Admission:
         # In the order of arrival, which is nearly always the order of completion.
         self._tickets: dict[Ticket, None] = {}
         self._size_bytes = 0
-        self._held: dict[bytes, _Held] = {}
-        self._pace = _Pace(wait_max / 2)
+        self._usage: dict[bytes, _SessionUsage] = {}
+        self._throughput = _Throughput(wait_max / 2)
 
     def __len__(self) -> int:
         """Return the number of open commands."""
@@ -85,13 +85,13 @@ class Admission:
         count = len(self._tickets)
         wait, limit = 0.0, COMMANDS_SHARED
         if self._is_slow(now):
-            per_second = self._pace.per_second(now)
+            per_second = self._throughput.per_second(now)
             wait = count / per_second if per_second else self._wait_max
             limit = max(COMMANDS_MIN, min(int(per_second * self._wait_max), limit))
-        is_in_vain = deadline is not None and deadline - now <= wait
+        is_too_late = deadline is not None and deadline - now <= wait
         is_full = count >= limit or self._size_bytes + size_bytes > self._bytes_shared
-        is_turned_away = is_full and not self._is_below_share(session, size_bytes, limit)
-        if is_in_vain or is_turned_away or count >= COMMANDS_MAX:
+        is_over_limit = is_full and not self._is_below_share(session, size_bytes, limit)
+        if is_too_late or is_over_limit or count >= COMMANDS_MAX:
             return wait
         ticket = Ticket(session, size_bytes, now)
         self._tickets[ticket] = None
@@ -102,17 +102,17 @@ class Admission:
         """Remove a command that has an outcome. Applied commands count for the speed."""
         del self._tickets[ticket]
         self._count(ticket, -1)
-        self._pace.done(now, is_applied=is_applied)
+        self._throughput.done(now, is_applied=is_applied)
 
     def _count(self, ticket: Ticket, sign: int) -> None:
-        held = self._held.get(ticket.session)
-        if held is None:
-            held = self._held[ticket.session] = _Held()
-        held.count += sign
-        held.size_bytes += sign * ticket.size_bytes
+        usage = self._usage.get(ticket.session)
+        if usage is None:
+            usage = self._usage[ticket.session] = _SessionUsage()
+        usage.count += sign
+        usage.size_bytes += sign * ticket.size_bytes
         self._size_bytes += sign * ticket.size_bytes
-        if not held.count:
-            del self._held[ticket.session]
+        if not usage.count:
+            del self._usage[ticket.session]
 
     def _is_slow(self, now: float) -> bool:
         """Return whether the oldest command has waited for half of the permitted time.
@@ -126,17 +126,17 @@ class Admission:
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
         """Return whether the session has at most an equal share, with this command.
 
-        A session without open commands always has, also with a large command.
+        This is always true for a session without open commands, even if the command is large.
         """
-        held = self._held.get(session)
-        if held is None:
+        usage = self._usage.get(session)
+        if usage is None:
             return True
-        sessions = len(self._held)
-        is_small = held.size_bytes + size_bytes <= self._bytes_shared // sessions
-        return is_small and held.count < limit // sessions
+        sessions = len(self._usage)
+        is_small = usage.size_bytes + size_bytes <= self._bytes_shared // sessions
+        return is_small and usage.count < limit // sessions
 
 
-class _Pace:
+class _Throughput:
     """The number of commands that were applied per second recently.
 
     It is requested only if a command has waited for a whole window. So the node was busy all the

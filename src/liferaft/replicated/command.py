@@ -1,6 +1,6 @@
 """The format of a command in the log: a fixed header, then the bytes that the client sent.
 
-    kind      1 byte    1 open a session, 2 call a method, 3 only carry the clock
+    kind      1 byte    1 open a session, 2 call a method, 3 only advance log time
     session   16 bytes  the client session (zeros for kind 3)
     wall_now  8 bytes   float64, the leader's wall clock in seconds since 1970
     reading   8 bytes   uint64, the leader's monotonic clock in microseconds, for log time

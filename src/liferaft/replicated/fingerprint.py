@@ -5,15 +5,16 @@ another state, so each command in the log names the fingerprint of the code that
 
 The fingerprint covers the class, its bases, and the functions, classes and constants that they use,
 recursively, as far as they belong to the application: to the top-level package of the class, or to
-modules outside of the standard library and site-packages. Of a constant, the code that computes it
-counts and not its value: that may differ between nodes (`HOST = os.environ["HOSTNAME"]`) or between
-starts (`STARTED = time.time()`). Docstrings, comments and formatting do not count.
+modules outside of the standard library and site-packages. For a constant, the fingerprint covers
+the code that computes it, because its value may differ between nodes (`HOST =
+os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
+formatting do not count.
 
 In case of doubt a statement counts. A fingerprint that changes without need costs a pause during an
 upgrade; one that misses a change alters acknowledged results.
 
-Of liferaft only `liferaft.recipes` counts, and only for the classes in there. Otherwise each new
-release of liferaft would change the fingerprint of every class.
+Code of liferaft is excluded, except that a recipe's fingerprint covers `liferaft.recipes`.
+Otherwise each new release of liferaft would change the fingerprint of every class.
 """
 
 import ast
@@ -69,7 +70,7 @@ def fingerprint_of(objects: Mapping[str, object]) -> int:
 
 
 _fingerprints: Final[dict[type, str]] = {}
-"""Those computed already: a simulated cluster makes many objects of one class."""
+"""A cache, because a simulated cluster makes many objects of one class."""
 
 
 def class_fingerprint(cls: type) -> str:
@@ -82,7 +83,7 @@ def class_fingerprint(cls: type) -> str:
 
 
 class _Walk:
-    """Finds all that a class uses, and describes each class, function and constant once."""
+    """Finds the dependencies of a class, and describes each class, function and constant once."""
 
     def __init__(self, root: type) -> None:
         self._package: Final = root.__module__.partition(".")[0]
@@ -121,7 +122,7 @@ class _Walk:
             _log.debug("%s is not part of the fingerprint: %r", module_name, error)
 
     def _find(self, found: type | types.FunctionType) -> None:
-        """Put a class or a function on the list, if it is covered and new."""
+        """Queue a class or function, unless it was seen or is not application code."""
         if id(found) not in self._seen and self._is_covered(found.__module__ or ""):
             self._seen.add(id(found))
             self._waiting.append(found)
@@ -133,7 +134,7 @@ class _Walk:
             text = " ".join(_text_of(node) for node in nodes)
         else:
             text = " ".join(_text_of_code(found))
-        # Two classes may have one name, as those that a function makes have.
+        # Classes that one function creates share a name.
         self._described[name] = f"{self._described.get(name, '')}{text}"
         if isinstance(found, type):
             for base in found.__mro__[1:]:
@@ -210,7 +211,7 @@ class _Scope:
                     )
 
     def add_import(self, node: ast.ImportFrom | ast.Import) -> None:
-        """Know the names that an import inside of a function brings, if the module is loaded."""
+        """Add the names that an import inside a function binds, if the module is loaded."""
         if isinstance(node, ast.Import):
             for alias in node.names:
                 found = alias.name if alias.asname else alias.name.partition(".")[0]
@@ -248,7 +249,7 @@ class _Scope:
         ]
 
     def resolve(self, path: list[str]) -> Iterator[_Used]:
-        """Yield what a dotted name stands for: a class in it, and the value itself."""
+        """Yield the first value along a dotted name that is not a module."""
         if path[0] not in self._names:
             return  # a local variable, a builtin, or a name for type checkers only
         used = self._names[path[0]]
@@ -312,7 +313,7 @@ def _functions_of(cls: type | None) -> Iterator[types.FunctionType]:
 
 
 def _dotted(node: ast.AST) -> list[str] | None:
-    """Return ["a", "b"] for the expression a.b, None for what is not made of names."""
+    """Return ["a", "b"] for the expression a.b, None for other kinds of expressions."""
     path: list[str] = []
     while isinstance(node, ast.Attribute):
         path.append(node.attr)
@@ -427,7 +428,7 @@ def _is_without_effect(node: object) -> bool:
 
 
 def _text_of_code(found: type | types.FunctionType) -> Iterable[str]:
-    """Describe what has no source by its compiled code, which each Python version writes anew."""
+    """Describe code without source by its bytecode, which depends on the Python version."""
     functions = [found] if isinstance(found, types.FunctionType) else list(_functions_of(found))
     codes = [function.__code__ for function in functions]
     if not codes:

@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from liferaft.cluster.divergence import ComparisonPoints, OnPoint
+from liferaft.cluster.divergence import Checkpoints, OnCheckpoint
 from liferaft.cluster.driver import Halt
 from liferaft.errors import (
     CannotApply,
@@ -66,7 +66,7 @@ _QUERY_MARK: Final = "__liferaft_query__"
 LOG_INTERVAL: Final = 1.0
 """Seconds between two log lines with a traceback for the same exception of the same method."""
 
-_NO_PLACE: Final = (
+_SESSIONS_FULL: Final = (
     f"the cluster has {SESSIONS_MAX} clients that made a call within the last minute: try again "
     "after a while"
 )
@@ -105,11 +105,13 @@ class ReplicatedObject:
             if getattr(getattr(type(instance), method), _QUERY_MARK, False)
         )
         for signature in self.interface.methods.values():
-            is_more = signature.is_oneway or signature.has_streams or signature.has_references
-            if signature.is_async or is_more:
+            is_unsupported = (
+                signature.is_oneway or signature.has_streams or signature.has_references
+            )
+            if signature.is_async or is_unsupported:
                 raise InterfaceError(
                     f"{type(instance).__qualname__}.{signature.name} cannot be replicated: "
-                    "a command is a plain method that takes and gives values, and is done when it"
+                    "a command is a plain method that takes and returns values, and is done when it"
                     " returns"
                 )
         encoded_state(name, instance)
@@ -236,14 +238,14 @@ class ReplicatedMachine:
         self._skipped_entry = skipped_entry
         self._is_skip_confirmed = False
         # Whether a command was interrupted by a lack of memory, so the state is incomplete.
-        self._is_lost = False
+        self._is_state_incomplete = False
         self.objects: Final = {
             name: ReplicatedObject(name, instance) for name, instance in objects.items()
         }
         self.sessions: Final = SessionTable()
         self.applied_index = 0
         self.log_time = LogTime()
-        self._points = ComparisonPoints()
+        self._checkpoints = Checkpoints()
         # Two objects that share a mutable value would be separated by a snapshot. Writing one finds
         # such values before the node starts.
         for _ in self.snapshot():
@@ -269,12 +271,12 @@ class ReplicatedMachine:
             answer = self._call(command, call)
         elif command.kind == _OPEN_SESSION:
             is_open = self.sessions.open(command.session, self.log_time.seconds)
-            answer = b"" if is_open else encode_failure(0, Overloaded(_NO_PLACE))
+            answer = b"" if is_open else encode_failure(0, Overloaded(_SESSIONS_FULL))
         elif command.kind == _TIME:
             answer = b""
         else:
             raise InvariantViolated(f"entry {entry.index} has the unknown kind {command.kind}")
-        self._points.passed(entry.index, self.log_time.seconds, answer)
+        self._checkpoints.passed(entry.index, self.log_time.seconds, answer)
         return answer
 
     def _check_applicable(self, index: int, code: int, call: Call) -> None:
@@ -349,15 +351,15 @@ class ReplicatedMachine:
         self.sessions.replace(contents.sessions)
         self.applied_index = contents.machine.applied_index
         self.log_time = contents.machine.log_time
-        self._is_lost = False
-        self._points.begin(self.applied_index, self.log_time.seconds)
+        self._is_state_incomplete = False
+        self._checkpoints.begin(self.applied_index, self.log_time.seconds)
 
     def execute_query(self, call: Call) -> CallFrame:
         """Execute a query on the present state and return the encoded reply."""
         hosted = self.objects.get(call.object)
         if hosted is None:
             return _missing(call)
-        if self._is_lost:
+        if self._is_state_incomplete:
             return encode_failure(
                 call.number, Refused("the state of this node is incomplete at present")
             )
@@ -378,10 +380,10 @@ class ReplicatedMachine:
         states = {name: self.encoded_state(name) for name in sorted(self.objects)}
         return digest_of(states, self.sessions.state())
 
-    def watch(self, interval: float, on_point: OnPoint) -> None:
-        """Call `on_point` wherever the replicas are compared; see `ComparisonPoints`."""
-        self._points.watch(
-            interval, on_point, index=self.applied_index, log_time=self.log_time.seconds
+    def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
+        """Call `on_checkpoint` wherever the replicas are compared; see `Checkpoints`."""
+        self._checkpoints.watch(
+            interval, on_checkpoint, index=self.applied_index, log_time=self.log_time.seconds
         )
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
@@ -450,7 +452,7 @@ class ReplicatedMachine:
             with context:
                 reply = joined(hosted.execute(call))
         except MemoryError as error:
-            self._is_lost = True
+            self._is_state_incomplete = True
             raise CannotApply(
                 f"there was too little memory for entry {self.applied_index}, a call of"
                 f" {call.object}.{call.method}",
@@ -466,4 +468,4 @@ def _call_of(command: Command) -> Call:
         return _call_decoder.decode(command.frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         # Leaders accept only calls that can be decoded, so another version of liferaft wrote this.
-        raise InvariantViolated(f"a command that carries no call: {error}") from error
+        raise InvariantViolated(f"a command contains no valid call: {error}") from error

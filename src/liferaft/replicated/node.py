@@ -15,7 +15,7 @@ from liferaft.raft.types import NodeId
 from liferaft.replicated.admission import WAIT_MIN, Admission
 from liferaft.replicated.dispatcher import READ_ONLY_VIEWS, ReadOnlyDispatcher, ReplicatedDispatcher
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.proposer import Proposer, RunBeside
+from liferaft.replicated.proposer import Proposer, RunInThread
 from liferaft.rpc.protocol.dispatch import Dispatcher
 from liferaft.rpc.protocol.reads import View
 from liferaft.storage.disk import Disk
@@ -39,7 +39,7 @@ def replicated_node(
 ) -> Node:
     """Return a node that hosts `objects` by their names; it must still be started.
 
-    Each object must be in its first state, which must be the same on every node: the log has all
+    Each object must be in its initial state, which must be the same on every node: the log has all
     later changes. Tests pass another feature `level` than that of the program.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
@@ -63,7 +63,7 @@ def replicated_node(
                 queue_bytes_max=config.raft.uncommitted_bytes_max,
             ),
             pause_max=config.raft.election_timeout,
-            run_beside=disk.run_concurrently,
+            run_in_thread=disk.run_concurrently,
             command_bytes_max=network.frame_bytes_max - ENVELOPE_BYTES_MAX,
         ),
         network=network,
@@ -84,7 +84,7 @@ def _dispatchers(
     wall_clock: Callable[[], float],
     admission: Admission,
     pause_max: float,
-    run_beside: RunBeside,
+    run_in_thread: RunInThread,
     command_bytes_max: int,
 ) -> Mapping[str, Dispatcher]:
     proposer = Proposer(
@@ -93,7 +93,7 @@ def _dispatchers(
         wall_clock=wall_clock,
         random=random,
         pause_max=pause_max,
-        run_beside=run_beside,
+        run_in_thread=run_in_thread,
     )
     dispatchers: dict[str, Dispatcher] = {}
     for name, hosted in machine.objects.items():

@@ -13,15 +13,15 @@ from liferaft.replicated.command import LARGE_BYTES, NO_SESSION, SEED_BITS, Comm
 from liferaft.replicated.log_time import MICROSECONDS, LeaderClock
 from liferaft.replicated.machine import ReplicatedMachine
 
-RunBeside = Callable[[Callable[[], bytes]], Awaitable[bytes]]
-"""Does work on another thread than the event loop's: see `Disk.run_concurrently`."""
+RunInThread = Callable[[Callable[[], bytes]], Awaitable[bytes]]
+"""Runs a function on a worker thread: see `Disk.run_concurrently`."""
 
 TIME_ENTRY_INTERVAL: Final = 5 * MICROSECONDS
-"""Microseconds of idle time that an election may take from log time."""
+"""Microseconds between two time entries of an idle leader; an election loses at most this much."""
 
 
 class Proposer:
-    """Gives the commands of one node to its driver.
+    """Passes the commands of one node to its driver.
 
     `pause_max` is the election timeout in seconds; see `LeaderClock`.
     """
@@ -34,7 +34,7 @@ class Proposer:
         wall_clock: Callable[[], float],
         random: random_module.Random,
         pause_max: float,
-        run_beside: RunBeside,
+        run_in_thread: RunInThread,
     ) -> None:
         self._driver = driver
         self._machine = machine
@@ -44,7 +44,7 @@ class Proposer:
         self._clock = LeaderClock(pause_max, self._loop.time())
         self._tick_interval = pause_max / 2
         self._is_time_entry_pending = False
-        self._run_beside = run_beside
+        self._run_in_thread = run_in_thread
         self._joining: set[asyncio.Task[None]] = set()
         self._loop.call_later(self._tick_interval, self._tick)
 
@@ -56,7 +56,7 @@ class Proposer:
         session: bytes = NO_SESSION,
         frame: bytes = b"",
     ) -> None:
-        """Propose a command; `proposal` learns its outcome."""
+        """Propose a command; `proposal` receives its outcome."""
         is_large = len(frame) >= LARGE_BYTES
         command = pack(
             kind,
@@ -75,12 +75,12 @@ class Proposer:
             self._driver.propose(command, proposal)
 
     async def _propose_large(self, header: bytes, frame: bytes, proposal: Proposal) -> None:
-        """Copy the frame behind its header on another thread: heartbeats would wait for it."""
-        command = await self._run_beside(partial(b"".join, (header, frame)))
+        """Join header and frame on another thread, so that the copy does not delay heartbeats."""
+        command = await self._run_in_thread(partial(b"".join, (header, frame)))
         self._driver.propose(command, proposal)
 
     def _tick(self) -> None:
-        """Read the clock, so that it can tell a pause, and append a time entry if one is due."""
+        """Read the clock, so that it can detect a pause, and append a time entry if one is due."""
         if self._driver.is_stopped:
             return
         self._loop.call_later(self._tick_interval, self._tick)
@@ -105,7 +105,7 @@ class Proposer:
 
 
 class _TimeEntry:
-    """A time entry on its way. If it is lost, the next tick proposes another one."""
+    """A proposed time entry. If it is lost, the next tick proposes another one."""
 
     def __init__(self, done: Callable[[], None]) -> None:
         self._done = done

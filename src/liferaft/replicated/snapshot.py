@@ -16,7 +16,7 @@ The kinds of sections, with bodies in MessagePack:
     MACHINE    once, first: the index of the last applied entry, and log time
     SESSIONS   any number: some sessions with their replies, the longest idle first
     OBJECT     the name of an object, and the names of the pieces that follow
-    PIECE      one piece of the object's state, in the order of the names; see `object_state`
+    PIECE      one piece of the object's state, in the order of the names; see `state.encoding`
     END        once, last; the body is empty
 
 Writing needs memory for the largest section only, and for its decoded copy, which is compared with
@@ -210,7 +210,7 @@ def write_snapshot(
 def read_snapshot(chunks: Iterable[bytes], objects: Mapping[str, ObjectState]) -> Contents:
     """Return the state in a snapshot, for the objects that this node hosts.
 
-    An object that is not in the snapshot gets its first state. Raises `DamagedSnapshot` if the
+    An object that is not in the snapshot gets its initial state. Raises `DamagedSnapshot` if the
     snapshot is damaged or incomplete, and `ConfigurationError` if it has other objects.
     """
     reader = _Reader(objects)
@@ -301,14 +301,14 @@ class _Reader:
         return len(self._objects.get(self._head.name, ())) < len(self._head.pieces)
 
     def _complete_object(self) -> None:
-        """Give a complete object the attributes that its class got after the snapshot was taken."""
+        """Add the initial values of attributes that were added to the class after the snapshot."""
         if not self._has_missing_pieces():
             pieces = self._objects[self._head.name]
             known = {*self._head.absent, *pieces}
             pieces.update(self._first_pieces(self._head.name, known))
 
     def _first_pieces(self, name: str, known: Collection[str]) -> Pieces:
-        """Return the pieces of the object's first state, without the `known` ones."""
+        """Return the pieces of the object's initial state, without the `known` ones."""
         state = self._hosted[name]
         return {
             piece: state.decode(piece, body)

@@ -2,8 +2,8 @@
 
     lock                  locked (flock) by the process that uses the directory
     identity              the node, its disk and its cluster, as one line of JSON with a checksum
-    000000000001.log      a segment of the log (segment.py)
-    snapshots/            snapshots (snapshots.py)
+    000000000001.log      a segment of the log (wal/segment.py)
+    snapshots/            snapshots (snapshots/store.py)
     damaged-1/            files that `liferaft wal repair` has cut off (repair.py)
 
 `identity` binds the directory to one node of one cluster. A node must never use the log of another
@@ -25,12 +25,12 @@ from msgspec.structs import replace
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.storage.checksum import checksum
-from liferaft.storage.disk import Disk, sync
+from liferaft.storage.disk import Disk, read_file, sync
 
 _VERSION: Final = 3
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
-_NEW_SUFFIX: Final = ".new"
+NEW_SUFFIX: Final = ".new"  # of a file that is renamed when it is complete
 
 _SEGMENT_SUFFIX: Final = ".log"
 _SEGMENT_DIGITS: Final = 12
@@ -359,7 +359,7 @@ def write_line(disk: Disk, directory: str, name: str, line: bytes) -> None:
     """Replace a file of one line, atomically and durably; blocking. Raises `OSError`."""
     assert line.endswith(b"\n"), "a line ends with a newline"
     target = f"{directory}/{name}"
-    file = disk.open(target + _NEW_SUFFIX, create=True)
+    file = disk.open(target + NEW_SUFFIX, create=True)
     try:
         file.truncate(0)
         file.write(0, line + _checksum_line(line))
@@ -367,18 +367,13 @@ def write_line(disk: Disk, directory: str, name: str, line: bytes) -> None:
         sync(file, target)
     finally:
         file.close()
-    disk.rename(target + _NEW_SUFFIX, target)
+    disk.rename(target + NEW_SUFFIX, target)
     disk.sync_directory(directory)
 
 
 def read_line(disk: Disk, path: str) -> bytes | None:
     """Return the line of a file, or None if its checksum is wrong; blocking. Raises `OSError`."""
-    file = disk.open(path)
-    try:
-        data = file.read(0, file.size())
-    finally:
-        file.close()
-    line, _, check = data.partition(b"\n")
+    line, _, check = read_file(disk, path).partition(b"\n")
     line += b"\n"
     return line if check == _checksum_line(line) else None
 

@@ -65,7 +65,7 @@ class File(Protocol):
         """Return when everything written so far is on stable storage (fdatasync)."""
 
     def close(self) -> None:
-        """Close the file. This is no sync: a crash can still lose what was written."""
+        """Close the file. This does not sync it, so a crash can still lose its data."""
 
 
 class Disk(Protocol):
@@ -161,6 +161,18 @@ def sync_directory(disk: Disk, directory: str) -> None:
         if error.errno in NO_DESCRIPTOR:
             raise
         raise DiskFailed(f"{directory} could not be synced: {error}") from error
+
+
+def read_file(disk: Disk, path: str, length: int | None = None, *, offset: int = 0) -> bytes:
+    """Return `length` bytes of a file from `offset`, by default all; blocking. Raises `OSError`."""
+    with contextlib.closing(disk.open(path)) as file:
+        return file.read(offset, file.size() if length is None else length)
+
+
+def file_size(disk: Disk, path: str) -> int:
+    """Return the size of a file in bytes; blocking. Raises `OSError`."""
+    with contextlib.closing(disk.open(path)) as file:
+        return file.size()
 
 
 def is_full(error: OSError) -> bool:
@@ -315,7 +327,7 @@ class SystemDisk(Disk):
         self.make_directory(str(missing.parent))
         # Nodes that start at the same time create their common parent directory concurrently.
         missing.mkdir(mode=0o700, exist_ok=True)
-        # Everything in the new directory is lost if its own name is.
+        # Without this sync, a power failure could lose the directory with all its files.
         self.sync_directory(str(missing.parent))
 
     @override

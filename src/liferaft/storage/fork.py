@@ -46,7 +46,7 @@ _NICENESS = 10
 
 
 class _Outcome(msgspec.Struct, frozen=True):
-    """The message of the copy to the process. `errno` is 0 unless a system call failed."""
+    """The result that the child sends to its parent. `errno` is 0 unless a system call failed."""
 
     result: bytes = b""
     problem: str = ""
@@ -73,10 +73,10 @@ def run_forked(work: Callable[[], bytes]) -> Awaitable[bytes]:
         os.close(writer)
         raise
     if child == 0:
-        _run_in_copy(work, writer, parent)
+        _run_in_child(work, writer, parent)
     os.close(writer)
     _log.debug("fork stopped the process for %.1f ms", (time.monotonic() - began) * 1e3)
-    return _Copy(child, reader).result
+    return _Child(child, reader).result
 
 
 def exit_without_parent(chunks: Iterable[bytes], parent: int) -> Iterator[bytes]:
@@ -87,7 +87,7 @@ def exit_without_parent(chunks: Iterable[bytes], parent: int) -> Iterator[bytes]
         yield chunk
 
 
-def _run_in_copy(work: Callable[[], bytes], writer: int, parent: int) -> NoReturn:
+def _run_in_child(work: Callable[[], bytes], writer: int, parent: int) -> NoReturn:
     """Do the work, report the outcome, and exit without running any exit handler."""
     try:
         try:
@@ -98,8 +98,7 @@ def _run_in_copy(work: Callable[[], bytes], writer: int, parent: int) -> NoRetur
         except BaseException as error:  # noqa: BLE001 - the process raises it
             outcome = _Outcome(problem=f"{type(error).__name__}: {error}")
         if os.getppid() == parent:
-            # The pipe is not closed here but by the exit. So its end also says that the copy is
-            # gone.
+            # Only the exit closes the pipe, so end-of-file tells the parent that the child is gone.
             _write_all(writer, msgspec.msgpack.encode(outcome))
     finally:
         os._exit(0)
@@ -154,8 +153,8 @@ class _SharedObjects:
 _shared_objects: Final = _SharedObjects()
 
 
-class _Copy:
-    """A running copy, seen from the process. `result` is done when the copy has ended."""
+class _Child:
+    """The parent's handle for a forked child. `result` is done when the child has exited."""
 
     def __init__(self, child: int, reader: int) -> None:
         self._child = child
@@ -168,7 +167,7 @@ class _Copy:
         self.result.add_done_callback(self._clean_up)
 
     def _read(self) -> None:
-        """Read the outcome. The pipe ends when the copy does."""
+        """Read the outcome. End-of-file means that the child has exited."""
         try:
             data = os.read(self._reader, _READ_BYTES)
         except BlockingIOError:

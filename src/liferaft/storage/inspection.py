@@ -23,7 +23,7 @@ from liferaft.storage.directory import (
     segment_path,
     unreadable_directory,
 )
-from liferaft.storage.disk import Disk
+from liferaft.storage.disk import Disk, file_size, read_file
 from liferaft.storage.snapshots.store import newest_valid, snapshot_directory
 from liferaft.storage.wal.index import EMPTY
 from liferaft.storage.wal.records import (
@@ -112,7 +112,7 @@ class Owner(msgspec.Struct, frozen=True):
 class Inspection(msgspec.Struct, frozen=True):
     """The content of a data directory: its newest valid snapshot, and its log up to the damage.
 
-    `owner` is the error of a start if the identity is missing or damaged.
+    If the identity is missing or damaged, `owner` is the error that a starting node would raise.
     """
 
     directory: str
@@ -153,7 +153,7 @@ class Inspection(msgspec.Struct, frozen=True):
 
     @property
     def error(self) -> DamagedLog | None:
-        """The error of a start from this directory, None if there is no damage."""
+        """The error that a node would raise at its start, None if there is no damage."""
         damage = self.examined.error(self.directory)
         if damage is None and isinstance(self.owner, DataDirectoryError):
             return DamagedLog(str(self.owner))
@@ -183,11 +183,13 @@ def inspect(
 
     def segment_of(number: int) -> SegmentSummary:
         if number not in segments:
-            segments[number] = SegmentSummary(number, _size(disk, directory, number))
+            segments[number] = SegmentSummary(
+                number, file_size(disk, segment_path(directory, number))
+            )
         return segments[number]
 
     def take(body: Body, position: Position, length: int) -> None:
-        # This checks the lengths of the entries, which a start leaves to the first read.
+        # This checks the lengths of the entries, which recovery does not check.
         decode_entries(body)
         record = _summary(body, segment=position.segment, offset=position.offset, length=length)
         segment_of(record.segment).add(record)
@@ -277,7 +279,7 @@ def records_after_damage(disk: Disk, inspection: Inspection) -> Iterator[RecordS
     for segment in inspection.segments:
         if segment.number < end.segment:
             continue
-        data = _content(disk, inspection.directory, segment.number)
+        data = read_file(disk, segment_path(inspection.directory, segment.number))
         start = end.offset if segment.number == end.segment else 0
         while (found := find_record(data, segment=segment.number, start=start)) is not None:
             header = decode_record_header(data, found)
@@ -287,7 +289,7 @@ def records_after_damage(disk: Disk, inspection: Inspection) -> Iterator[RecordS
 
 
 def inspect_after_damage(disk: Disk, inspection: Inspection) -> AfterDamage:
-    """Return what a repair would lose at least. Raises `DiskFailed`."""
+    """Return a lower bound for the data that a repair would discard. Raises `DiskFailed`."""
     last, known = 0, inspection.hard_state
     hard_state = known
     try:
@@ -309,7 +311,7 @@ def _last_before(disk: Disk, inspection: Inspection, number: int) -> int:
     if number <= inspection.examined.position.segment:
         return 0
     try:
-        data = _content(disk, inspection.directory, number, SEGMENT_HEADER_BYTES)
+        data = read_file(disk, segment_path(inspection.directory, number), SEGMENT_HEADER_BYTES)
         header = decode_segment_header(data)
     except FormatError:
         return 0
@@ -333,19 +335,3 @@ def _summary_at(data: bytes, header: RecordHeader) -> RecordSummary:
         else:
             return _summary(body, segment=header.segment, offset=header.offset, length=length)
     return RecordSummary(header.segment, header.offset, length, None, (), is_valid=False)
-
-
-def _content(disk: Disk, directory: str, number: int, length: int | None = None) -> bytes:
-    file = disk.open(segment_path(directory, number))
-    try:
-        return file.read(0, file.size() if length is None else length)
-    finally:
-        file.close()
-
-
-def _size(disk: Disk, directory: str, number: int) -> int:
-    file = disk.open(segment_path(directory, number))
-    try:
-        return file.size()
-    finally:
-        file.close()

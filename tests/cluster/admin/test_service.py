@@ -124,8 +124,8 @@ async def test_a_node_is_added_as_a_learner_that_is_promised_a_vote() -> None:
     ("node", "address", "replaces", "reason"),
     [
         ("b", ADDRESSES["b"], "", "b is a member already"),
-        ("d", ADDRESSES["d"], "x", "x cannot be replaced: it is no voter"),
-        ("d", "nowhere", "", "d cannot be reached there"),
+        ("d", ADDRESSES["d"], "x", "x cannot be replaced: it is not a voter"),
+        ("d", "nowhere", "", "d has an invalid address"),
     ],
 )
 async def test_a_node_that_cannot_be_added_is_refused(

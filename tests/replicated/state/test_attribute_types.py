@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.replicated.state.attribute_types import declared_types, shared_by_all
+from liferaft.replicated.state.attribute_types import declared_types, mutable_class_attributes
 
 if TYPE_CHECKING:
     from decimal import Decimal
@@ -136,4 +136,4 @@ def test_shared_mutable_values_are_distinguished_from_constants() -> None:
         count: int = 0
         accounts: dict[str, int] = {}  # noqa: RUF012 - shared on purpose
 
-    assert {"accounts"} == shared_by_all(Holder)
+    assert {"accounts"} == mutable_class_attributes(Holder)

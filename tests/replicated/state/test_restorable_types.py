@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConfigurationError
-from liferaft.replicated.state.attribute_types import refuse_unfaithful
+from liferaft.replicated.state.attribute_types import check_restorable
 
 ThingT = TypeVar("ThingT")
 Name = NewType("Name", str)
@@ -52,7 +52,7 @@ def test_a_type_that_loses_information_is_refused_with_the_reason(
     hint: object, reason: str
 ) -> None:
     with pytest.raises(ConfigurationError, match=rf"^Bank\.it could not .*{reason}") as caught:
-        refuse_unfaithful("Bank.it", hint)
+        check_restorable("Bank.it", hint)
 
     assert "annotate the attribute" in str(caught.value)
 
@@ -77,4 +77,4 @@ def test_a_class_of_attrs_with_private_fields_is_refused() -> None:
     "hint", [float, dict[Name, Tree], Literal[1, 2] | float, Sequence[int], Tree | None]
 )
 def test_the_types_of_msgspec_are_accepted(hint: object) -> None:
-    refuse_unfaithful("Bank.it", hint)
+    check_restorable("Bank.it", hint)

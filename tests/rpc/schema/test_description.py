@@ -134,7 +134,7 @@ class Everything(Protocol):
         late: Late,
         tree: Tree = Tree(3),  # noqa: B008
     ) -> Iterator[Tree]: ...
-    def containers(  # noqa: PLR0917 - one of each kind
+    def containers(
         self,
         one: Literal["a", 3],
         some: set[int],

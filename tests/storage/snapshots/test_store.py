@@ -158,14 +158,14 @@ async def test_a_node_starts_if_the_log_has_the_entries_of_a_damaged_snapshot(
     disk: FaultyDisk,
 ) -> None:
     store = await open_store(disk)
-    store.check_reached(log_up_to(0).has)
+    store.check_nothing_lost(log_up_to(0).has)
     await take(store, 3)
     newer = await take(store, 5)
     disk.open(store.path(newer)).write(newer.size_bytes // 2, b"\xff\xfe\xfd")
     again = await open_store(disk)
 
-    again.check_reached(log_up_to(5).has)
-    again.check_reached(log_up_to(6, of_last=2).has)
+    again.check_nothing_lost(log_up_to(5).has)
+    again.check_nothing_lost(log_up_to(6, of_last=2).has)
 
 
 @pytest.mark.parametrize(
@@ -182,10 +182,10 @@ async def test_a_node_does_not_start_if_the_log_lacks_entries_of_a_damaged_snaps
     for _ in range(2):  # the second time, the file has been renamed already
         again = await open_store(disk)
         with pytest.raises(DamagedLog, match="covered the entries up to 5 of term 1"):
-            again.check_reached(log.has)
+            again.check_nothing_lost(log.has)
     await take(again, 8)
 
-    (await open_store(disk)).check_reached(log.has)
+    (await open_store(disk)).check_nothing_lost(log.has)
 
 
 @pytest.mark.parametrize("offset", [0, 9, 13, 30, 80, 120, -5, -1])

@@ -87,7 +87,7 @@ def compare_logs_by_length_only(patch: pytest.MonkeyPatch) -> None:
     def broken(self: RaftLog, last_log: EntryId) -> bool:
         return self.last_index <= last_log.index
 
-    patch.setattr(RaftLog, "is_behind", broken)
+    patch.setattr(RaftLog, "is_not_ahead_of", broken)
 
 
 @under("network")

@@ -203,7 +203,7 @@ class FaultInjector:
         self.network.cut(pairs)
         self.after(seconds, lambda: self.network.reconnect(pairs))
 
-    def _shape(self, kind: str, random: Random) -> Pairs:  # noqa: PLR0911 - a row for each shape
+    def _shape(self, kind: str, random: Random) -> Pairs:
         order = random.sample(self.machines, len(self.machines))
         if len(order) < 2:
             return []  # a single node has no connection to cut

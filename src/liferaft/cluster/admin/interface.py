@@ -86,8 +86,8 @@ class Member(msgspec.Struct, frozen=True):
     - "stopped applying": its log is complete, and it cannot apply an entry; `problem` says why;
     - "unreachable": it has not answered for `silence` seconds;
     - "never answered": it was added and has never taken part;
-    - "unknown": the leader was elected a moment ago, or a node was asked that does not lead. Then
-      `silence` is None and `match_index` is 0.
+    - "unknown": the leader was elected a moment ago, or the node that answers is not the leader.
+      Then `silence` is None and `match_index` is 0.
     """
 
     node_id: NodeId
@@ -125,7 +125,7 @@ class TakenSnapshot(msgspec.Struct, frozen=True):
 
 @role(ADMIN_ROLE)
 class NodeAdmin(Protocol):
-    """The requests of an operator. Only the leader changes anything; other nodes refuse.
+    """Administration of a node. Only the leader changes anything; other nodes refuse.
 
     A change raises `ChangeRefused` if another one is in progress. Removing a node is also refused
     if one more failure could then stop the cluster, and could not before; `is_forced` omits this

@@ -1,7 +1,7 @@
-"""Carries out the requests of an operator on one node: see `admin.NodeAdmin`.
+"""Implements `interface.NodeAdmin` for one node.
 
-A change of the members is checked here before the Raft core is asked for it: whether a new node can
-be reached, and whether enough voters are left that could replace one that fails.
+Before a membership change reaches the Raft core, this module checks that a new node is reachable,
+and that the cluster still tolerates a failure after a removal.
 """
 
 import asyncio
@@ -33,10 +33,10 @@ from liferaft.rpc.protocol.deadline import deadline
 from liferaft.transport.address import parse_address
 
 NEW_NODE_SECONDS: Final = 3.0
-"""How long a new node may take to answer before it is added."""
+"""Timeout for the status request to a node that is about to be added."""
 
 STATUS_SECONDS: Final = 1.0
-"""How long a member may take to tell how far it is."""
+"""Timeout for the status request to a member."""
 
 UP_TO_DATE_ENTRIES: Final = 1000
 """Entries that a member may be behind the commit index while the leader streams the log to it.
@@ -76,7 +76,7 @@ class AdministeredNode(Protocol):
 
 
 class Admin:
-    """Answers `NodeAdmin` for one node."""
+    """Implements `NodeAdmin` for one node."""
 
     def __init__(self, node: AdministeredNode, *, reach: Reach) -> None:
         self._node = node
@@ -99,7 +99,7 @@ class Admin:
         return self._node.encoded_state(name)
 
     async def take_snapshot(self) -> TakenSnapshot:
-        """Store the state as it is after all that was acknowledged by now."""
+        """Store a snapshot that includes all writes acknowledged so far."""
         driver = self._node.driver
         barrier = Barrier(_does_not_lead)
         driver.read(barrier)
@@ -135,127 +135,131 @@ class Admin:
     async def add(
         self, node_id: NodeId, address: str, *, is_learner: bool, replaces: NodeId
     ) -> None:
-        """Add a learner, with the promise of a vote or without."""
+        """Add a learner, which is promoted after catching up unless `is_learner` is set."""
         try:
             at = str(parse_address(address))
         except AddressError as error:
-            raise ChangeRefused(f"{node_id} cannot be reached there: {error}") from error
+            raise ChangeRefused(f"{node_id} has an invalid address: {error}") from error
         self._check_addition(node_id, replaces)
         await self._check_new_node(node_id, at)
         # The members may have changed while the new node was asked.
-        now = self._check_addition(node_id, replaces)
+        current = self._check_addition(node_id, replaces)
         added = () if is_learner else (Promotion(node_id, replaces),)
         await self._node.driver.change(
             replace(
-                now,
-                learners=_sorted((*now.learners, node_id)),
-                promotions=tuple(sorted((*now.promotions, *added), key=lambda each: each.node)),
-                addresses=_pairs({**dict(now.addresses), node_id: at}),
+                current,
+                learners=_sorted((*current.learners, node_id)),
+                promotions=tuple(sorted((*current.promotions, *added), key=lambda each: each.node)),
+                addresses=_pairs({**dict(current.addresses), node_id: at}),
             )
         )
 
     async def remove(self, node_id: NodeId, *, is_forced: bool) -> None:
         """Remove a member."""
-        now = self._configuration()
-        if node_id not in members(now):
-            raise ChangeRefused(f"{node_id} is no member: there are {', '.join(members(now))}")
-        target = _without(now, node_id)
+        current = self._configuration()
+        if node_id not in members(current):
+            raise ChangeRefused(
+                f"{node_id} is not a member: there are {', '.join(members(current))}"
+            )
+        target = _without(current, node_id)
         if not target.voters:
             raise ChangeRefused(f"{node_id} is the only voter, and a cluster needs one")
         if not is_forced:
-            self._check_spare(now, target)
+            self._check_spare(current, target)
         await self._node.driver.change(target)
 
     async def promote(self, node_id: NodeId) -> None:
-        """Promise a learner a vote."""
-        now = self._configuration()
-        if node_id not in now.learners:
-            raise ChangeRefused(f"{node_id} cannot be promoted: it is no learner")
-        if any(each.node == node_id for each in now.promotions):
+        """Mark a learner for promotion as soon as it has caught up."""
+        current = self._configuration()
+        if node_id not in current.learners:
+            raise ChangeRefused(f"{node_id} cannot be promoted: it is not a learner")
+        if any(each.node == node_id for each in current.promotions):
             raise ChangeRefused(f"{node_id} becomes a voter by itself, once it has caught up")
-        promotions = sorted((*now.promotions, Promotion(node_id)), key=lambda each: each.node)
-        await self._node.driver.change(replace(now, promotions=tuple(promotions)))
+        promotions = sorted((*current.promotions, Promotion(node_id)), key=lambda each: each.node)
+        await self._node.driver.change(replace(current, promotions=tuple(promotions)))
 
     async def prioritize(self, node_id: NodeId, priority: int) -> None:
-        """Say how much a voter should lead."""
-        now = self._configuration()
-        if node_id not in now.voters:
-            raise ChangeRefused(f"{node_id} cannot lead: it is no voter")
-        priorities = {**dict(now.priorities), node_id: priority}
+        """Set the leadership priority of a voter."""
+        current = self._configuration()
+        if node_id not in current.voters:
+            raise ChangeRefused(f"{node_id} cannot lead: it is not a voter")
+        priorities = {**dict(current.priorities), node_id: priority}
         kept = tuple(sorted((n, p) for n, p in priorities.items() if p))
-        await self._node.driver.change(replace(now, priorities=kept))
+        await self._node.driver.change(replace(current, priorities=kept))
 
     async def transfer(self, target: NodeId) -> None:
         """Hand over leadership, to the best voter if `target` is empty."""
         await self._node.driver.transfer(target or None)
 
     def _configuration(self) -> Configuration:
-        """Return the configuration that counts, with the addresses of all members."""
+        """Return the latest configuration, with the addresses of all members."""
         core = self._node.driver.core
         if core.role != "leader":
             raise _does_not_lead(core.leader)
-        now = core.configuration
-        if now.voters_outgoing:
+        current = core.configuration
+        if current.voters_outgoing:
             raise ChangeRefused(
-                "another change of the members is under way: try again when it is done"
+                "another change of the members is in progress: try again when it is done"
             )
-        known = {**dict(now.addresses), **self._node.addresses}
-        return replace(now, addresses=_pairs({n: known[n] for n in members(now) if n in known}))
+        known = {**dict(current.addresses), **self._node.addresses}
+        return replace(
+            current, addresses=_pairs({n: known[n] for n in members(current) if n in known})
+        )
 
     def _check_addition(self, node_id: NodeId, replaces: NodeId) -> Configuration:
         """Return the present configuration; raises `ChangeRefused` if the node cannot be added."""
-        now = self._configuration()
-        if node_id in members(now):
+        current = self._configuration()
+        if node_id in members(current):
             raise ChangeRefused(f"{node_id} is a member already")
-        if node_id in now.retired:
+        if node_id in current.retired:
             raise ChangeRefused(
                 f"{node_id} was removed before, and its name cannot be used again: start the new"
                 " node under another name, with a new --data"
             )
-        if replaces and replaces not in now.voters:
-            raise ChangeRefused(f"{replaces} cannot be replaced: it is no voter")
-        return now
+        if replaces and replaces not in current.voters:
+            raise ChangeRefused(f"{replaces} cannot be replaced: it is not a voter")
+        return current
 
     # New nodes.
 
     async def _check_new_node(self, node_id: NodeId, at: str) -> None:
-        """Ask the node at an address whether it is the one that is to be added, and can be.
+        """Check that the node at an address has this name and can join the cluster.
 
         Without this, a wrong address would use up the name: the node would be a member that no node
         reaches, and could only be removed. Raises `ChangeRefused`.
         """
         start = f"`liferaft node --join --id {node_id} --peers {node_id}={at},...`"
         try:
-            said = await self._status_of(at, NEW_NODE_SECONDS)
+            status = await self._status_of(at, NEW_NODE_SECONDS)
         except (LiferaftError, OSError) as error:
             raise ChangeRefused(
                 f"{node_id} was not added: the leader reaches no node at {at} ({error}). Start the"
                 f" node first, with {start}, or correct the address"
             ) from error
-        problem = self._problem_of(said, node_id)
+        problem = self._problem_of(status, node_id)
         if problem is not None:
             raise ChangeRefused(f"{node_id} was not added: the node at {at} {problem}")
-        announced = str(parse_address(said.address))
+        announced = str(parse_address(status.address))
         if announced != at and not await self._is_at(node_id, announced):
             raise ChangeRefused(
                 f"{node_id} was not added: it answers at {at}, but it tells the other nodes to use"
                 f" {announced}, where the leader does not reach it. Start it again with {start}"
             )
 
-    def _problem_of(self, said: NodeStatus, node_id: NodeId) -> str | None:
+    def _problem_of(self, status: NodeStatus, node_id: NodeId) -> str | None:
         """Return why the node with this status cannot be added under this name."""
-        if said.node_id != node_id:
-            return f"is {said.node_id}. Correct the name or the address"
+        if status.node_id != node_id:
+            return f"is {status.node_id}. Correct the name or the address"
         own = self._node.status()
-        if said.cluster_id != own.cluster_id:
+        if status.cluster_id != own.cluster_id:
             return (
-                f"belongs to cluster {said.cluster_id}, and this is cluster {own.cluster_id}."
+                f"belongs to cluster {status.cluster_id}, and this is cluster {own.cluster_id}."
                 " Correct the address, or start a new node with this --cluster and a new --data"
             )
-        if said.cluster and said.cluster != own.cluster:
+        if status.cluster and status.cluster != own.cluster:
             return (
-                f"is a member of another cluster ({', '.join(said.members)}), which needs its data."
-                " Start a new node with --join and a new --data"
+                f"is a member of another cluster ({', '.join(status.members)}), which needs its"
+                " data. Start a new node with --join and a new --data"
             )
         return None
 
@@ -293,7 +297,7 @@ class Admin:
         )
 
     async def _problems(self) -> dict[NodeId, str]:
-        """Return why members that answer heartbeats apply no entries; leave out those that do."""
+        """Return the reason for each up-to-date member that has stopped applying entries."""
         core, now = self._node.driver.core, asyncio.get_running_loop().time()
 
         async def ask(node: NodeId) -> tuple[NodeId, str]:
@@ -310,11 +314,11 @@ class Admin:
         answers = await asyncio.gather(*map(ask, asked))
         return {node: problem for node, problem in answers if problem}
 
-    def _check_spare(self, now: Configuration, target: Configuration) -> None:
+    def _check_spare(self, current: Configuration, target: Configuration) -> None:
         """Refuse a removal that stops the cluster, or lets one more failure stop it."""
         states = member_states(self._node.driver.core, asyncio.get_running_loop().time())
         up_to_date = _up_to_date(states)
-        before, after = _spare(now, up_to_date), _spare(target, up_to_date)
+        before, after = _spare(current, up_to_date), _spare(target, up_to_date)
         if after < 0:
             left = ", ".join(f"{node} ({states[node]})" for node in target.voters)
             raise ChangeRefused(
@@ -328,7 +332,7 @@ class Admin:
 
 
 def member_states(core: RaftCore, now: float) -> dict[NodeId, MemberState]:
-    """Return the state of each member as far as its log goes; only a leader knows the others'."""
+    """Return the replication state of each member; all are "unknown" except on the leader."""
     configuration = core.configuration
     states: dict[NodeId, MemberState] = dict.fromkeys(members(configuration), "unknown")
     if core.role != "leader":
@@ -345,7 +349,7 @@ def _follower_state(core: RaftCore, follower: FollowerStatistics, now: float) ->
     if not follower.has_answered:
         if not is_silent:
             return "unknown"
-        # The leader writes down the disk of each member with the first message from it.
+        # The leader records the disk id of a member when it receives its first message.
         was_seen = follower.node_id in dict(core.configuration.disks)
         return "unreachable" if was_seen else "never answered"
     if is_silent:
@@ -364,19 +368,19 @@ def _does_not_lead(leader: NodeId | None) -> ChangeRefused:
     return ChangeRefused(f"this node does not lead{where}")
 
 
-def _without(now: Configuration, node_id: NodeId) -> Configuration:
+def _without(current: Configuration, node_id: NodeId) -> Configuration:
     return replace(
-        now,
-        voters=tuple(each for each in now.voters if each != node_id),
-        learners=tuple(each for each in now.learners if each != node_id),
+        current,
+        voters=tuple(each for each in current.voters if each != node_id),
+        learners=tuple(each for each in current.learners if each != node_id),
         promotions=tuple(
             Promotion(each.node) if each.replaces == node_id else each
-            for each in now.promotions
+            for each in current.promotions
             if each.node != node_id
         ),
-        priorities=tuple(pair for pair in now.priorities if pair[0] != node_id),
-        addresses=tuple(pair for pair in now.addresses if pair[0] != node_id),
-        disks=tuple(pair for pair in now.disks if pair[0] != node_id),
+        priorities=tuple(pair for pair in current.priorities if pair[0] != node_id),
+        addresses=tuple(pair for pair in current.addresses if pair[0] != node_id),
+        disks=tuple(pair for pair in current.disks if pair[0] != node_id),
     )
 
 

@@ -34,7 +34,7 @@ def declared_types(cls: type) -> dict[str, object]:
     return _only_attributes(hints)
 
 
-def shared_by_all(cls: type) -> set[str]:
+def mutable_class_attributes(cls: type) -> set[str]:
     """Return the attributes whose mutable value is in the class, so all objects share it."""
     hints = _evaluated(cls, cls.__qualname__, None)
     return {
@@ -126,15 +126,15 @@ def _mangled(cls: type, attribute: str) -> str:
     return f"_{owner}{attribute}" if is_private and owner else attribute
 
 
-WHAT_TO_DO: Final = (
+RESTORE_ADVICE: Final = (
     "annotate the attribute with types that msgspec knows, or give the class snapshot() and "
     "restore(state)"
 )
 
-_UNFAITHFUL: Final = (types.RawType, types.ExtType, types.MemoryViewType)
+_NOT_RESTORABLE: Final = (types.RawType, types.ExtType, types.MemoryViewType)
 
 
-def refuse_unfaithful(where: str, hint: Any) -> None:
+def check_restorable(where: str, hint: Any) -> None:
     """Raise `ConfigurationError` if values of the type cannot be restored from a snapshot.
 
     `where` names the attribute in the message.
@@ -147,7 +147,7 @@ def refuse_unfaithful(where: str, hint: Any) -> None:
     if fault is not None:
         raise ConfigurationError(
             f"{where} could not be restored from a snapshot, because its type is "
-            f"{_type_text(hint)}: {fault}; {WHAT_TO_DO}"
+            f"{_type_text(hint)}: {fault}; {RESTORE_ADVICE}"
         )
 
 
@@ -177,7 +177,7 @@ def _fault_of(node: types.Type) -> str | None:
         return "Any does not define the type of a restored value"
     if isinstance(node, types.CustomType):
         return f"msgspec does not know {node.cls.__qualname__}"
-    if isinstance(node, _UNFAITHFUL):
+    if isinstance(node, _NOT_RESTORABLE):
         return "use bytes instead"
     if isinstance(node, types.DataclassType):
         for field in getattr(node.cls, "__attrs_attrs__", ()):

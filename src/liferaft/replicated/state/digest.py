@@ -4,7 +4,7 @@ The state of an object is the result of its `snapshot()`, or its attributes if i
 method. The order of a dictionary is part of the state, because methods can depend on it. The order
 of a set is not, and differs between processes, so sets are sorted here.
 
-These bytes are never decoded. `object_state` encodes the state for snapshots.
+These bytes are never decoded. The module `encoding` encodes the state for snapshots.
 """
 
 import dataclasses
@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from liferaft.cluster.divergence import DIGEST_BYTES
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import Session
 
@@ -26,9 +27,6 @@ CUSTOM_STATE_METHODS: Final = frozenset({"snapshot", "restore"})
 """A class with both methods defines its state itself. Clients cannot call them."""
 
 _SCALARS: Final = (str, bytes, int, float, type(None))
-
-DIGEST_BYTES: Final = 16
-"""128 bits: two different states do not get the same digest by chance."""
 
 
 def encoded_state(name: str, instance: object) -> bytes:

@@ -2,7 +2,7 @@
 
 The state consists of pieces. For a plain object these are its attributes, each with its declared
 type (`PlainState`). A class with `snapshot()` and `restore(state)` has one piece, with the type of
-the parameter of `restore` (`CustomState`). Both are tested on the first state of the object. So a
+the parameter of `restore` (`CustomState`). Both are tested on the initial state of the object. So a
 state that could not be restored is refused before the node starts.
 
 Invariant: a restored object has the same pieces in the same order as the original.
@@ -17,10 +17,10 @@ import msgspec
 
 from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.replicated.state.attribute_types import (
-    WHAT_TO_DO,
+    RESTORE_ADVICE,
+    check_restorable,
     declared_types,
-    refuse_unfaithful,
-    shared_by_all,
+    mutable_class_attributes,
 )
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
@@ -58,7 +58,7 @@ class PlainState:
     def __init__(self, instance: object) -> None:
         self._instance: Final = instance
         self.class_name: Final = type(instance).__qualname__
-        _refuse_what_vars_does_not_show(instance)
+        _check_no_hidden_state(instance)
         self._hints: Final = declared_types(type(instance))
         self._decoders: Final[dict[str, _Decoder]] = {}
         for name, value in vars(instance).items():
@@ -90,9 +90,9 @@ class PlainState:
             if decoder is None:
                 raise ConfigurationError(
                     f"{where} was added after the object was made, and has no declared type: "
-                    f"{WHAT_TO_DO}"
+                    f"{RESTORE_ADVICE}"
                 )
-            yield _proven(value, decoder, where, round_trip)
+            yield _encode_checked(value, decoder, where, round_trip)
 
     def decode(self, name: str, body: bytes) -> object:
         """Return a decoded piece; raises `ConfigurationError` if the class has no such piece."""
@@ -116,7 +116,7 @@ class PlainState:
         if name not in self._hints:
             raise ConfigurationError(
                 f"{self.class_name}.{name} could not be restored from a snapshot, because it is a "
-                f"{type(value).__qualname__} without annotation: {WHAT_TO_DO}"
+                f"{type(value).__qualname__} without annotation: {RESTORE_ADVICE}"
             )
         self._decoders[name] = self._decoder(name)
 
@@ -142,7 +142,7 @@ class CustomState:
         return (CUSTOM_STATE,)
 
     def absent(self) -> tuple[str, ...]:
-        """Return nothing: the piece always exists."""
+        """Return no names: the piece always exists."""
         return ()
 
     def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
@@ -156,7 +156,7 @@ class CustomState:
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
         # Parts of this state may share values: `restore` connects them again.
-        yield _proven(state, self._decoder, self._where, RoundTrip(may_share=True))
+        yield _encode_checked(state, self._decoder, self._where, RoundTrip(may_share=True))
 
     def decode(self, name: str, body: bytes) -> object:
         """Return the decoded piece; raises `ConfigurationError` if the snapshot has another."""
@@ -188,7 +188,7 @@ class CustomState:
         if encoded_state(self.class_name, self._instance) != before:
             raise ConfigurationError(
                 f"{self.class_name}.restore() does not restore the result of {CUSTOM_STATE}: "
-                "afterwards the first state is different"
+                "afterwards the initial state is different"
             )
 
 
@@ -198,7 +198,7 @@ ObjectState: TypeAlias = PlainState | CustomState
 def state_of(instance: object) -> ObjectState:
     """Return the encoder and decoder for an object's state.
 
-    Raises `ConfigurationError` if the first state of the object could not be restored.
+    Raises `ConfigurationError` if the initial state of the object could not be restored.
     """
     return CustomState(instance) if has_custom_state(instance) else PlainState(instance)
 
@@ -208,7 +208,7 @@ def _first_of(state: ObjectState) -> dict[str, bytes]:
 
 
 def _decoder_for(where: str, hint: Any) -> _Decoder:
-    refuse_unfaithful(where, hint)
+    check_restorable(where, hint)
     return msgspec.msgpack.Decoder(tuple[hint, dict[int, int]])
 
 
@@ -229,7 +229,7 @@ def _no_reference(_writer: TypeWriter, _target: object) -> str:
     raise UnsupportedType("a state has no references")
 
 
-def _proven(value: object, decoder: _Decoder, where: str, round_trip: RoundTrip) -> bytes:
+def _encode_checked(value: object, decoder: _Decoder, where: str, round_trip: RoundTrip) -> bytes:
     """Return the encoded value, after checking that decoding gives an equal value."""
     try:
         body = _encode((value, {}))
@@ -240,7 +240,7 @@ def _proven(value: object, decoder: _Decoder, where: str, round_trip: RoundTrip)
         raise
     except (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise ConfigurationError(
-            f"{where} could not be restored from a snapshot: {error}; {WHAT_TO_DO}"
+            f"{where} could not be restored from a snapshot: {error}; {RESTORE_ADVICE}"
         ) from error
 
 
@@ -268,7 +268,7 @@ def _restored_type(cls: type) -> object:
         ) from error
 
 
-def _refuse_what_vars_does_not_show(instance: object) -> None:
+def _check_no_hidden_state(instance: object) -> None:
     """Raise `ConfigurationError` if part of the object's state is outside of `vars`."""
     cls = type(instance)
     hidden = ""
@@ -277,7 +277,7 @@ def _refuse_what_vars_does_not_show(instance: object) -> None:
     elif any(map(_slots_of, cls.__mro__)) or not hasattr(instance, "__dict__"):
         hidden = "in __slots__: take them out"
     else:
-        for name in shared_by_all(cls) - vars(instance).keys():
+        for name in mutable_class_attributes(cls) - vars(instance).keys():
             hidden = f"in {name}, which all of its objects share: make it in __init__"
     if hidden:
         raise ConfigurationError(

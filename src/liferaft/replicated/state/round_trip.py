@@ -96,8 +96,10 @@ class RoundTrip:
             self._floats += 1
             return
         if found is not type(after):
-            came_back = type(after).__qualname__
-            raise _unlike(place, f"has the type {found.__qualname__}, and would become {came_back}")
+            decoded_type = type(after).__qualname__
+            raise _mismatch(
+                place, f"has the type {found.__qualname__}, and would become {decoded_type}"
+            )
         if found in _PLAIN:
             self._floats += found is float
             return
@@ -109,7 +111,7 @@ class RoundTrip:
     def note(self, value: object, place: Place) -> None:
         """Raise `ConfigurationError` if another part of the state has the same mutable value."""
         if id(value) in self._seen and not self._may_share:
-            raise _unlike(
+            raise _mismatch(
                 place,
                 f"is a {type(value).__qualname__} that is also in another part of the state, and "
                 "would become a separate copy",
@@ -121,7 +123,7 @@ class RoundTrip:
     ) -> None:
         """Compare two dicts."""
         self._check_elements(tuple(before), tuple(after), place, _KEY)
-        if not self._are_alike(before.values(), after.values()):
+        if not self._are_equal(before.values(), after.values()):
             for (key, one), other in zip(before.items(), after.values(), strict=True):
                 self._check(one, other, (place, _ITEM, key))
 
@@ -132,13 +134,13 @@ class RoundTrip:
         self._check_elements(before, after, place, _ITEM)
 
     def _check_elements(
-        self, before: Collection[object], after: Collection[object], place: Place, words: str
+        self, before: Collection[object], after: Collection[object], place: Place, template: str
     ) -> None:
         _check_length(before, after, place)
-        if self._are_alike(before, after):
+        if self._are_equal(before, after):
             return
         for index, (one, other) in enumerate(zip(before, after, strict=True)):
-            self._check(one, other, (place, words, one if words is _KEY else index))
+            self._check(one, other, (place, template, one if template is _KEY else index))
 
     def check_sets(
         self,
@@ -154,10 +156,10 @@ class RoundTrip:
         for each in before:
             other = by_value.get(each, _MISSING)
             if other is _MISSING:
-                raise _unlike(place, f"would lose {each!r}")
+                raise _mismatch(place, f"would lose {each!r}")
             self._check(each, other, (place, _MEMBER, each))
         if len(self._ints) > ints:
-            raise _unlike(place, "has an int where a float is declared, and a set cannot keep it")
+            raise _mismatch(place, "has an int where a float is declared, and a set cannot keep it")
 
     def check_fields(self, before: object, after: object, place: Place) -> None:
         """Compare two records."""
@@ -172,9 +174,9 @@ class RoundTrip:
     def check_texts(self, before: object, after: object, place: Place) -> None:
         """Compare values by their `repr`, for example dates with time zones, and enum members."""
         if repr(before) != repr(after):
-            raise _unlike(place, f"is {before!r}, and would become {after!r}")
+            raise _mismatch(place, f"is {before!r}, and would become {after!r}")
 
-    def _are_alike(self, before: Collection[object], after: Collection[object]) -> bool:
+    def _are_equal(self, before: Collection[object], after: Collection[object]) -> bool:
         """Return whether all values are equal, as far as a fast check can tell."""
         return self._are_plain(before, after) or self._are_plain_records(before, after)
 
@@ -243,36 +245,36 @@ class _Restorer:
     def _restore_fields(self, value: object) -> None:
         for name in _names_in(self._kinds.of(type(value)), value):
             part = self.restored(getattr(value, name))
-            # Frozen records are frozen for their users only; this one was just decoded.
+            # Changing a frozen record is safe here, because it was just decoded.
             if isinstance(value, msgspec.Struct):
                 msgspec.structs.force_setattr(value, name, part)
             else:
                 object.__setattr__(value, name, part)
 
 
-def _unlike(place: Place, what: str) -> ConfigurationError:
+def _mismatch(place: Place, what: str) -> ConfigurationError:
     return ConfigurationError(
-        f"the state could not be restored from a snapshot: {_in_words(place)} {what}"
+        f"the state could not be restored from a snapshot: {_describe(place)} {what}"
     )
 
 
-def _in_words(place: Place) -> str:
+def _describe(place: Place) -> str:
     if isinstance(place, str):
         return place
-    parent, words, part = place
-    return words.format(_in_words(parent), part)
+    parent, template, part = place
+    return template.format(_describe(parent), part)
 
 
 def _check_length(before: Collection[object], after: Collection[object], place: Place) -> None:
     if len(before) != len(after):
-        raise _unlike(place, f"has {len(before)} elements, and would have {len(after)}")
+        raise _mismatch(place, f"has {len(before)} elements, and would have {len(after)}")
 
 
 def _names_in(kind: _Kind, *values: object) -> tuple[str, ...]:
     """Return the names of the declared fields and of additional attributes."""
-    beside = {name for value in values for name in getattr(value, "__dict__", ())}
-    beside.difference_update(kind.fields)
-    return (*kind.fields, *sorted(beside)) if beside else kind.fields
+    extra = {name for value in values for name in getattr(value, "__dict__", ())}
+    extra.difference_update(kind.fields)
+    return (*kind.fields, *sorted(extra)) if extra else kind.fields
 
 
 def _field_names(found: type) -> Iterator[str]:

@@ -272,7 +272,7 @@ class _TypeDescriber:
         methods = [_describe_method(self, method) for method in interface.methods.values()]
         return InterfaceDescription(name, _doc(interface.cls), methods)
 
-    def known(self, info: types.Type) -> Type:  # noqa: C901, PLR0911 - one each
+    def known(self, info: types.Type) -> Type:
         """Return the description of a type that msgspec has reflected."""
         match info:
             case types.Metadata():

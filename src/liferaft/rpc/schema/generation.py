@@ -118,7 +118,7 @@ class Classes:
         for key in self._described:
             self._named(key)
 
-    def type_of(self, described: Type) -> Any:  # noqa: C901, PLR0911 - one each
+    def type_of(self, described: Type) -> Any:
         """Return the annotation for a described type."""
         match described:
             case Plain(name="ndarray"):
@@ -591,7 +591,7 @@ class _Writer:
         is_late = any(is_reference or is_quoted for _, is_reference in _names_in(described))
         return f'"{text}"' if is_late else text
 
-    def _unquoted(self, described: Type) -> str:  # noqa: C901, PLR0911, PLR0912 - one each
+    def _unquoted(self, described: Type) -> str:
         match described:
             case Plain(name="Raw"):
                 self._modules["msgspec"] = None

@@ -117,7 +117,7 @@ def _function_target(hint: Any) -> ReferenceTarget:
     return _function_target_of(tuple(parameters), key)
 
 
-def walk_of(hint: Any) -> Walk | None:  # noqa: PLR0911 - one return for each kind of annotation
+def walk_of(hint: Any) -> Walk | None:
     """Return a function that replaces the references in values of `hint`; None if it has none.
 
     Raises `TypeError` for an annotation with references where they are not supported.

@@ -1,7 +1,7 @@
 """Restoring a backup: the data directory of a node in a new cluster.
 
-A backup is the file of a snapshot (snapshot_file.py). The new cluster must have another name than
-the old one, so that nodes of the two clusters never take each other for members.
+A backup is the file of a snapshot (see `file`). The new cluster must have another name than
+the old one, so that nodes of the two clusters never mistake each other for members.
 """
 
 import secrets
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration
 from liferaft.storage.directory import (
+    NEW_SUFFIX,
     Identity,
     has_identity,
     lock_directory,
@@ -26,8 +27,6 @@ from liferaft.storage.snapshots.file import (
     write_snapshot,
 )
 from liferaft.storage.snapshots.store import snapshot_directory, snapshot_name
-
-_NEW_SUFFIX = ".new"
 
 
 def restore_backup(
@@ -67,7 +66,7 @@ def restore_backup(
 def _check_empty(disk: Disk, directory: str) -> None:
     place = snapshot_directory(directory)
     has_snapshots = disk.exists(place) and any(
-        not name.endswith(_NEW_SUFFIX) for name in disk.names(place)
+        not name.endswith(NEW_SUFFIX) for name in disk.names(place)
     )
     if has_identity(disk, directory) or has_snapshots or segment_numbers(disk.names(directory)):
         raise DataDirectoryError(
@@ -81,7 +80,7 @@ def _restore(
     """Write the snapshot, then the identity: a node cannot start while the snapshot is missing."""
     disk.make_directory(snapshot_directory(directory))
     path = f"{snapshot_directory(directory)}/{snapshot_name(head)}"
-    write_snapshot(disk, path + _NEW_SUFFIX, head, read_state(disk, backup))
-    disk.rename(path + _NEW_SUFFIX, path)
+    write_snapshot(disk, path + NEW_SUFFIX, head, read_state(disk, backup))
+    disk.rename(path + NEW_SUFFIX, path)
     sync_directory(disk, snapshot_directory(directory))
     write_identity(disk, directory, identity, disk_id=secrets.token_hex(16), origin=origin)

@@ -33,8 +33,17 @@ from liferaft.errors import (
     StorageError,
 )
 from liferaft.raft.types import Configuration, EntryId, Snapshot
-from liferaft.storage.directory import rejoin_advice
-from liferaft.storage.disk import Disk, File, is_full, size_text, sync, sync_directory
+from liferaft.storage.directory import NEW_SUFFIX, rejoin_advice
+from liferaft.storage.disk import (
+    Disk,
+    File,
+    file_size,
+    is_full,
+    read_file,
+    size_text,
+    sync,
+    sync_directory,
+)
 from liferaft.storage.snapshots.file import (
     SYNC_BYTES,
     SnapshotContent,
@@ -56,7 +65,6 @@ replace each one that it has begun to fetch.
 
 _DIRECTORY = "snapshots"
 _SUFFIX = ".snapshot"
-_NEW_SUFFIX = ".new"
 _FETCHED_SUFFIX = ".fetched"
 _DAMAGED_SUFFIX = ".damaged"
 _DIGITS = 20
@@ -78,8 +86,8 @@ async def open_snapshots(disk: Disk, directory: str, cluster_id: str) -> "Snapsh
     """Return the snapshots in a data directory, after verifying each of them.
 
     A damaged one is logged and renamed, because an older one and the log may have everything that
-    it covered; see `SnapshotStore.check_reached`. Raises `DataDirectoryError` if one belongs to
-    another cluster or has an unknown format version, and `DiskFailed`.
+    it covered; see `SnapshotStore.check_nothing_lost`. Raises `DataDirectoryError` if one belongs
+    to another cluster or has an unknown format version, and `DiskFailed`.
     """
     store = SnapshotStore(disk, directory, cluster_id)
     try:
@@ -114,7 +122,7 @@ class SnapshotStore:
             return  # it is created with the first snapshot
         for name in self._disk.names(self._directory):
             path = f"{self._directory}/{name}"
-            if name.endswith(_NEW_SUFFIX):
+            if name.endswith(NEW_SUFFIX):
                 self._disk.remove(path)
             elif name.endswith(_DAMAGED_SUFFIX):
                 self._note_damaged(name)
@@ -138,13 +146,12 @@ class SnapshotStore:
         if covered.index > self._damaged.index:
             self._damaged = covered
 
-    def check_reached(self, log_has: Callable[[int, int], bool]) -> None:
+    def check_nothing_lost(self, log_has: Callable[[int, int], bool]) -> None:
         """Check that the other snapshots and the log have all entries of a damaged snapshot.
 
-        The node may have acknowledged all of them when it stored that snapshot. After it was
-        fetched, the log that continues it is begun later, on a full disk much later.
-        `log_has(index, term)` tells whether the log has an entry. Raises `DamagedLog` if entries
-        are missing.
+        The node may have acknowledged all of them when it stored that snapshot. The log is reset
+        only after a fetched snapshot is stored, so it may not have them. `log_has(index, term)`
+        tells whether the log has an entry. Raises `DamagedLog` if entries are missing.
         """
         lost = self._damaged
         if lost.index > self.base.index and not log_has(lost.index, lost.term):
@@ -205,7 +212,7 @@ class SnapshotStore:
             content = msgspec.msgpack.decode(await written, type=SnapshotContent)
         except Exception as error:
             # On a full disk, the log needs the space of the incomplete file.
-            await self._disk.run_concurrently(partial(_remove, self._disk, path + _NEW_SUFFIX))
+            await self._disk.run_concurrently(partial(_remove, self._disk, path + NEW_SUFFIX))
             if isinstance(error, OSError) and is_full(error):
                 # The size is known only when all of it is written, so the last one is an estimate.
                 last = self.newest
@@ -214,7 +221,7 @@ class SnapshotStore:
                 )
                 raise _no_space(path, needed, await self._free_bytes()) from error
             raise
-        await self._keep(path + _NEW_SUFFIX, content.snapshot)
+        await self._keep(path + NEW_SUFFIX, content.snapshot)
         return content.snapshot
 
     # Sending.
@@ -233,7 +240,9 @@ class SnapshotStore:
         self._read_at[path] = asyncio.get_running_loop().time()
         if offset == 0 and not await self._is_valid(found):
             return None
-        return await self._disk.run_concurrently(partial(_read, self._disk, path, offset, length))
+        return await self._disk.run_concurrently(
+            partial(read_file, self._disk, path, length, offset=offset)
+        )
 
     async def _is_valid(self, snapshot: Snapshot) -> bool:
         """Verify a snapshot again; rename it if it is damaged."""
@@ -309,7 +318,7 @@ class SnapshotStore:
         There can be newer snapshots of which the core does not know, because the task that stored
         them was cancelled at the end.
         """
-        await self._disk.run(partial(self._name, path, snapshot))
+        await self._disk.run(partial(self._publish, path, snapshot))
         others = [each for each in self._kept if self.path(each) != self.path(snapshot)]
         kept = sorted([*others, snapshot], key=lambda each: (each.index, each.term))
         old = [each for each in kept[:-KEPT] if each is not snapshot and not self._is_read(each)]
@@ -323,7 +332,7 @@ class SnapshotStore:
         now = asyncio.get_running_loop().time()
         return read_at is not None and now - read_at < KEPT_AFTER_READ
 
-    def _name(self, path: str, snapshot: Snapshot) -> None:
+    def _publish(self, path: str, snapshot: Snapshot) -> None:
         """Rename a file durably, and remove what was fetched of older snapshots."""
         file = self._disk.open(path)
         try:
@@ -340,15 +349,7 @@ class SnapshotStore:
 
 def _write(disk: Disk, path: str, head: SnapshotHead, state: Iterable[bytes]) -> bytes:
     disk.make_directory(path.rpartition("/")[0])
-    return msgspec.msgpack.encode(write_snapshot(disk, path + _NEW_SUFFIX, head, state))
-
-
-def _read(disk: Disk, path: str, offset: int, length: int) -> bytes:
-    file = disk.open(path)
-    try:
-        return file.read(offset, length)
-    finally:
-        file.close()
+    return msgspec.msgpack.encode(write_snapshot(disk, path + NEW_SUFFIX, head, state))
 
 
 def _remove(disk: Disk, path: str) -> None:
@@ -357,13 +358,7 @@ def _remove(disk: Disk, path: str) -> None:
 
 
 def _size(disk: Disk, path: str) -> int:
-    if not disk.exists(path):
-        return 0
-    file = disk.open(path)
-    try:
-        return file.size()
-    finally:
-        file.close()
+    return file_size(disk, path) if disk.exists(path) else 0
 
 
 def _write_at(disk: Disk, path: str, offset: int, data: bytes) -> None:
@@ -418,7 +413,7 @@ def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
 
     For the recovery of a cluster that lost its majority. The caller holds the lock of the
     directory. Damaged snapshots are removed: the new cluster never had the entries that they
-    covered, but `check_reached` would refuse its first start. Raises `DamagedSnapshot` and
+    covered, but `check_nothing_lost` would refuse its first start. Raises `DamagedSnapshot` and
     `OSError`.
     """
     place = snapshot_directory(directory)
@@ -430,6 +425,6 @@ def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
             content = verify_snapshot(disk, path)
             if content.head.cluster_id != cluster_id:
                 head = msgspec.structs.replace(content.head, cluster_id=cluster_id)
-                write_snapshot(disk, path + _NEW_SUFFIX, head, read_state(disk, path))
-                disk.rename(path + _NEW_SUFFIX, path)
+                write_snapshot(disk, path + NEW_SUFFIX, head, read_state(disk, path))
+                disk.rename(path + NEW_SUFFIX, path)
                 sync_directory(disk, place)

@@ -15,7 +15,7 @@ from liferaft.raft.types import Entry, EntryId, TermRun
 from liferaft.storage.wal.records import SegmentHeader
 
 EMPTY = EntryId(0, 0)
-"""The end of an empty log, and of what is covered if there is no snapshot."""
+"""The last entry of an empty log; also the log's base if there is no snapshot."""
 
 
 class Terms:

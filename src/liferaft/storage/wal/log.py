@@ -156,7 +156,7 @@ class WriteAheadLog:
         self._covered = 0
         self._failure: StorageError | None = None
         self._blocked: DiskFull | None = None
-        # The writer, what wakes it, and the readers that wait for it.
+        # The writer, the future that wakes it, and the readers that wait for it.
         self._writer: asyncio.Task[None] | None = None
         self._wake: asyncio.Future[bool] | None = None
         self._readers: list[asyncio.Future[None]] = []
@@ -458,7 +458,7 @@ def _time_out(wake: asyncio.Future[bool]) -> None:
 
 
 def _ignore(_: object) -> None:
-    """Do nothing: the callbacks before `start`."""
+    """Do nothing; the default for the callbacks."""
 
 
 def first_that_fit(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:

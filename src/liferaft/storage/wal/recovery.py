@@ -41,7 +41,7 @@ from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
 from liferaft.raft.types import CONFIGURATION, Entry, EntryId, HardState, TermRun
 from liferaft.storage.checksum import checksum
 from liferaft.storage.directory import segment_numbers, segment_path
-from liferaft.storage.disk import Disk, sync, sync_directory
+from liferaft.storage.disk import Disk, read_file, sync, sync_directory
 from liferaft.storage.wal.index import Place, Places, Segments, Terms
 from liferaft.storage.wal.records import (
     RECORD_HEADER_BYTES,
@@ -449,11 +449,7 @@ class _Reader:
         return _last_that_fit(entries, tail_bytes)
 
     def _read_file(self, number: int, length: int | None = None) -> bytes:
-        file = self._disk.open(segment_path(self._directory, number))
-        try:
-            return file.read(0, file.size() if length is None else length)
-        finally:
-            file.close()
+        return read_file(self._disk, segment_path(self._directory, number), length)
 
 
 def _configurations_of(body: Body) -> list[Entry]:

@@ -12,7 +12,7 @@ import msgspec
 from liferaft.errors import DamagedLog
 from liferaft.raft.types import Entry
 from liferaft.storage.checksum import checksum
-from liferaft.storage.directory import rejoin_advice, segment_path
+from liferaft.storage.directory import NEW_SUFFIX, rejoin_advice, segment_path
 from liferaft.storage.disk import Disk, File, sync, sync_directory
 from liferaft.storage.wal.index import Place
 from liferaft.storage.wal.records import (
@@ -26,8 +26,6 @@ from liferaft.storage.wal.records import (
     encode_record,
     encode_segment_header,
 )
-
-_NEW_SUFFIX = ".new"
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -48,14 +46,14 @@ def create_segment(disk: Disk, directory: str, header: SegmentHeader, size: int)
     record, and the size of the file does not change with each record.
     """
     path = segment_path(directory, header.number)
-    file = disk.open(path + _NEW_SUFFIX, create=True)
+    file = disk.open(path + NEW_SUFFIX, create=True)
     try:
         file.truncate(0)
         file.allocate(size)
         file.write(0, encode_segment_header(header))
         # In this order, the name never stands for a file without a header.
         sync(file, path)
-        disk.rename(path + _NEW_SUFFIX, path)
+        disk.rename(path + NEW_SUFFIX, path)
         sync_directory(disk, directory)
     except BaseException:
         file.close()
