@@ -16,7 +16,7 @@ THREE = Configuration(voters=("n1", "n2", "n3"))
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("reported", "expected"),
     [
         ({"n1": "a"}, Verdict.UNDECIDED),
         ({"n1": "a", "n2": "a"}, Verdict.EQUAL),

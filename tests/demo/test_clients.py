@@ -1,7 +1,7 @@
 """The record of all clients' calls."""
 
 from liferaft.demo.clients import Added, AddStarted, CallCounts, Completed, Failed, Listed, Record
-from liferaft.ops.verification import ClientResults
+from liferaft.demo.verification import ClientResults
 
 
 def test_an_item_without_an_acknowledgement_is_unknown() -> None:

@@ -1,6 +1,6 @@
 """Checks the histories of the clients against each other and against the state of the nodes.
 
-In addition to the checks of `liferaft.ops.verification` for the to-do list:
+In addition to the checks of `liferaft.demo.verification` for the to-do list:
 
 - an item that was added after another was acknowledged comes after it in the list;
 - the reads and writes of keys are linearizable, as in `liferaft check --model kv`.
@@ -15,7 +15,7 @@ import msgspec
 from liferaft.check.history import Operation
 from liferaft.check.linearizability import Outcome, check
 from liferaft.check.models import KeyValue
-from liferaft.ops.verification import PROBLEMS_MAX, ClientResults, NodeView, find_problems
+from liferaft.demo.verification import PROBLEMS_MAX, ClientResults, NodeView, find_problems
 from liferaft.raft.types import NodeId
 from tools.chaos.history import Call
 

@@ -19,9 +19,9 @@ from typing import Final
 import msgspec
 
 from liferaft import api
+from liferaft.demo.verification import ClientResults, NodeView, find_problems, inspect
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
-from liferaft.ops.verification import ClientResults, NodeView, find_problems, inspect
 from liferaft.raft.types import NodeId
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
 from tools.chaos.single_node import AsyncTodo

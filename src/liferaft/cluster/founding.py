@@ -267,8 +267,8 @@ class ClusterDiscovery:
         origin = self._directory.origin
         if report.origin != origin:
             return (
-                f"begins with {_describe_origin(report.origin)}, and this node with {_describe_origin(origin)}: restore"
-                " the same backup on all nodes, or on none"
+                f"begins with {_describe_origin(report.origin)}, and this node with"
+                f" {_describe_origin(origin)}: restore the same backup on all nodes, or on none"
             )
         return None
 

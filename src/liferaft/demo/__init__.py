@@ -3,7 +3,8 @@
 Each node is a `liferaft node` process, and each client is a process with a stub from
 `liferaft.connect`, as in a real application.
 
-    scenario   Demo: starts the clients, injects the faults, compares the nodes at the end
-    clients    the client processes, and a record of their calls
-    display    the output on the terminal
+- `scenario`: `Demo` starts the clients, injects the faults, and compares the nodes at the end
+- `clients`: the client processes, and a record of their calls
+- `verification`: compares the state of all nodes with the replies that clients received
+- `display`: the output on the terminal
 """

@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 
 import liferaft
+from liferaft.demo.verification import ClientResults
 from liferaft.errors import LiferaftError, Refused, Unreachable
 from liferaft.ops.child import ChildProcess
-from liferaft.ops.verification import ClientResults
 from liferaft.recipes.todo import Todo
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork

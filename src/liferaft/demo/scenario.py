@@ -15,9 +15,9 @@ import msgspec
 from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.demo.clients import Clients
 from liferaft.demo.display import Display, State
+from liferaft.demo.verification import NodeView, find_problems, inspect, longest_gap
 from liferaft.errors import ConfigurationError
 from liferaft.ops.processes import LocalCluster
-from liferaft.ops.verification import NodeView, find_problems, inspect, longest_gap
 from liferaft.raft.types import NodeId
 from liferaft.transport.leaky import Leak
 

@@ -5,6 +5,5 @@
   pauses or isolates them. `child` makes sure that no process outlives its parent.
 - `network_control` changes the network faults of a running node from another process.
 - `proxy` forwards connections with delays, losses and interruptions; `liferaft leaky` uses it.
-- `verification` compares the state of all nodes with the replies that clients received.
 - `certificates` makes TLS certificates for development.
 """

@@ -5,7 +5,7 @@ from pathlib import Path
 from liferaft.check.linearizability import Outcome, check
 from liferaft.check.models import KeyValue
 from liferaft.check.reading import read_history
-from liferaft.ops.verification import NodeView
+from liferaft.demo.verification import NodeView
 from liferaft.recipes.todo import Item
 from tools.chaos.checks import CheckResult, check_round, client_results_of, tally, write_times
 from tools.chaos.history import Call, write_history

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.ops.verification import (
+from liferaft.demo.verification import (
     PROBLEMS_MAX,
     ClientResults,
     NodeView,
