@@ -32,9 +32,3 @@ def output_of(process: subprocess.Popen[str]) -> IO[str]:
     """Return what `process` writes to its standard output."""
     assert process.stdout is not None
     return process.stdout
-
-
-def children_of(pid: int) -> list[int]:
-    """Return the ids of a process's children."""
-    tasks = Path(f"/proc/{pid}/task").iterdir()
-    return [int(child) for task in tasks for child in (task / "children").read_text().split()]

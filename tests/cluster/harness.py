@@ -1,4 +1,8 @@
-"""A cluster in virtual time whose state machine is a list of applied commands."""
+"""The harness for `liferaft.cluster`: real nodes in virtual time, with a list as state machine.
+
+Unlike `SimulatedCluster`, it has no `replicated` layer and no clients. A test can give each node
+wrong settings or a wrong disk, and a node that fails does not fail the test.
+"""
 
 import asyncio
 import random as random_module

@@ -32,7 +32,7 @@ from tests.cluster.harness import AwaitedProposal, NodeCluster
 
 INTERVAL = 2.0
 FOUND_WITHIN = 3 * INTERVAL
-"""The next point may be skipped, and the digests must be exchanged."""
+"""The next checkpoint may be skipped, and the digests must be exchanged."""
 
 THREE = Configuration(voters=("n1", "n2", "n3"))
 
@@ -261,11 +261,11 @@ class Machine:
     def __init__(self) -> None:
         self.state = b"right"
         self.error: ConfigurationError | None = None
-        self.point: Callable[[int, int | None], None] | None = None
+        self.checkpoint: Callable[[int, int | None], None] | None = None
 
     def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None]) -> None:
         assert INTERVAL == interval
-        self.point = on_checkpoint
+        self.checkpoint = on_checkpoint
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         if self.error is not None:
@@ -273,8 +273,8 @@ class Machine:
         yield "Book.lines", self.state
 
     def reach(self, index: int) -> None:
-        assert self.point is not None
-        self.point(index, None)
+        assert self.checkpoint is not None
+        self.checkpoint(index, None)
 
 
 class Others:
@@ -361,7 +361,7 @@ def test_a_stopped_node_gets_the_digest_after_its_return() -> None:
     run_simulated(story)
 
 
-def test_a_fork_is_prepared_shortly_before_each_point() -> None:
+def test_a_fork_is_prepared_shortly_before_each_checkpoint() -> None:
     """The fork is then short, so the node is blocked for a moment only."""
 
     async def story() -> None:
@@ -372,9 +372,9 @@ def test_a_fork_is_prepared_shortly_before_each_point() -> None:
         assert [begin + READY_AFTER * INTERVAL] == seat.disk.ready_at
         for index in range(1, 4):
             seat.machine.reach(index)
-            point = loop.time()
+            checkpoint = loop.time()
             await asyncio.sleep(INTERVAL)
-            assert [point + READY_AFTER * INTERVAL] == seat.disk.ready_at[index:]
+            assert [checkpoint + READY_AFTER * INTERVAL] == seat.disk.ready_at[index:]
         seat.machine.reach(4)
         await asyncio.sleep((READY_AFTER - 0.1) * INTERVAL)
         seat.machine.reach(5)
@@ -441,7 +441,7 @@ def test_digests_of_nodes_that_are_not_members_are_ignored() -> None:
     run_simulated(story)
 
 
-def test_points_in_quick_succession_are_skipped() -> None:
+def test_checkpoints_in_quick_succession_are_skipped() -> None:
     async def story() -> None:
         seat = Seat(Others("n2", "n3"))
         for index in range(1, 50):

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.running import children_of, output_of, running
+from liferaft.ops.processes import children_of
+from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes
 

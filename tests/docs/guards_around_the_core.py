@@ -71,8 +71,8 @@ DISK = (
     ),
     Guard(
         28,
-        "cluster.founding:ClusterDiscovery._take_founded",
-        'elif said.members[own] not in ("", directory.disk_id):',
+        "cluster.founding:ClusterDiscovery._join_if_member",
+        'elif report.members[own] not in ("", directory.disk_id):',
         "elif False:",
         "tests/cluster/test_founding.py::test_a_node_whose_name_belongs_to_another_disk_ends",
     ),
@@ -107,8 +107,8 @@ DISK = (
     Guard(
         36,
         "storage.directory:write_line",
-        "    disk.rename(target + _NEW_SUFFIX, target)\n    disk.sync_directory(directory)\n",
-        "    disk.rename(target + _NEW_SUFFIX, target)\n",
+        "    disk.rename(target + NEW_SUFFIX, target)\n    disk.sync_directory(directory)\n",
+        "    disk.rename(target + NEW_SUFFIX, target)\n",
         "tests/storage/test_directory.py::test_the_founding_survives_a_power_failure",
     ),
     Guard(
@@ -231,7 +231,7 @@ CLIENTS = (
     ),
     Guard(
         46,
-        "cluster.divergence:Comparison._is_judged",
+        "cluster.divergence:Comparison._conclude",
         "if found.verdict in (Verdict.DIFFERS, Verdict.SPLIT):",
         "if found.verdict is Verdict.SPLIT:",
         "tests/cluster/test_divergence.py::test_a_replica_with_another_state_stops_and_the_others_continue",
@@ -246,9 +246,9 @@ CLIENTS = (
     Guard(
         46,
         "cluster.divergence:Checkpoints.begin",
-        "        self._begin(index, log_time)\n        self._is_whole = index == 0\n",
+        "        self._begin(index, log_time)\n        self._has_all_results = index == 0\n",
         "        self._begin(index, log_time)\n",
-        "tests/cluster/test_divergence_schedule.py::test_a_replica_that_starts_with_a_snapshot_finds_the_same_points",
+        "tests/cluster/test_divergence_checkpoints.py::test_a_replica_that_starts_with_a_snapshot_finds_the_same_checkpoints",
     ),
     Guard(
         47,

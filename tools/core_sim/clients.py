@@ -310,8 +310,8 @@ class Client:
             return
         if version == OLD_COPY:
             raise InvariantViolated(
-                f"exactly once: client {self.number} is told that its write {number} was answered "
-                "long ago, and it was not"
+                f"exactly once: client {self.number} still waits for write {number}, but the "
+                "session table treats it as acknowledged"
             )
         del self._writes[number]
         write = (self.number, number)

@@ -25,7 +25,7 @@ LONG_DELAYS: Final = (0.02, 0.1, 0.5, 2.0)
 """Long delays in seconds, from a full queue to a route that changes repeatedly."""
 
 
-class Weather(msgspec.Struct, frozen=True):
+class MessageFaults(msgspec.Struct, frozen=True):
     """How the network treats messages: probabilities from 0 to 1, a delay in seconds."""
 
     loss: float = 0.0
@@ -36,16 +36,16 @@ class Weather(msgspec.Struct, frozen=True):
 
     def describe(self) -> list[str]:
         """Return a readable description of the effects on messages."""
-        told = {
+        descriptions = {
             f"{self.loss:.0%} lost": self.loss,
             f"{self.duplicate:.0%} repeated": self.duplicate,
             f"{self.long_delay:.0%} late": self.long_delay,
             f"late by up to {self.spread:.3f} s": self.spread,
         }
-        return [words for words, is_made in told.items() if is_made]
+        return [text for text, value in descriptions.items() if value]
 
 
-FAIR: Final = Weather()
+NO_FAULTS: Final = MessageFaults()
 
 
 class CoreNetwork:
@@ -62,9 +62,9 @@ class CoreNetwork:
         self._receive: list[Callable[[list[Received]], None]] = []
         self._cuts: defaultdict[tuple[int, int], int] = defaultdict(int)
         self._slow: defaultdict[tuple[int, int], float] = defaultdict(float)
-        self._weathers: list[Weather] = []
-        self._weather = FAIR
-        self._is_fair = True
+        self._active: list[MessageFaults] = []
+        self._faults = NO_FAULTS
+        self._is_reliable = True
 
     def add_receiver(self, receive: Callable[[list[Received]], None]) -> None:
         """Set the function that receives the frames of the next host."""
@@ -90,32 +90,32 @@ class CoreNetwork:
             self._slow[pair] = max(self._slow[pair] + seconds, 0.0)
         self._combine_faults()
 
-    def begin(self, weather: Weather) -> None:
+    def begin(self, faults: MessageFaults) -> None:
         """Add message faults."""
-        self._weathers.append(weather)
+        self._active.append(faults)
         self._combine_faults()
 
-    def end(self, weather: Weather) -> None:
+    def end(self, faults: MessageFaults) -> None:
         """Remove the message faults that `begin` added."""
-        self._weathers.remove(weather)
+        self._active.remove(faults)
         self._combine_faults()
 
     def heal(self) -> None:
         """Undo everything."""
         self._cuts.clear()
         self._slow.clear()
-        self._weathers.clear()
+        self._active.clear()
         self._combine_faults()
 
     def _combine_faults(self) -> None:
-        weathers = self._weathers or [FAIR]
-        self._weather = Weather(
-            loss=max(weather.loss for weather in weathers),
-            duplicate=max(weather.duplicate for weather in weathers),
-            long_delay=max(weather.long_delay for weather in weathers),
-            spread=max(weather.spread for weather in weathers),
+        active = self._active or [NO_FAULTS]
+        self._faults = MessageFaults(
+            loss=max(faults.loss for faults in active),
+            duplicate=max(faults.duplicate for faults in active),
+            long_delay=max(faults.long_delay for faults in active),
+            spread=max(faults.spread for faults in active),
         )
-        self._is_fair = self._weather == FAIR and not (
+        self._is_reliable = self._faults == NO_FAULTS and not (
             any(self._cuts.values()) or any(self._slow.values())
         )
 
@@ -124,7 +124,7 @@ class CoreNetwork:
     def send(self, source: int, target: int, messages: Sequence[Message]) -> None:
         """Send the messages of one turn to one peer; faults may drop some."""
         frame = [Received(message) for message in messages]
-        if not self._is_fair:
+        if not self._is_reliable:
             self._send_with_faults(source, target, frame)
             return
         draw = self._draw
@@ -137,53 +137,53 @@ class CoreNetwork:
 
         Clients can reach every node: a leader that is isolated from its peers still has clients.
         """
-        weather, scheduler = self._weather, self._scheduler
-        if weather is FAIR or not self._is_lost(weather):
-            scheduler.at(scheduler.now + self._delay(weather), target, function, argument)
-        if weather.duplicate and self._draw() < weather.duplicate:
+        faults, scheduler = self._faults, self._scheduler
+        if faults is NO_FAULTS or not self._is_lost(faults):
+            scheduler.at(scheduler.now + self._delay(faults), target, function, argument)
+        if faults.duplicate and self._draw() < faults.duplicate:
             self._marks["a client's frame came twice"] += 1
-            scheduler.at(scheduler.now + self._delay(weather), target, function, argument)
+            scheduler.at(scheduler.now + self._delay(faults), target, function, argument)
 
     def carry(
         self, source: int, target: int, function: Callable[[Any], None], argument: object
     ) -> None:
         """Deliver other data between hosts, such as snapshot chunks: call `function(argument)`."""
-        pair, weather, scheduler = (source, target), self._weather, self._scheduler
-        if self._cuts.get(pair) or self._is_lost(weather):
+        pair, faults, scheduler = (source, target), self._faults, self._scheduler
+        if self._cuts.get(pair) or self._is_lost(faults):
             return
-        at = scheduler.now + self._delay(weather) + self._slow.get(pair, 0.0)
+        at = scheduler.now + self._delay(faults) + self._slow.get(pair, 0.0)
         scheduler.at(at, target, function, argument)
-        if weather.duplicate and self._draw() < weather.duplicate:
-            scheduler.at(at + self._delay(weather), target, function, argument)
+        if faults.duplicate and self._draw() < faults.duplicate:
+            scheduler.at(at + self._delay(faults), target, function, argument)
 
     def _send_with_faults(self, source: int, target: int, frame: list[Received]) -> None:
         pair = (source, target)
-        weather, marks, scheduler = self._weather, self._marks, self._scheduler
+        faults, marks, scheduler = self._faults, self._marks, self._scheduler
         if self._cuts.get(pair):
             marks["message cut off"] += len(frame)
             return
         slow = self._slow.get(pair, 0.0)
         receive = self._receive[target]
         for received in frame:
-            if self._is_lost(weather):
+            if self._is_lost(faults):
                 marks["message lost"] += 1
             else:
-                at = scheduler.now + self._delay(weather) + slow
+                at = scheduler.now + self._delay(faults) + slow
                 scheduler.at(at, target, receive, [received])
-            if weather.duplicate and self._draw() < weather.duplicate:
+            if faults.duplicate and self._draw() < faults.duplicate:
                 marks["message repeated"] += 1
-                at = scheduler.now + self._delay(weather) + slow
+                at = scheduler.now + self._delay(faults) + slow
                 scheduler.at(at, target, receive, [received])
 
-    def _is_lost(self, weather: Weather) -> bool:
-        return weather.loss > 0 and self._draw() < weather.loss
+    def _is_lost(self, faults: MessageFaults) -> bool:
+        return faults.loss > 0 and self._draw() < faults.loss
 
-    def _delay(self, weather: Weather) -> float:
+    def _delay(self, faults: MessageFaults) -> float:
         draw = self._draw
         delay = DELAY if draw() >= self._jitter else DELAY + JITTER_MAX * draw()
-        if weather.spread:
-            delay += weather.spread * draw()
-        if weather.long_delay and draw() < weather.long_delay:
+        if faults.spread:
+            delay += faults.spread * draw()
+        if faults.long_delay and draw() < faults.long_delay:
             self._marks["message long delayed"] += 1
             delay += self._random.choice(LONG_DELAYS) * draw()
         return delay

@@ -17,7 +17,8 @@ Modules by topic:
 
 - Lifecycle: `config` (settings), `node` (start, stop, received messages), `founding` (which
   cluster a new node belongs to), `shutdown` (orderly stop), `event_log` (log lines about elections,
-  snapshots and slow disks), `recovery` (after the loss of the majority).
+  snapshots and slow disks), `recovery` (after the loss of the majority), `tasks` (cancelling
+  background tasks).
 - Raft: `driver` (event loop, timer, disk), `executor` (one turn of the core), `pending` (commands,
   reads and membership changes that wait for their outcome).
 - Other nodes: `peers` (connections), `envelope` (message format), `addresses` (which address is

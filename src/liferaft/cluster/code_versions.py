@@ -12,6 +12,7 @@ from collections import Counter
 from typing import Final
 
 from liferaft.cluster.driver import Driver
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, OutcomeUnknown
 from liferaft.raft.types import NodeId
 
@@ -105,6 +106,4 @@ class CodeVersions:
 
     async def stop(self) -> None:
         """Cancel the attempts to transfer leadership."""
-        if self._handing_over is not None:
-            self._handing_over.cancel()
-            await asyncio.gather(self._handing_over, return_exceptions=True)
+        await cancel_and_wait(self._handing_over)

@@ -29,6 +29,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError, ReplicaDiverged
 from liferaft.raft.configuration import members
 from liferaft.raft.quorum import VoteResult, vote_result
@@ -309,12 +310,7 @@ class Comparison:
         self._next_at = float("inf")
         if self._prepare_timer is not None:
             self._prepare_timer.cancel()
-        tasks: list[asyncio.Future[bytes] | asyncio.Task[None]] = [*self._tasks]
-        if self._taking is not None:
-            tasks.append(self._taking)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks, self._taking)
 
     # Digests of other nodes.
 

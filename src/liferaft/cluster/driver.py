@@ -25,6 +25,7 @@ from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.executor import CommandMachine, Deliver, Executor
 from liferaft.cluster.pending import Changes, Proposal, Read, ReadKind
 from liferaft.cluster.snapshots import Position, SnapshotMachine, Snapshots
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import CannotApply, ChangeRefused, LiferaftError, StorageError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import (
@@ -290,9 +291,7 @@ class Driver:
         if self._timer is not None:
             self._timer.cancel()
         await self._snapshots.stop()
-        for task in self._disk_reads:
-            task.cancel()
-        await asyncio.gather(*self._disk_reads, return_exceptions=True)
+        await cancel_and_wait(*self._disk_reads)
         self._wake_leader_waiters()
         self._wake_applied_waiters()
         self._proposals.take()

@@ -27,6 +27,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import DataDirectoryError, DiskFailed, LiferaftError, Removed
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, NodeId
@@ -181,10 +182,7 @@ class ClusterDiscovery:
 
     async def stop(self) -> None:
         """Stop polling."""
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks.values())
 
     def _start_polling(self, node_id: NodeId, address: str) -> None:
         self._changed[address] = asyncio.Event()

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from liferaft.cluster.addresses import Addresses, StoredPeers
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.envelope import NOTHING, NodeInfo
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, OutcomeUnknown
 from liferaft.raft.configuration import members
 from liferaft.raft.messages import AppendEntriesReply, Message, RequestVoteReply
@@ -169,6 +170,4 @@ class MemberTable:
 
     async def stop(self) -> None:
         """Cancel all work."""
-        if self._writing is not None:
-            self._writing.cancel()
-            await asyncio.gather(self._writing, return_exceptions=True)
+        await cancel_and_wait(self._writing)

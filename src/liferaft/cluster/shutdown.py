@@ -22,6 +22,7 @@ from typing import Final, Protocol
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.snapshots import Reach as ReachSnapshots
 from liferaft.cluster.snapshots import has_applied
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, OutcomeUnknown
 from liferaft.raft.configuration import members
 from liferaft.raft.quorum import VoteResult, vote_result
@@ -103,8 +104,7 @@ class Shutdown:
                     break
                 await asyncio.wait([applied], timeout=core.state.config.election_timeout)
         finally:
-            applied.cancel()
-            await asyncio.gather(applied, return_exceptions=True)
+            await cancel_and_wait(applied)
 
     async def _wait_copied(self) -> None:
         """Wait until the state of another member includes all that this node has applied."""
@@ -129,9 +129,7 @@ class Shutdown:
                 is_lacking |= answer is False
             return not is_lacking
         finally:
-            for each in asked:
-                each.cancel()
-            await asyncio.gather(*asked, return_exceptions=True)
+            await cancel_and_wait(*asked)
 
     async def _hand_over(self, seconds: float) -> None:
         with contextlib.suppress(ChangeRefused, OutcomeUnknown, TimeoutError):

@@ -21,6 +21,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import (
     ChangeRefused,
     ConfigurationError,
@@ -277,10 +278,7 @@ class Snapshots:
 
     async def stop(self) -> None:
         """Cancel all work."""
-        tasks = [task for task in (self._taking, self._fetching) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(self._taking, self._fetching)
 
     # Taking a snapshot.
 

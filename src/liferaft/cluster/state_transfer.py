@@ -17,6 +17,7 @@ from typing import Final, Protocol
 
 from liferaft.cluster.driver import Driver, Halt
 from liferaft.cluster.snapshots import Reach, has_applied
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
@@ -79,9 +80,7 @@ class StateTransfer:
 
     async def stop(self) -> None:
         """Cancel the recovery."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()

@@ -10,7 +10,7 @@ from liferaft.raft.effects import Accepted, Apply, Persist, RoleChanged
 from liferaft.raft.events import Stored
 from liferaft.raft.types import NodeId
 from liferaft.sim.triggers import Moment
-from tools.core_sim.network import CoreNetwork, Weather
+from tools.core_sim.network import CoreNetwork, MessageFaults
 from tools.core_sim.node import Machine
 from tools.core_sim.scheduler import NO_HOST, Scheduler
 
@@ -153,15 +153,15 @@ class FaultInjector:
 
     def disturb_messages(self, step: Step, random: Random) -> None:
         """Lose, duplicate, delay or reorder messages on all connections."""
-        weather = {
-            "loss": Weather(loss=random.uniform(0.02, 0.4)),
-            "duplicates": Weather(duplicate=random.uniform(0.05, 0.4)),
-            "long delays": Weather(long_delay=random.uniform(0.01, 0.2)),
-            "reordering": Weather(spread=random.uniform(0.005, 0.1)),
+        faults = {
+            "loss": MessageFaults(loss=random.uniform(0.02, 0.4)),
+            "duplicates": MessageFaults(duplicate=random.uniform(0.05, 0.4)),
+            "long delays": MessageFaults(long_delay=random.uniform(0.01, 0.2)),
+            "reordering": MessageFaults(spread=random.uniform(0.005, 0.1)),
         }[step.kind]
-        self.note(step, f"{weather}", *weather.describe())
-        self.network.begin(weather)
-        self.after(step.seconds, lambda: self.network.end(weather))
+        self.note(step, f"{faults}", *faults.describe())
+        self.network.begin(faults)
+        self.after(step.seconds, lambda: self.network.end(faults))
 
     def cut(self, step: Step, random: Random) -> None:
         """Cut the connections that this kind of partition separates."""

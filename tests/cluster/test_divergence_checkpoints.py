@@ -1,4 +1,4 @@
-"""All replicas compare their digests at the same entries (points), also after a restore."""
+"""All replicas compare their digests at the same entries (checkpoints), also after a restore."""
 
 from dataclasses import dataclass
 
@@ -20,9 +20,9 @@ class Book:
         return len(self._lines)
 
 
-def _watched(points: Checkpoints, *, index: int = 0, log_time: float = 0.0) -> Told:
+def _watched(checkpoints: Checkpoints, *, index: int = 0, log_time: float = 0.0) -> Told:
     reported: Told = []
-    points.watch(
+    checkpoints.watch(
         60.0, lambda at, answers: reported.append((at, answers)), index=index, log_time=log_time
     )
     return reported
@@ -32,29 +32,29 @@ def _indexes(reported: Told) -> list[int]:
     return [index for index, _ in reported]
 
 
-def test_the_first_command_of_each_interval_is_a_point() -> None:
-    points = Checkpoints()
-    reported = _watched(points)
+def test_the_first_command_of_each_interval_is_a_checkpoint() -> None:
+    checkpoints = Checkpoints()
+    reported = _watched(checkpoints)
 
     for index, log_time in enumerate((0.0, 1.0, 59.9, 60.0, 119.0, 500.0, 501.0), 1):
-        points.passed(index, log_time, b"")
+        checkpoints.passed(index, log_time, b"")
 
     assert [4, 6] == _indexes(reported)
 
 
-def test_without_log_time_points_depend_on_the_number_of_entries() -> None:
-    points = Checkpoints()
-    reported = _watched(points)
+def test_without_log_time_checkpoints_depend_on_the_number_of_entries() -> None:
+    checkpoints = Checkpoints()
+    reported = _watched(checkpoints)
 
     for index in (1, ENTRIES - 1, ENTRIES, ENTRIES + 1, 3 * ENTRIES + 5):
-        points.passed(index, 5.0, b"")
+        checkpoints.passed(index, 5.0, b"")
 
     assert [ENTRIES, 3 * ENTRIES + 5] == _indexes(reported)
 
 
 @pytest.mark.parametrize("begins_at", range(1, 300, 17))
-def test_a_replica_that_starts_with_a_snapshot_finds_the_same_points(begins_at: int) -> None:
-    """Up to the next point it has not computed all results, so their checksum is None."""
+def test_a_replica_that_starts_with_a_snapshot_finds_the_same_checkpoints(begins_at: int) -> None:
+    """Up to the next checkpoint it has not computed all results, so their checksum is None."""
     commands = [(index, 1000.0 + index * 1.7) for index in range(1, 400)]
     first, second = Checkpoints(), Checkpoints()
     all_told = _watched(first)
@@ -70,7 +70,7 @@ def test_a_replica_that_starts_with_a_snapshot_finds_the_same_points(begins_at: 
     assert [(later[0][0], None), *later[1:]] == reported
 
 
-def test_the_checksum_of_replies_covers_the_commands_between_two_points() -> None:
+def test_the_checksum_of_replies_covers_the_commands_between_two_checkpoints() -> None:
     first, second = Checkpoints(), Checkpoints()
     one, other = _watched(first), _watched(second)
 
@@ -82,14 +82,14 @@ def test_the_checksum_of_replies_covers_the_commands_between_two_points() -> Non
     assert [3] == [index for (index, a), (_, b) in zip(one, other, strict=True) if a != b]
 
 
-def test_without_watch_no_points_are_reported() -> None:
-    points = Checkpoints()
-    points.begin(5, 100.0)
+def test_without_watch_no_checkpoints_are_reported() -> None:
+    checkpoints = Checkpoints()
+    checkpoints.begin(5, 100.0)
 
-    points.passed(ENTRIES * 2, 1e9, b"")
+    checkpoints.passed(ENTRIES * 2, 1e9, b"")
 
 
-# The points of a whole machine.
+# The checkpoints of a whole machine.
 
 
 def _machine_at(log: Log, count: int) -> ReplicatedMachine:
@@ -101,13 +101,13 @@ def _machine_at(log: Log, count: int) -> ReplicatedMachine:
 
 
 def _digests(machine: ReplicatedMachine) -> list[tuple[int, list[tuple[str, bytes]]]]:
-    """Return the digests at the following points."""
+    """Return the digests at the following checkpoints."""
     seen: list[tuple[int, list[tuple[str, bytes]]]] = []
     machine.watch(60.0, lambda index, _: seen.append((index, list(machine.digest_pieces()))))
     return seen
 
 
-def test_a_restored_machine_reaches_the_same_points_as_the_original() -> None:
+def test_a_restored_machine_reaches_the_same_checkpoints_as_the_original() -> None:
     log = Log()
     machine = _machine_at(log, 30)
     restored = ReplicatedMachine({"Book": Book()})
@@ -123,7 +123,7 @@ def test_a_restored_machine_reaches_the_same_points_as_the_original() -> None:
     assert 2 < len(digests[0])
 
 
-def test_installing_a_snapshot_advances_the_points() -> None:
+def test_installing_a_snapshot_advances_the_checkpoints() -> None:
     log = Log()
     machine = _machine_at(log, 30)
     behind = ReplicatedMachine({"Book": Book()})
