@@ -1,5 +1,6 @@
 """`liferaft member` and `liferaft transfer` on a cluster of real processes."""
 
+import re
 import subprocess
 import sys
 import time
@@ -136,6 +137,9 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
         assert time.monotonic() < deadline, leaderless
         leaderless = cluster.member("list", "--timeout", "3")
 
+    assert re.search(
+        rf"^{dead} .* unreachable for \d+ s, last reached 20\S+ \S+$", table, re.MULTILINE
+    )
     assert 2 == table.count("up to date")
     assert table.endswith("voters that may still fail: 0\n")
     assert ExitStatus.UNREACHABLE == leaderless.returncode

@@ -4,6 +4,7 @@ Each command asks the given nodes for the leader's address, and sends its reques
 """
 
 import asyncio
+import time
 from functools import partial
 
 import msgspec
@@ -195,7 +196,11 @@ def _table(membership: Membership) -> str:
 
 def _state_text(member: Member, commit_index: int) -> str:
     if member.state == "unreachable" and member.silence is not None:
-        return f"unreachable for {member.silence:.0f} s"
+        last = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time() - member.silence))
+        if member.has_answered:
+            return f"unreachable for {member.silence:.0f} s, last reached {last}"
+        # A leader knows nothing about the time before its election.
+        return f"unreachable for at least {member.silence:.0f} s, last reached before {last}"
     if member.state == "behind":
         return f"behind by {commit_index - member.match_index} entries"
     return f"{member.state}: {member.problem}" if member.problem else member.state

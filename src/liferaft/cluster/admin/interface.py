@@ -98,6 +98,8 @@ class Member(msgspec.Struct, frozen=True):
     silence: float | None
     state: MemberState = "unknown"
     problem: str = ""
+    has_answered: bool = True
+    """False if the member has not answered this leader, so that `silence` is only a minimum."""
 
 
 class Membership(msgspec.Struct, frozen=True):

@@ -293,6 +293,7 @@ class Admin:
             is_leader=node_id == core.leader,
             match_index=core.last_index if is_self else follower.match_index if follower else 0,
             silence=0.0 if is_self else now - follower.contact if follower else None,
+            has_answered=follower.has_answered if follower else is_self,
             state=state,
         )
 
