@@ -220,12 +220,14 @@ def test_shrink_finds_a_shorter_run_with_the_same_violation(
 def test_shrink_reports_a_violation_that_does_not_depend_on_the_seed(
     in_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    once = "looks = []\ndef once(counter):\n    looks.append(counter)\n    assert len(looks) != 9\n"
+    once = "import os\ndef once(counter):\n    assert os.path.exists('x') or os.mkdir('x')\n"
     (in_directory / "counter_of_a_user.py").write_text(BROKEN + once)
     status = run(shlex.split(f"{USER.replace(':small', ':once')} --seeds 1 --seconds 3 --shrink"))
 
     assert 1 == status
-    assert "had no violation when it was repeated" in capsys.readouterr().err
+    report = capsys.readouterr().err
+    assert "had no violation when it was repeated" in report
+    assert [] == commands_in(report)
 
 
 @pytest.mark.slow
@@ -238,3 +240,36 @@ def test_several_jobs_with_a_users_class(
     assert 1 == status
     assert "2 of 2 seeds violated a safety property" in out
     assert {"0", "1"} == {re.findall(r"--seed (\d+)", line)[0] for line in commands_in(err)}
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_failure_repeats_with_another_hash_seed_and_without_the_runs_before_it(
+    in_directory: Path,
+) -> None:
+    invariant = """
+import random
+checks = []
+def small(counter):
+    checks.append(random.random())
+    assert counter.count < 5, (len(checks), checks[-1], list(set("abcdefgh")))
+"""
+    (in_directory / "counter_of_a_user.py").write_text(BROKEN + invariant)
+    _, _, first = liferaft(f"{USER} --seeds 2 --seconds 1.23456789 --profile calm", hash_seed="1")
+    _, command = commands_in(first)
+    status, _, again = liferaft(command, hash_seed="2")
+
+    assert (1, first[first.index("seed 1: ") :]) == (status, again)
+    assert "--seconds 1.23456789" in command
+
+
+@pytest.mark.parametrize("seeds", ["--seed 3", "--seeds 1"])
+def test_statistics_of_raft_are_printed_only_on_request(
+    seeds: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run(shlex.split(f"sim {seeds} --seconds 0.5"))
+    plain = capsys.readouterr().out
+    run(shlex.split(f"sim {seeds} --seconds 0.5 --verbose"))
+
+    assert "election" not in plain
+    assert "election" in capsys.readouterr().out

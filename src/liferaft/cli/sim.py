@@ -16,6 +16,7 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from liferaft.sim.isolation import USER_CLUSTERS
 from liferaft.sim.options import Changes, SimulationOptions, checked
 from liferaft.sim.report.recording import Recording
 from liferaft.sim.report.timeline import RunSummary
@@ -23,7 +24,14 @@ from liferaft.sim.run import CLUSTERS, SimulationFailed, SimulationResult, Simul
 from liferaft.sim.seeds import Outcome, SeedFailure, Summary, run_seeds
 from liferaft.sim.seeds import shrink as shrink_run
 
+FAILURES_SHOWN_MAX: Final = 3
+"""One mistake often fails every seed, and a hundred reports would hide the first one."""
+
 _DEFAULTS: Final = SimulationOptions()
+_NOT_REPEATABLE: Final = (
+    "The run had no violation when it was repeated, or another one. It depends on something outside"
+    " the simulation, such as the real clock, uuid.uuid4() or a file."
+)
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 
 
@@ -69,6 +77,9 @@ class RunOptions:
     """After a violation: search for a shorter run with the same violation. --events and --trace
     then describe the shorter run."""
 
+    verbose: bool = False
+    """Print every failure, and statistics of Raft: elections, faults and rare situations."""
+
     json: bool = False
     """Print only the result, as a JSON object."""
 
@@ -86,8 +97,8 @@ def sim(
 ) -> int:
     """Simulate clusters with random faults, and check their safety properties.
 
-    The exit status is 0 if all properties hold, and 1 if one was violated. Then the seed, the
-    property and a command that repeats the run are printed.
+    The exit status is 0 if all properties hold, and 1 if one was violated. The report names the
+    violation and a command that repeats the run.
 
     Parameters
     ----------
@@ -116,7 +127,21 @@ def sim(
         workload=workload,
         invariants=tuple(invariant or ()),
     )
-    return run_simulations(runs or RunOptions(), options)
+    if not target:
+        return run_simulations(runs or RunOptions(), options)
+    _fix_hash_seed()
+    return run_simulations(runs or RunOptions(), options, USER_CLUSTERS)
+
+
+def _fix_hash_seed() -> None:
+    """Restart the command with a fixed hash seed, which Python reads only at its start.
+
+    The order of a set of strings depends on it, and a user's code may depend on that order.
+    """
+    is_own_process = sys.argv[1:2] == ["sim"]  # false if another program calls `main.run`
+    if is_own_process and sys.flags.hash_randomization:
+        command = [sys.executable, "-P", "-m", "liferaft", *sys.argv[1:]]
+        os.execve(sys.executable, command, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
 
 
 def run_simulations(
@@ -152,24 +177,25 @@ def _parse_keep(text: str) -> tuple[int, ...] | None:
 
 def _run_one(seed: int, runs: RunOptions, options: SimulationOptions, simulator: Simulator) -> int:
     recording = Recording(runs.events, runs.trace)
-    result = _recorded(seed, options, simulator, recording)
+    # With --shrink the files describe the shortest run, so they are written at the end.
+    result = _recorded(seed, options, simulator, Recording() if runs.shrink else recording)
     if isinstance(result, SimulationResult):
         if runs.json:
             print(msgspec.json.encode(result).decode())
         else:
-            _print_result(Console(highlight=False), result)
-        return ExitStatus.OK
-    report = _report_console()
-    if runs.json:
-        failed = SeedFailure(seed, result.violated_property, result.violation, result.command)
-        print(msgspec.json.encode(failed).decode())
+            _print_result(Console(highlight=False), result, is_verbose=runs.verbose)
     else:
-        _print_violation(report, seed, result.violation, result.command)
-    if runs.shrink:
-        shorter = _shrink(seed, options, simulator, result, report)
-        if recording.observers:
-            _recorded(seed, shorter, simulator, recording.anew())
-    return ExitStatus.NEGATIVE
+        report = _report_console()
+        if runs.json:
+            failed = SeedFailure(seed, result.violated_property, result.violation, result.command)
+            print(msgspec.json.encode(failed).decode())
+        else:
+            _print_violation(report, seed, result.violation, result.command)
+        if runs.shrink and result.command:
+            options = _shrink(seed, options, simulator, result, report)
+    if runs.shrink and recording.observers:
+        _recorded(seed, options, simulator, recording)
+    return ExitStatus.OK if isinstance(result, SimulationResult) else ExitStatus.NEGATIVE
 
 
 def _recorded(
@@ -189,22 +215,20 @@ def _recorded(
 
 def _run_many(runs: RunOptions, options: SimulationOptions, simulator: Simulator) -> int:
     report = _report_console()
-    began_at = time.perf_counter()
+    started_at = time.perf_counter()
     summary = _run_all(runs, options, simulator, report)
-    elapsed = time.perf_counter() - began_at
+    elapsed = time.perf_counter() - started_at
     if runs.json:
         print(msgspec.json.encode(summary).decode())
     else:
-        _print_summary(Console(highlight=False), summary, elapsed)
-    for failure in summary.failures[:1] if runs.shrink else ():
-        again = _recorded(failure.seed, options, simulator, Recording())
-        if isinstance(again, SimulationFailed):
-            _shrink(failure.seed, options, simulator, again, report)
+        _print_summary(Console(highlight=False), summary, elapsed, is_verbose=runs.verbose)
+    seed = next((failure.seed for failure in summary.failures if failure.command), None)
+    if runs.shrink and seed is not None:
+        again = _recorded(seed, options, simulator, Recording())
+        if isinstance(again, SimulationFailed) and again.command:
+            _shrink(seed, options, simulator, again, report)
         else:
-            report.print(
-                f"seed {failure.seed} had no violation when it was repeated. The result depends on"
-                " something outside of the simulation, such as the real clock or real randomness"
-            )
+            report.print(f"seed {seed}: {_NOT_REPEATABLE}", soft_wrap=True)
     return ExitStatus.OK if summary.is_ok else ExitStatus.NEGATIVE
 
 
@@ -218,13 +242,19 @@ def _run_all(
         MofNCompleteColumn(),
         TimeRemainingColumn(),
     )
-    with Progress(*columns, console=report, disable=runs.json or not report.is_terminal) as bar:
+    is_hidden = runs.json or not report.is_terminal
+    failures = 0
+    # Automatic refreshing needs a thread, which could hold a lock while a run is forked.
+    with Progress(*columns, console=report, disable=is_hidden, auto_refresh=False) as bar:
         task = bar.add_task("seeds", total=runs.seeds)
 
-        def tell(outcome: Outcome) -> None:
-            bar.advance(task)
+        def show(outcome: Outcome) -> None:
+            nonlocal failures
+            bar.update(task, advance=1, refresh=True)
             if isinstance(outcome, SeedFailure) and not runs.json:
-                _print_violation(report, outcome.seed, outcome.violation, outcome.command)
+                failures += 1
+                if runs.verbose or failures <= FAILURES_SHOWN_MAX:
+                    _print_violation(report, outcome.seed, outcome.violation, outcome.command)
 
         return run_seeds(
             runs.first_seed,
@@ -232,7 +262,7 @@ def _run_all(
             options,
             simulator=simulator,
             jobs=min(runs.jobs, os.cpu_count() or 1),
-            on_seed=tell,
+            on_seed=show,
         )
 
 
@@ -258,47 +288,57 @@ def _report_console() -> Console:
 
 
 def _print_violation(report: Console, seed: int, violation: str, command: str) -> None:
-    """Print the violation and the command that repeats it, each on one line for copying."""
-    text = f"seed {seed}: {violation}\nrepeat it: {command}"
-    report.print(text, soft_wrap=True, markup=False)
+    """Print the violation and the command that repeats it, without wrapping lines."""
+    advice = f"repeat it: {command}" if command else _NOT_REPEATABLE
+    report.print(f"seed {seed}: {violation}\n{advice}", soft_wrap=True, markup=False, emoji=False)
 
 
-def _print_result(console: Console, result: SimulationResult) -> None:
+def _print_result(console: Console, result: SimulationResult, *, is_verbose: bool) -> None:
     console.print(
         f"seed {result.seed}: all safety properties held for {result.virtual_seconds:.1f} virtual "
-        f"seconds, {result.events:,} events, {result.elections} elections"
+        "seconds"
     )
     console.print(f"digest {result.digest}")
-    console.print(_table("Faults", result.faults))
     console.print(_table("Clients", result.outcomes))
+    if not is_verbose:
+        return
+    console.print(f"{result.events:,} events, {result.elections} elections")
+    console.print(_table("Faults", result.faults))
     for step in result.schedule:
         console.print(f"  step {step.number:3} at {step.at:6.2f} s  {step.kind}", markup=False)
 
 
-def _print_summary(console: Console, summary: Summary, elapsed: float) -> None:
-    console.print(
-        f"{summary.seeds:,} seeds, {summary.virtual_hours:,.2f} simulated hours, "
-        f"{summary.events:,} events, {summary.elections:,} elections, "
-        f"{summary.applied:,} entries applied"
-    )
-    console.print(f"{summary.virtual_hours * 3600 / elapsed:,.1f} virtual seconds per second")
-    console.print(f"digest {summary.digest}")
-    known = len(summary.marks) + len(summary.never)
-    console.print(_table("Faults", summary.faults))
-    console.print(_table("Clients", summary.outcomes))
-    console.print(_table(f"Situations: {len(summary.marks)} of {known} reached", summary.marks))
-    for mark in summary.never:
-        console.print(f"not reached: {mark}", markup=False)
+def _print_summary(console: Console, summary: Summary, elapsed: float, *, is_verbose: bool) -> None:
+    seconds = summary.virtual_hours * 3600
+    if summary.is_ok or is_verbose:
+        console.print(
+            f"{summary.seeds:,} seeds, {seconds:,.0f} virtual seconds in {elapsed:,.1f} s"
+        )
+        console.print(f"digest {summary.digest}")
+        console.print(_table("Clients", summary.outcomes))
+    if is_verbose:
+        console.print(
+            f"{summary.events:,} events, {summary.elections:,} elections, "
+            f"{summary.applied:,} entries applied"
+        )
+        console.print(_table("Faults", summary.faults))
+        known = len(summary.marks) + len(summary.never)
+        console.print(_table(f"Situations: {len(summary.marks)} of {known} reached", summary.marks))
+        for mark in summary.never:
+            console.print(f"not reached: {mark}", markup=False)
     failed = len(summary.failures)
+    more = (
+        "; --verbose prints all of them" if failed > FAILURES_SHOWN_MAX and not is_verbose else ""
+    )
     console.print(
-        f"{failed} of {summary.seeds:,} seeds violated a safety property"
+        f"{failed} of {summary.seeds:,} seeds violated a safety property{more}"
         if failed
         else "all safety properties held"
     )
 
 
 def _table(title: str, counts: dict[str, int]) -> Table:
-    table = Table(title=title, title_justify="left")
+    table = Table(title=title, title_justify="left", show_header=False)
     table.add_column("")
     table.add_column("", justify="right")
     for name, count in counts.items():

@@ -36,16 +36,18 @@ def replicated_node(
     observer: Observer | None = None,
     work_clock: Callable[[], float] = time.perf_counter,
     level: int = LEVEL,
+    make_machine: Callable[..., ReplicatedMachine] = ReplicatedMachine,
 ) -> Node:
     """Return a node that hosts `objects` by their names; it must still be started.
 
     Each object must be in its initial state, which must be the same on every node: the log has all
-    later changes. Tests pass another feature `level` than that of the program.
+    later changes. Tests pass another feature `level` than that of the program, and the simulator
+    passes `make_machine` to compare the replicas at each command.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
     for one whose state cannot be encoded.
     """
-    machine = ReplicatedMachine(
+    machine = make_machine(
         objects,
         accepts_changed_code=config.accepts_changed_code,
         skipped_entry=config.skipped_entry,

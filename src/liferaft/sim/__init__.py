@@ -17,6 +17,7 @@ How a run works:
 Each module imports only modules further down in this list:
 
 - `seeds`: runs many seeds, and shrinks a failing run.
+- `isolation`: runs a user's class in a new process for each seed.
 - `run`: one run and its result.
 - `faults`: the faults and their schedule.
 - `workloads`: the calls of the clients, and the checks of their results.

@@ -23,6 +23,7 @@ from liferaft.raft.events import Event
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
+from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
 from liferaft.sim.faults.membership import draw_changes
@@ -61,8 +62,8 @@ class SimulationResult(msgspec.Struct, frozen=True):
 class SimulationFailed(LiferaftError):
     """A property was violated.
 
-    `violation` describes it, and `command` repeats the run of `seed`. `steps` has the number and
-    the time of each fault of the schedule.
+    `violation` describes the failure. `command` repeats the run; it is empty if the failure did not
+    occur again with the same seed. `steps` has the number and the time of each fault.
     """
 
     def __init__(
@@ -236,6 +237,7 @@ class Simulation:
             self._workload.objects,
             self._observers,
             self._fault_log,
+            compares_each_command=bool(options.target),
         )
         self._marks.watch(world.cores)
         world.marks = self._marks
@@ -331,7 +333,7 @@ class Simulation:
             self._marks.hit("running replicas compare as equal")
         digests = {node_id: node.digest() for node_id, node in sorted(world.nodes.items())}
         if len({state.digest for state in digests.values()}) != 1:
-            raise InvariantViolated(f"equal replicas: their states differ: {digests}")
+            raise compare_replicas({node_id: world.instances[node_id] for node_id in digests})
 
     def _result(self, world: World) -> SimulationResult:
         counts = {**world.counts, **_network_counts(world), **_disk_counts(world)}
@@ -455,7 +457,13 @@ def run_seed(
     options = checked(options)
     if options.target:
         make = user_workload(options.target, options.workload, options.invariants)
-        return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
+        # A user's code may call the functions of `random`. Its failure must repeat nevertheless.
+        state = random_module.getstate()
+        random_module.seed(seed)
+        try:
+            return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
+        finally:
+            random_module.setstate(state)
     return simulate(seed, options, observers=observers, fault_log=fault_log)
 
 

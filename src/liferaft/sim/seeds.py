@@ -247,7 +247,7 @@ class _Shrinker:
         try:
             self._run(self._seed, options)
         except SimulationFailed as failure:
-            if failure.violated_property == self.failure.violated_property:
+            if failure.command and failure.violated_property == self.failure.violated_property:
                 self.options, self.failure = options, failure
         self._on_try(self._tries, self.failure)
         return self.options is options

@@ -39,11 +39,13 @@ from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, NodeId
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.membership import MembershipTracker, Programs
+from liferaft.sim.checks.replicas import CheckedMachine, ReplicaChecker
 from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.fault_log import FaultLog, note
@@ -140,6 +142,7 @@ class World:
         *,
         settings: Settings | None = None,
         lease_clock_error: float | None = None,
+        compares_each_command: bool = False,
     ) -> None:
         self.seed: Final = seed
         self.network: Final = SimulatedNetwork(self.random("network"))
@@ -154,6 +157,7 @@ class World:
         settings = settings or draw_settings(self.random)
         self.settings: Final = settings.with_leases(lease_clock_error)
         self._objects = objects
+        self._replicas = ReplicaChecker(self.violate) if compares_each_command else None
         self.instances: Final[dict[NodeId, Mapping[str, object]]] = {}
         self.marks = Coverage()
         self._observers = observers
@@ -286,6 +290,9 @@ class World:
             wall_clock=lambda: self.machines[node_id].clock.wall(running_loop().true_time),
             work_clock=lambda: running_loop().true_time,
             level=self.programs.started(node_id),
+            make_machine=ReplicatedMachine
+            if self._replicas is None
+            else partial(CheckedMachine, self._replicas, node_id),
             observer=partial(self._observe, node_id, life),
         )
         self.nodes[node_id] = node

@@ -19,6 +19,7 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.reads import Reads, view_metadata, view_suffix
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
+from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.sim.run import behind
 from liferaft.sim.world import Settings, World
@@ -201,7 +202,7 @@ class SimulatedCluster:
             await asyncio.sleep(POLL_INTERVAL)
         digests = self.digests()
         if len(set(digests.values())) != 1:
-            raise InvariantViolated(f"equal replicas: their states differ: {digests}")
+            raise compare_replicas({node_id: self.world.instances[node_id] for node_id in digests})
         return next(iter(digests.values()))
 
     def crash(self, *node_ids: NodeId) -> None:

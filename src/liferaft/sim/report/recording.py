@@ -25,10 +25,6 @@ class Recording:
             if path is not None:
                 path.open("ab").close()
 
-    def anew(self) -> "Recording":
-        """Return an empty recording that writes to the same files."""
-        return Recording(self._events, self._page)
-
     @property
     def observers(self) -> tuple[TurnObserver, ...]:
         """The observers that the run needs."""

@@ -1,0 +1,207 @@
+"""Finds the first command at which the replicas of a user's class differ, and the differing value.
+
+Real nodes compare digests once a minute, which is cheap but names only an attribute. A simulation
+has all replicas in one process. So it keeps a copy of the state before and after each command, and
+compares it with the state of each other node that executes the command.
+"""
+
+import dataclasses
+import pickle
+from collections.abc import Callable, Mapping
+from enum import Enum
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from typing_extensions import override
+
+from liferaft.errors import InvariantViolated
+from liferaft.raft.types import Entry, NodeId
+from liferaft.replicated.command import CommandKind, unpack
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.state.digest import has_custom_state
+from liferaft.rpc.wire.frames import Call
+
+COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Above this size the oldest copies are dropped. The comparison at the end of the run remains."""
+
+SHOWN_MAX: Final = 200
+"""Number of characters that are printed of a value."""
+
+_MISSING: Final = object()
+
+
+class Moment(Enum):
+    """When the states are compared, with the advice for a difference that first appears then."""
+
+    BEFORE = (
+        "The state changed outside of a command. Check that __init__ is deterministic, that queries"
+        " and invariants change nothing, and that restore() restores the whole state."
+    )
+    AFTER = (
+        "The command is not deterministic. Use liferaft.now(), liferaft.random() and"
+        " liferaft.uuid4(), sort sets before you use their order, and use no global variables."
+    )
+
+
+class Difference(NamedTuple):
+    """The innermost value in which two states differ, as text."""
+
+    path: str
+    one: str
+    other: str
+
+    def report(self, nodes: tuple[str, str], when: str = "") -> str:
+        """Return the text of the violation, with one line for the value of each node."""
+        values = f"\n  {nodes[0]}: {self.one}\n  {nodes[1]}: {self.other}"
+        return f"equal replicas: {self.path} differs{when}{values}"
+
+
+def compare_replicas(replicas: Mapping[NodeId, Mapping[str, object]]) -> InvariantViolated:
+    """Return the violation for nodes that applied the same entries and have different digests."""
+    first, *others = sorted(replicas)
+    for other in others:
+        found = _difference("", _state_of(replicas[first]), _state_of(replicas[other]))
+        if found:
+            return InvariantViolated(found.report((first, other)))
+    return InvariantViolated(
+        "equal replicas: the objects are equal, but the stored replies or the client sessions"
+        " differ. Check that the results and exceptions of all commands are deterministic."
+    )
+
+
+class ReplicaChecker:
+    """Compares the nodes at each command, and passes the first difference to `violate`."""
+
+    def __init__(self, violate: Callable[[Exception], None]) -> None:
+        self._violate = violate
+        self._copies: dict[tuple[int, Moment], tuple[NodeId, bytes]] = {}
+        self._copies_bytes = 0
+        self._has_failed = False
+
+    def check(
+        self, node_id: NodeId, entry: Entry, moment: Moment, state: Mapping[str, object]
+    ) -> None:
+        """Compare a node's state with that of the first node that reached this moment."""
+        if self._has_failed:
+            return
+        # pickle serves as a fast deep copy. These bytes never leave the process.
+        copy = pickle.dumps(state)
+        if (entry.index, moment) not in self._copies:
+            self._copies[entry.index, moment] = node_id, copy
+            self._copies_bytes += len(copy)
+            while self._copies_bytes > COPIES_BYTES_MAX:
+                self._copies_bytes -= len(self._copies.pop(next(iter(self._copies)))[1])
+            return
+        first, expected = self._copies[entry.index, moment]
+        if copy != expected and (found := _difference("", pickle.loads(expected), state)):  # noqa: S301
+            self._has_failed = True
+            nodes = first, f"{node_id} after a restart" if node_id == first else node_id
+            when = f" {moment.name.lower()} the command {_command_text(entry)}"
+            self._violate(InvariantViolated(f"{found.report(nodes, when)}\n{moment.value}"))
+
+
+class CheckedMachine(ReplicatedMachine):
+    """A state machine that shows its state to a `ReplicaChecker` around each command."""
+
+    def __init__(
+        self,
+        checker: ReplicaChecker,
+        node_id: NodeId,
+        objects: Mapping[str, object],
+        **options: Any,
+    ) -> None:
+        super().__init__(objects, **options)
+        self._checker = checker
+        self._checked_node = node_id
+        self._instances = objects
+
+    @override
+    def apply(self, entry: Entry) -> bytes:
+        if unpack(entry.data).kind != CommandKind.CALL:
+            return super().apply(entry)
+        self._checker.check(self._checked_node, entry, Moment.BEFORE, _state_of(self._instances))
+        reply = super().apply(entry)
+        self._checker.check(self._checked_node, entry, Moment.AFTER, _state_of(self._instances))
+        return reply
+
+
+def _state_of(objects: Mapping[str, Any]) -> dict[str, object]:
+    """Return the values that snapshots store, by names such as "Bank.accounts"."""
+    state: dict[str, object] = {}
+    for name, instance in objects.items():
+        parts = (
+            {"snapshot()": instance.snapshot()} if has_custom_state(instance) else vars(instance)
+        )
+        state |= {f"{name}.{part}": parts[part] for part in sorted(parts)}
+    return state
+
+
+def _command_text(entry: Entry) -> str:
+    call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
+    arguments = msgspec.msgpack.decode(call.arguments, type=list[msgspec.Raw])
+    return f"{call.object}.{call.method}({', '.join(_shown(_decoded(each)) for each in arguments)})"
+
+
+def _decoded(raw: msgspec.Raw) -> object:
+    try:
+        return msgspec.msgpack.decode(raw)
+    except (msgspec.DecodeError, TypeError):  # keys that are hashable only with their declared type
+        return bytes(raw)
+
+
+def _difference(path: str, one: Any, other: Any) -> Difference | None:
+    """Return the first difference of two values. The order of a set does not count."""
+    if _is_equal(one, other):
+        return None
+    ones, others = _parts(path, one), _parts(path, other)
+    if type(one) is not type(other) or ones is None or others is None:
+        return Difference(path, _shown(one), _shown(other))
+    if ones.keys() - others.keys() and others.keys() - ones.keys() and path:
+        # Typical for keys that are random ids. Both keys say more than one that is missing.
+        shown = (
+            _shown({key: own[key] for key in own if key not in foreign})
+            for own, foreign in ((one, other), (other, one))
+        )
+        return Difference(path, *shown)
+    for part in ones | others:
+        if found := _difference(part, ones.get(part, _MISSING), others.get(part, _MISSING)):
+            return found
+    if list(ones) == list(others):
+        return None
+    return Difference(f"the order of {path}", _shown(list(one)), _shown(list(other)))
+
+
+def _is_equal(one: object, other: object) -> bool:
+    if isinstance(one, (set, frozenset)):
+        return one == other
+    try:
+        # Unlike ==, the encoding includes the order of dictionaries, and NaN equals NaN.
+        return msgspec.msgpack.encode(one) == msgspec.msgpack.encode(other)
+    except (TypeError, OverflowError):
+        return repr(one) == repr(other) or pickle.dumps(one) == pickle.dumps(other)
+
+
+def _parts(path: str, value: Any) -> dict[str, object] | None:
+    """Return the elements or fields of a value by their paths, or None if it has none."""
+    if isinstance(value, dict):
+        return {f"{path}[{_text(key)}]" if path else key: each for key, each in value.items()}
+    if isinstance(value, (list, tuple)):
+        return {f"{path}[{index}]": each for index, each in enumerate(value)}
+    if isinstance(value, msgspec.Struct):
+        names = list(value.__struct_fields__)
+    elif dataclasses.is_dataclass(value):
+        names = [field.name for field in dataclasses.fields(value)]
+    else:
+        names = [field.name for field in getattr(value, "__attrs_attrs__", ())]
+    return {f"{path}.{name}": getattr(value, name) for name in names} or None
+
+
+def _text(value: object) -> str:
+    if isinstance(value, (set, frozenset)) and value:
+        return f"{{{', '.join(sorted(map(_text, value)))}}}"
+    return "missing" if value is _MISSING else repr(value)
+
+
+def _shown(value: object) -> str:
+    text = _text(value)
+    return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}..."

@@ -1,0 +1,81 @@
+"""Makes the runs of a user's class repeatable, by giving each run its own process.
+
+A user's code may keep state in its modules. If all runs shared one process, a run would depend on
+the runs before it, and the command that repeats it alone would not fail. The code may also read the
+real clock or real randomness, so a failure gets its command only if it occurs again.
+"""
+
+import multiprocessing
+import signal
+from collections.abc import Sequence
+from typing import Final
+
+from liferaft.errors import LiferaftError
+from liferaft.sim.environment.fault_log import FaultLog
+from liferaft.sim.options import SimulationOptions
+from liferaft.sim.report.events import TurnObserver
+from liferaft.sim.run import SimulationFailed, SimulationResult, Simulator, known_marks, run_seed
+from liferaft.sim.workloads import user_workload
+
+REPETITIONS: Final = 5
+"""How often a failure must occur again if its text varies, as with values from the real clock."""
+
+
+def run_isolated(
+    seed: int,
+    options: SimulationOptions,
+    *,
+    observers: Sequence[TurnObserver] = (),
+    fault_log: FaultLog | None = None,
+) -> SimulationResult:
+    """Like `run_seed`, but in a forked process; a failure that does not repeat has no `command`.
+
+    Observers collect their data in this process, so a run with observers is not isolated. It must
+    be the last one.
+    """
+    if observers:
+        return run_seed(seed, options, observers=observers, fault_log=fault_log)
+    # Import the user's modules once, instead of in each forked process.
+    user_workload(options.target, options.workload, options.invariants)
+    outcome = _run_forked(seed, options)
+    if isinstance(outcome, SimulationResult):
+        return outcome
+    for count in range(1, REPETITIONS + 1):
+        again = _run_forked(seed, options)
+        if (
+            isinstance(again, SimulationResult)
+            or again.violated_property != outcome.violated_property
+        ):
+            raise SimulationFailed(seed, outcome.violation, "", outcome.steps)
+        if count >= 2 and again.violation == outcome.violation:
+            break
+    raise outcome
+
+
+def _run_forked(seed: int, options: SimulationOptions) -> SimulationResult | SimulationFailed:
+    def run() -> None:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C ends it without a traceback
+        try:
+            sender.send(run_seed(seed, options))
+        except SimulationFailed as failure:
+            sender.send((failure.violation, failure.command, failure.steps))
+
+    context = multiprocessing.get_context("fork")
+    receiver, sender = context.Pipe(duplex=False)
+    process = context.Process(target=run)
+    with receiver:
+        with sender:
+            process.start()
+        try:
+            outcome = receiver.recv()
+        except EOFError:
+            raise LiferaftError(
+                f"the process of seed {seed} ended without a result: {options.command(seed)}"
+            ) from None
+        finally:
+            process.join()
+    return outcome if isinstance(outcome, SimulationResult) else SimulationFailed(seed, *outcome)
+
+
+USER_CLUSTERS: Final = Simulator(run_isolated, known_marks)
+"""The simulation of whole clusters that host a user's class."""

@@ -1,0 +1,93 @@
+"""The report about different replicas names the value, the command, and both values."""
+
+import itertools
+import re
+from dataclasses import dataclass
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft.sim.checks.replicas import compare_replicas
+from liferaft.sim.options import SimulationOptions
+from liferaft.sim.run import SimulationFailed, run_seed
+
+NUMBERS = itertools.count()
+
+
+@dataclass
+class Order:
+    price: float
+
+
+class Shop:
+    def __init__(self) -> None:
+        self.orders: dict[str, Order] = {}
+
+    def order(self, name: str) -> None:
+        self.orders[name] = Order(next(NUMBERS) if name == "salt" else 1)
+
+    @liferaft.query
+    def look(self) -> None:
+        self.orders["tea"] = Order(2)
+
+    def clear(self) -> None:
+        self.orders.clear()
+
+
+async def ordering(shop: Any, random: Random) -> None:
+    await shop.order("milk")
+    await shop.order("salt")
+    await shop.clear()  # so the replicas are equal again at the end of the run
+
+
+async def looking(shop: Any, random: Random) -> None:
+    await shop.look()
+    await shop.clear()
+
+
+def violation_of(workload: str) -> str:
+    options = SimulationOptions(
+        target=f"{__name__}:Shop",
+        workload=f"{__name__}:{workload}",
+        profile="calm",
+        clients=1,
+        seconds=1.0,
+    )
+    with pytest.raises(SimulationFailed) as failure:
+        run_seed(1, options)
+    return failure.value.violation
+
+
+def test_the_report_starts_with_the_value_and_the_first_command_that_differs() -> None:
+    first, one, other, advice = violation_of("ordering").splitlines()
+
+    assert first.endswith(
+        ": Shop.orders['salt'].price differs after the command Shop.order('salt')"
+    )
+    assert re.fullmatch(r"  n(\d): (\d+)  n(?!\1)\d: (?!\2$)\d+", one + other)
+    assert "not deterministic" in advice
+
+
+def test_a_change_by_a_query_is_not_attributed_to_the_next_command() -> None:
+    report = violation_of("looking")
+
+    assert "Shop.orders['tea'] differs before the command Shop.clear()" in report
+    assert "queries" in report
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "report"),
+    [
+        ([1, 2], [1], "S.a[1] differs|n1: 2|n2: missing"),
+        ({0: 0, 1: 5}, {0: 0, 2: 5}, "S.a differs|n1: {1: 5}|n2: {2: 5}"),
+        ({1: 0, 2: 0}, {2: 0, 1: 0}, "the order of S.a differs|n1: [1, 2]|n2: [2, 1]"),
+        ([{0, 8}, float("nan"), 1], [{8, 0}, float("nan"), 2], "S.a[2] differs|n1: 1|n2: 2"),
+    ],
+)
+def test_the_innermost_difference_is_shown(one: object, other: object, report: str) -> None:
+    replicas = {"n1": {"S": SimpleNamespace(a=one)}, "n2": {"S": SimpleNamespace(a=other)}}
+
+    assert f"equal replicas: {report}" == str(compare_replicas(replicas)).replace("\n  ", "|")
