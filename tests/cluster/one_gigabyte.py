@@ -79,7 +79,7 @@ class Load:
         print(  # noqa: T201
             f"{what}: {took:.1f} s, {rate:,.0f} writes/s\n"
             f"  the leader answered {summary([end - start for start, end in waits])}\n"
-            f"  the machine stood still {len(still)} times, for at most {longest * 1e3:.1f} ms;"
+            f"  the machine was paused {len(still)} times, for at most {longest * 1e3:.1f} ms;"
             f" besides that {summary([own_time(each, still) for each in waits])}",
             flush=True,
         )

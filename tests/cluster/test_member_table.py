@@ -80,7 +80,7 @@ async def test_a_voter_that_lost_its_disk_cannot_take_part_under_its_name(
     assert isinstance(failure, DataDirectoryError)
     assert "start the node under a new name" in str(failure)
     assert roles != "leader"
-    assert lines == 7, "what was acknowledged is there"
+    assert lines == 7, "acknowledged commands must survive"
 
 
 async def test_a_node_that_restarts_with_its_own_disk_takes_part() -> None:

@@ -58,7 +58,7 @@ def run_commands(data: bytes) -> None:
         if call.method in ("items", "get", "size"):
             answers += [joined(machine.execute_query(call)) for machine in replicas]
         if any(not isinstance(decode_frame(a), frames.Reply | frames.Failure) for a in answers):
-            raise Broken("an answer that is none")
+            raise Broken("the reply is invalid")
         if replicas[0].digest() != replicas[1].digest():
             raise Broken("two replicas differ")
 
@@ -119,7 +119,7 @@ def run_snapshot_bytes(data: bytes) -> None:
     machine = new_machine()
     machine.install(machine.prepare([data[:7], data[7:]]))
     if b"".join(machine.snapshot()) != data:
-        raise Broken("what was read was never written so")
+        raise Broken("the restored state differs from the written one")
 
 
 def snapshot_examples() -> Iterable[bytes]:

@@ -127,7 +127,7 @@ def _check_alive(core: RaftCore) -> None:
     carry_out(core, TimePassed(), now=20.0)
     carry_out(core, TimePassed(), now=30.0)
     if core.current_term >= 2**63:
-        raise Broken(f"the term is {core.current_term}: the next ones cannot be counted")
+        raise Broken(f"the term is {core.current_term}: later terms would overflow")
 
 
 def message_examples() -> Iterable[bytes]:

@@ -174,7 +174,7 @@ def run_wire_frame(data: bytes) -> None:
     """A decoded frame stays equal when it is encoded and decoded again."""
     frame = decode_frame(data)
     if decode_frame(encode(frame)) != frame and not _has_nan(frame):
-        raise Broken(f"{frame} is written as something else")
+        raise Broken(f"{frame} changes when it is encoded again")
 
 
 def _has_nan(frame: wire.Frame) -> bool:
@@ -233,7 +233,7 @@ def run_outcome(data: bytes) -> None:
         if isinstance(frame, wire.Failure):
             error = decode_failure(frame, method.declared)
             if not isinstance(error, LiferaftError | NotThere | Full):
-                raise Broken(f"the caller gets {error!r}")
+                raise Broken(f"the client gets {error!r}")
         elif isinstance(frame, wire.Reply):
             try:
                 read_result("Everything", method, frame)
@@ -380,7 +380,7 @@ async def _serve_an_honest_caller(network: MemoryNetwork) -> None:
     answer = await connection.call(INTERFACE.methods["plain"], (1, "two", b""))
     await connection.aclose()
     if answer != 4:
-        raise Broken(f"an honest caller gets {answer!r}")
+        raise Broken(f"a normal client gets {answer!r}")
 
 
 def server_examples() -> Iterable[bytes]:

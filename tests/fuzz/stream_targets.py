@@ -30,10 +30,10 @@ def run_streams(data: bytes) -> None:
         streams.frames(1, now)
         due = streams.due()
         if due is not None and due < now:
-            raise Broken("what is due was not done")
+            raise Broken("a deadline was missed")
         now += 0.3
     if arrived_bytes > HELD_BYTES_MAX:
-        raise Broken("more came than was allowed")
+        raise Broken("more data was accepted than the credit allows")
 
 
 def stream_examples() -> Iterable[bytes]:

@@ -190,7 +190,7 @@ def test_role_changes_are_reported_in_the_order_of_the_events() -> None:
 
 
 def test_a_single_voter_elects_itself_and_commits_once_its_write_is_stored() -> None:
-    """Traps 11 and 16."""
+    """Traps 11 and 16: one voter is a majority, but only its synced entries count."""
     cluster = Cluster(1)
     cluster.is_disk_fast = False
     cluster.time_out("a")

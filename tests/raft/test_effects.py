@@ -22,7 +22,7 @@ def test_a_message_with_the_stored_term_leaves_at_once() -> None:
 
 
 def test_a_vote_waits_for_the_write_that_contains_it() -> None:
-    """Trap 1."""
+    """Trap 1: otherwise a node could vote twice in a term after a crash."""
     outbox = Outbox(OLD)
     outbox.send(VOTE)
 

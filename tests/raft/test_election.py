@@ -61,7 +61,7 @@ def test_a_majority_of_prevotes_starts_the_election() -> None:
 
 
 def test_prevotes_are_not_counted_as_votes() -> None:
-    """Trap 3."""
+    """Trap 3: each vote counts once, and only for its own term and kind."""
     core = candidate(5)
     for source in ("b", "c", "d", "e"):
         core.step(Received(reply(source, term=2, is_prevote=True)), 1.0)
@@ -70,7 +70,7 @@ def test_prevotes_are_not_counted_as_votes() -> None:
 
 
 def test_a_repeated_vote_counts_once() -> None:
-    """Trap 3."""
+    """Trap 3: each vote counts once, and only for its own term and kind."""
     core = candidate(5)
     for _ in range(3):
         core.step(Received(reply("b", term=2)), 1.0)
@@ -79,7 +79,7 @@ def test_a_repeated_vote_counts_once() -> None:
 
 
 def test_a_vote_of_an_earlier_election_does_not_count() -> None:
-    """Trap 3."""
+    """Trap 3: each vote counts once, and only for its own term and kind."""
     core = candidate(3)
     core.step(TimePassed(), core.deadline)
     core.step(Received(reply("b", term=3, is_prevote=True)), core.state.now)

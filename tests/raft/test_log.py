@@ -83,7 +83,7 @@ def test_a_truncated_log_can_be_extended_with_other_entries(
 
 
 def test_committed_entries_are_never_deleted() -> None:
-    """Trap 14."""
+    """Trap 14: a late message must not remove committed entries."""
     with pytest.raises(InvariantViolated, match="up to 2 are committed"):
         log_of(1, 1, 1).truncate_from(2, commit_index=2)
 
@@ -127,7 +127,7 @@ def test_a_late_write_does_not_make_replacing_entries_stable() -> None:
 def test_a_piece_contains_all_entries_that_fit_and_at_least_one(
     sizes: list[int], bytes_max: int
 ) -> None:
-    """Trap 18."""
+    """Trap 18: an entry that is larger than a batch must still be sent."""
     entries = [Entry(1, i, 0, b"x" * size) for i, size in enumerate(sizes, 1)]
     log = RaftLog(LogSummary())
     log.append(entries)

@@ -49,7 +49,7 @@ def test_a_new_leader_sends_heartbeats_and_appends_a_no_op() -> None:
 
 
 def test_the_no_op_is_applied_once_and_is_no_command() -> None:
-    """Trap 21."""
+    """Trap 21: the no-op entry must not be executed as a command."""
     cluster = Cluster(3)
     cluster.elect("a")
     cluster.elect("b")
@@ -82,7 +82,7 @@ def test_the_leader_sends_entries_before_its_own_write_is_finished() -> None:
 
 
 def test_large_batches_are_split_and_large_entries_are_sent_alone() -> None:
-    """Trap 18."""
+    """Trap 18: an entry that is larger than a batch must still be sent."""
     cluster = Cluster(3, config=RaftConfig(append_bytes_max=100))
     cluster.elect("a")
     effects = cluster.step("a", Proposed((b"x" * 20, b"x" * 20, b"x" * 500, b"x")))
@@ -249,7 +249,7 @@ def test_a_leader_sends_nothing_before_its_deadline() -> None:
 
 
 def test_answers_of_learners_do_not_satisfy_check_quorum() -> None:
-    """Trap 6."""
+    """Trap 6: a leader needs recent replies from a majority of the voters."""
     cluster = Cluster(3, learners=["l"])
     cluster.elect("a")
     for _ in range(13):
@@ -260,7 +260,7 @@ def test_answers_of_learners_do_not_satisfy_check_quorum() -> None:
 
 
 def test_answers_to_old_rounds_do_not_satisfy_check_quorum() -> None:
-    """Trap 6."""
+    """Trap 6: a leader needs recent replies from a majority of the voters."""
     cluster = Cluster(3)
     cluster.elect("a")
     cluster.heartbeat("a")
@@ -276,7 +276,7 @@ def test_answers_to_old_rounds_do_not_satisfy_check_quorum() -> None:
 
 
 def test_a_paused_leader_steps_down_before_it_processes_an_event() -> None:
-    """Trap 8."""
+    """Trap 8: another leader may have been elected during the pause."""
     cluster = Cluster(3)
     cluster.elect("a")
     cluster.now += 10.0
@@ -308,7 +308,7 @@ def test_replies_of_nodes_that_are_no_members_are_ignored() -> None:
 
 
 def test_heartbeats_continue_while_the_pipeline_is_full() -> None:
-    """Trap 9."""
+    """Trap 9: delayed heartbeats would cause an election."""
     cluster = Cluster(3, config=RaftConfig(inflight_messages_max=1))
     cluster.elect("a")
     cluster.propose("a", b"1")

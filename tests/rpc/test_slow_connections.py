@@ -80,7 +80,7 @@ async def test_a_large_value_is_sent_once_and_at_the_full_speed_of_a_slow_connec
 
         assert SIZE / rate <= put_at - began_at < SIZE / rate + 1
         assert SIZE / rate <= loop.time() - put_at < SIZE / rate + 1
-        assert (transport,) == network.transports, "it was not taken for silent"
+        assert (transport,) == network.transports, "the connection must stay open"
         assert 2 == store.count_of_calls
 
 
@@ -106,7 +106,7 @@ async def test_large_items_of_streams_cross_a_slow_connection(rate: int) -> None
         assert [ITEM_SIZE] * ITEMS == got
         assert least <= put_at - began_at < 4 * least
         assert least <= loop.time() - put_at < 4 * least
-        assert (transport,) == network.transports, "it was not taken for silent"
+        assert (transport,) == network.transports, "the connection must stay open"
 
 
 async def test_a_server_keeps_a_connection_while_a_large_call_is_arriving() -> None:

@@ -89,7 +89,7 @@ def test_a_follower_may_lose_its_data_if_the_other_nodes_have_all_entries() -> N
 
         assert not world.damage.can_lose_data(leader)
         assert world.damage.can_lose_data(one)
-        assert world.damage.can_lose_data(other), "who forgot before has it all again"
+        assert world.damage.can_lose_data(other), "the previously wiped node has caught up"
 
     run_scenario(scenario)
 

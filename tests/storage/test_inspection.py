@@ -183,7 +183,7 @@ async def test_read_entries_reads_many_large_entries() -> None:
     assert entries == entries_of(disk, inspect_unchanged(disk)[0])
 
 
-async def test_a_torn_tail_is_told_and_is_no_damage() -> None:
+async def test_a_torn_tail_is_reported_and_is_not_damage() -> None:
     disk = FaultyDisk(Random(1))
     await make_directory(disk)
     opened = await open_log(disk)

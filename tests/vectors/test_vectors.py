@@ -12,7 +12,7 @@ from tests.vectors.generate import DIRECTORY, FRAMES, INVALID, vectors
 def test_the_files_are_up_to_date() -> None:
     for name, text in vectors().items():
         assert text == (DIRECTORY / name).read_text(encoding="utf-8"), (
-            "write them anew: python -m tests.vectors.generate"
+            "regenerate them: python -m tests.vectors.generate"
         )
 
 

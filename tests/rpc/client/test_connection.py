@@ -455,7 +455,7 @@ async def test_calls_that_time_out_cause_no_extra_connection_attempts() -> None:
             with pytest.raises(Unreachable), deadline(0.05):
                 await counter.increment()
 
-    assert network.knocks < 25, "it is a second from one to the next after some"
+    assert network.knocks < 25, "the backoff grows to one second"
 
 
 async def test_a_closed_stub_is_refused_at_once() -> None:

@@ -68,7 +68,7 @@ class FakeRequest:
         self.answered.set_result(error)
 
     def redirect(self, address: str | None) -> None:
-        raise AssertionError("a plain object sends nobody elsewhere")
+        raise AssertionError("a plain object never redirects")
 
     def push(self, frame: bytes) -> None:
         raise NotImplementedError

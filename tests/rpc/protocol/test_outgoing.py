@@ -57,7 +57,7 @@ def test_an_unsent_call_with_server_references_fails_when_its_session_ends(
         assert ([], [1, 2]) == (outcomes, numbers)
     else:
         assert [Unreachable] == [type(outcome) for outcome in outcomes]
-        assert [1] == numbers, "the other goes on in the next session"
+        assert [1] == numbers, "the other call continues in the next session"
 
 
 def test_frames_of_the_handshake_are_sent_again_at_growing_intervals() -> None:
@@ -302,7 +302,7 @@ def test_a_silent_server_is_pinged_and_then_disconnected() -> None:
     sent = hand.pass_time(20.0)
 
     pings = [(5.0 + step / 2, wire.Ping(1)) for step in range(20)]
-    assert pings == sent, "one that was lost says little"
+    assert pings == sent, "one lost ping must not close the connection"
     assert hand.protocol.disconnect is not None
     assert isinstance(hand.protocol.disconnect.reason, Unreachable)
 

@@ -58,7 +58,7 @@ class BankObject:
         return self.accounts.setdefault(name, AccountObject())
 
     async def total(self, account: Account) -> int:
-        assert isinstance(account, AccountObject), "it has come home"
+        assert isinstance(account, AccountObject), "the reference returned to its owner"
         return sum(account.paid)
 
 

@@ -83,7 +83,7 @@ def test_a_received_array_is_aligned(length: int) -> None:
     assert isinstance(arrived, Call)
     _, named = make_decoder(tuple[str, dict[str, np.ndarray]]).decode(arrived.arguments)
     assert np.array_equal(array, named["a"])
-    assert not named["a"].flags.owndata, "the bytes are the frame's"
+    assert not named["a"].flags.owndata, "the bytes must not be copied"
     assert named["a"].flags.aligned
     assert not named["a"].flags.writeable
 
@@ -337,7 +337,7 @@ async def test_mutable_buffers_and_arrays_in_lists_are_copied() -> None:
             assert b"x" * LARGE_BYTES == bytes(await method())
             assert implementation.address != address(network.sent.pop().buffers[1])
         zeros, ones = await store.several()
-        assert not network.sent, "arrays in a list may be anybody's"
+        assert not network.sent, "arrays in a list may be shared, so they are copied"
         assert (0.0, 1.0) == (zeros[-1], ones[-1])
 
 

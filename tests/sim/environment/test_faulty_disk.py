@@ -49,7 +49,7 @@ def test_a_crash_keeps_synced_writes() -> None:
 
 
 def test_a_crash_can_lose_a_name_whose_directory_was_not_synced() -> None:
-    """Trap 36."""
+    """Trap 36: a file name is durable only after its directory is synced."""
     found: set[tuple[str, ...]] = set()
     for seed in range(50):
         disk = FaultyDisk(Random(seed))
