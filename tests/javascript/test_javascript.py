@@ -277,7 +277,7 @@ async def test_the_client_sends_certificate_token_and_metadata(
     package: Path, tmp_path: Path
 ) -> None:
     make_authority(tmp_path, name="ours")
-    for name in ("host", "caller"):
+    for name in ("server", "client"):
         issue_certificate(tmp_path, name, hosts=("127.0.0.1",), days=30)
     token = liferaft.new_token()
     (tmp_path / "tokens.json").write_text(f'{{"{token}": ["user"]}}')
@@ -293,8 +293,8 @@ async def test_the_client_sends_certificate_token_and_metadata(
         "127.0.0.1:0",
         name="things",
         tls=liferaft.Tls(
-            certificate=str(tmp_path / "host.crt"),
-            key=str(tmp_path / "host.key"),
+            certificate=str(tmp_path / "server.crt"),
+            key=str(tmp_path / "server.key"),
             authority=str(tmp_path / "authority.crt"),
         ),
         tokens=liferaft.Tokens.from_file(tmp_path / "tokens.json"),

@@ -73,7 +73,7 @@ def serve_pyro(print_port: Callable[[int], None]) -> None:
             return Receipt(number, customer, note, amounts)
 
     register_with_pyro()
-    daemon = Pyro5.api.Daemon(server_process=HOST)
+    daemon = Pyro5.api.Daemon(host=HOST)
     daemon.register(Orders(), PYRO_OBJECT)
     print_port(daemon.sock.getsockname()[1])
     threading.Thread(target=daemon.requestLoop, daemon=True).start()
