@@ -21,6 +21,7 @@ The packages, from the top:
 """
 
 import importlib
+import threading  # noqa: F401 - it must be loaded before the exit, to detect a `connect` in atexit
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:

@@ -3,26 +3,25 @@
 Each has a blocking form and an asyncio form, whose name begins with "a". Blocking forms use one
 background thread with an event loop. All of them share it, and it ends with the last stub.
 
-`serve` makes a `CalleeStub` (`rpc.host`). `connect` makes a connection, which chooses the server
-and reconnects, and a stub with the methods of the interface (`rpc.caller`).
+`serve` makes a `CalleeStub` (`rpc.server`). `connect` makes a connection, which chooses the server
+and reconnects, and a stub with the methods of the interface (`rpc.protocol.stub`).
 """
 
-import asyncio
 import functools
 import random as random_module
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeVar, get_args
 
 from typing_extensions import TypeForm
 
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, InterfaceError
 from liferaft.rpc.client.balancing import Balance, BalancedConnection
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.bridge import Bridge
 from liferaft.rpc.protocol.incoming import Memory
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
 from liferaft.rpc.protocol.reads import Reads, view_metadata, view_suffix
-from liferaft.rpc.protocol.stub import CallerStubCreator, core_of, needs_bridge
+from liferaft.rpc.protocol.stub import CallerStubCreator, StubCore, core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
@@ -148,8 +147,12 @@ def connect(
 ) -> InterfaceT:
     """Connect to an object and return a stub with the methods of its interface.
 
-    Close the stub with `close`, or use it in a `with` statement. Raises `InterfaceError`,
-    `AddressError`, `ConfigurationError`, `InterfaceMismatch`, `NoSuchObject` or `Unreachable`.
+    The methods must be declared with `def`; for `async def` use `aconnect`. Threads can share the
+    stub, and in a forked process it connects again. It is closed by `close`, at the end of a `with`
+    statement, or when it is deleted.
+
+    Raises `InterfaceError`, `AddressError`, `ConfigurationError`, `InterfaceMismatch`,
+    `NoSuchObject`, `NoLeader` or `Unreachable`; and `UsageError` while the interpreter exits.
 
     Args:
         interface: the class that declares the methods.
@@ -172,7 +175,8 @@ def connect(
         network: another transport, for tests.
     """
     reflected = Interface.of(interface)
-    connection = _connection(
+    _check_form(reflected, is_async=False)
+    new_connection = _connector(
         reflected,
         address,
         name=name + view_suffix(reads),
@@ -185,13 +189,8 @@ def connect(
         is_insecure=is_insecure or tls is not None,
         network=_network(network, tls, is_insecure=is_insecure),
     )
-    bridge = Bridge.acquire()
-    try:
-        bridge.run(_open(connection))
-    except BaseException:
-        bridge.release()
-        raise
-    stub: InterfaceT = CallerStubCreator(reflected).create(connection, bridge)
+    core = StubCore.connect(new_connection)
+    stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
     return stub
 
 
@@ -212,11 +211,12 @@ async def aconnect(
 ) -> InterfaceT:
     """Connect to an object from the running event loop; see `connect`.
 
-    If all methods of the interface are `async def`, the stub runs on this event loop, which is
-    fastest. Otherwise it uses the background thread.
+    The methods of the interface must be `async def`, or return async iterators. The stub belongs to
+    this event loop: on another one its methods raise `ConfigurationError`.
     """
     reflected = Interface.of(interface)
-    connection = _connection(
+    _check_form(reflected, is_async=True)
+    new_connection = _connector(
         reflected,
         address,
         name=name + view_suffix(reads),
@@ -229,19 +229,8 @@ async def aconnect(
         is_insecure=is_insecure or tls is not None,
         network=_network(network, tls, is_insecure=is_insecure),
     )
-    creator = CallerStubCreator(reflected)
-    stub: InterfaceT
-    if not needs_bridge(reflected):
-        await _open(connection)
-        stub = creator.create(connection)
-        return stub
-    bridge = Bridge.acquire()
-    try:
-        await asyncio.wrap_future(bridge.submit(_open(connection)))
-    except BaseException:
-        bridge.release()
-        raise
-    stub = creator.create(connection, bridge)
+    core = await StubCore.aconnect(new_connection)
+    stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
     return stub
 
 
@@ -330,7 +319,25 @@ async def aclose(stub: object) -> None:
     await core_of(stub).aclose()
 
 
-def _connection(
+def _check_form(interface: Interface, *, is_async: bool) -> None:
+    """Raise `InterfaceError` unless all methods are awaited, or all of them block."""
+    wrong = [each.name for each in interface.methods.values() if each.is_async != is_async]
+    if not wrong:
+        return
+    forms = [("connect", "def"), ("aconnect", "async def")]
+    (function, form), (other_function, other_form) = forms[::-1] if is_async else forms
+    advice = f"pass an interface that declares all methods with `{form}`"
+    if len(wrong) == len(interface.methods):
+        advice = f"use liferaft.{other_function}, or {advice}"
+    else:
+        advice = f"{advice}, or all with `{other_form}` for liferaft.{other_function}"
+    raise InterfaceError(
+        f"{interface.name}.{wrong[0]} is declared with `{other_form}`, but liferaft.{function}"
+        f" requires `{form}` methods: {advice}. The same server accepts both forms"
+    )
+
+
+def _connector(
     interface: Interface,
     address: str,
     *,
@@ -343,7 +350,8 @@ def _connection(
     token: str,
     is_insecure: bool,
     network: Network,
-) -> Connection:
+) -> Callable[[], Connection]:
+    """Check the options, and return a function that makes a connection with them."""
     addresses = parse_addresses(address)
     if token and not is_insecure and not all(each.is_loopback for each in addresses):
         raise ConfigurationError(
@@ -366,12 +374,16 @@ def _connection(
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
     )
-    connection: Connection
-    if balance == "failover":
-        connection = FailoverConnection(addresses, make)
-    else:
-        connection = BalancedConnection([make([each]) for each in addresses], balance)
-    return InterceptedConnection(connection, interceptors) if interceptors else connection
+
+    def new_connection() -> Connection:
+        connection: Connection
+        if balance == "failover":
+            connection = FailoverConnection(addresses, make)
+        else:
+            connection = BalancedConnection([make([each]) for each in addresses], balance)
+        return InterceptedConnection(connection, interceptors) if interceptors else connection
+
+    return new_connection
 
 
 def _network(network: Network | None, tls: Tls | None, *, is_insecure: bool) -> Network:
@@ -380,12 +392,3 @@ def _network(network: Network | None, tls: Tls | None, *, is_insecure: bool) -> 
     if tls is not None:
         raise ConfigurationError("network= and tls= exclude each other: give tls= to the network")
     return network
-
-
-async def _open(connection: Connection) -> None:
-    connection.open()
-    try:
-        await connection.wait_bound()
-    except BaseException:
-        await connection.aclose()
-        raise

@@ -1,11 +1,13 @@
-"""The operating system's limit on open files, and how many of them connections may use.
+"""File descriptors: how many connections may use, and that forked processes inherit none.
 
 Each socket uses a file descriptor, and a process without a free one cannot create its next log
 segment. So a server refuses new clients before that.
 """
 
 import contextlib
+import os
 import sys
+from collections.abc import Callable
 from typing import Final
 
 if sys.platform != "win32":  # Windows has no such limit
@@ -41,3 +43,48 @@ def connections_max() -> int | None:
     if soft == resource.RLIM_INFINITY:
         return None
     return soft - min(OTHER_FILES, soft // 2)
+
+
+_sockets: Final[dict[int, tuple[int, int] | None]] = {}
+"""The open sockets of liferaft: the device and inode of each descriptor."""
+
+
+def close_on_fork(descriptor: int) -> Callable[[], None]:
+    """Close a socket in each forked child; return a function to call when the socket is closed.
+
+    A child that kept the socket would keep the port in use, and hide the end of a connection from
+    the peer.
+    """
+    identity = _sockets[descriptor] = _identity(descriptor)
+
+    def closed() -> None:
+        if _sockets.get(descriptor) is identity:  # otherwise another socket has the number by now
+            _sockets.pop(descriptor, None)
+
+    return closed
+
+
+def _identity(descriptor: int) -> tuple[int, int] | None:
+    try:
+        status = os.fstat(descriptor)
+    except OSError:
+        return None  # it is closed
+    return status.st_dev, status.st_ino
+
+
+def _close_inherited() -> None:
+    for descriptor, identity in _sockets.items():
+        # The number of a socket that was just closed may already belong to a file of the user.
+        if identity is not None and identity == _identity(descriptor):
+            # The number must stay in use, because the inherited socket object closes it later.
+            # Closing comes first, because the process may have no free descriptor.
+            os.close(descriptor)
+            placeholder = os.open(os.devnull, os.O_RDWR)
+            if placeholder != descriptor:
+                os.dup2(placeholder, descriptor, inheritable=False)
+                os.close(placeholder)
+    _sockets.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited)

@@ -31,6 +31,7 @@ from collections.abc import Callable
 from typing import cast
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
+from liferaft.transport.address import Address
 from liferaft.transport.base import (
     BYTES_PER_SECOND_MIN,
     HIGH_WATER_BYTES,
@@ -38,6 +39,7 @@ from liferaft.transport.base import (
     Receiver,
     Transport,
 )
+from liferaft.transport.descriptors import close_on_fork
 from liferaft.transport.fairness import FRAMES_PER_TURN_MAX, Budget, Turns
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 
@@ -114,6 +116,7 @@ class StreamTransport(asyncio.Protocol):
         self._shares = shares or StreamShares(frame_bytes_max)
         self._splitter = FrameSplitter(frame_bytes_max)
         self._stream: asyncio.Transport
+        self._socket_closed: Callable[[], None] | None = None
         self._peer = ""
         self._is_encrypted = False
         self._receiver: Receiver | None = None
@@ -250,6 +253,8 @@ class StreamTransport(asyncio.Protocol):
         """Store the transport, and pass an accepted connection to the listener."""
         # uvloop's transports have the methods of asyncio.Transport, but do not derive from it.
         self._stream = cast("asyncio.Transport", stream)
+        if (socket := stream.get_extra_info("socket")) is not None:
+            self._socket_closed = close_on_fork(socket.fileno())
         self._is_encrypted = stream.get_extra_info("sslcontext") is not None
         is_accepted = self._accept is not None
         self._stream.set_write_buffer_limits(
@@ -316,6 +321,8 @@ class StreamTransport(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release everything and report the end of the connection."""
+        if self._socket_closed is not None:
+            self._socket_closed()
         self._stop_timers()
         self._outgoing.clear()
         is_closed_here = self._is_closed and self._reason is None
@@ -493,6 +500,21 @@ class StreamTransport(asyncio.Protocol):
             self._watch_closing(waiting_bytes)
         else:
             self._stream.abort()
+
+
+class StreamListener:
+    """A `Listener` on the sockets of an asyncio server."""
+
+    def __init__(self, server: asyncio.Server, address: Address) -> None:
+        self.address = address
+        self._server = server
+        self._sockets_closed = [close_on_fork(each.fileno()) for each in server.sockets]
+
+    async def close(self) -> None:
+        """Stop accepting and free the address. Accepted connections stay open."""
+        await stop_accepting(self._server)
+        for closed in self._sockets_closed:
+            closed()
 
 
 async def stop_accepting(server: asyncio.Server) -> None:

@@ -1,10 +1,12 @@
 """`SystemNetwork`: TCP, TLS and Unix sockets behind one `Network`."""
 
+import functools
 from collections.abc import Callable
 
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.transport.address import Address
 from liferaft.transport.base import FRAME_BYTES_MAX, Listener, Transport
+from liferaft.transport.names import NameConnector
 from liferaft.transport.stream import FRAME_TIMEOUT
 from liferaft.transport.tcp import connect_tcp, listen_tcp
 from liferaft.transport.tls import Credentials, Tls
@@ -39,6 +41,7 @@ class SystemNetwork:
             )
         self.frame_bytes_max = frame_bytes_max
         self._frame_timeout = frame_timeout
+        self._names = NameConnector()
         self._tls = tls
         self._is_insecure = is_insecure
         # Clients and servers verify certificates differently. Each kind is loaded on first use.
@@ -54,12 +57,14 @@ class SystemNetwork:
             )
         if self._tls is not None and self._client_credentials is None:
             self._client_credentials = Credentials(self._tls, is_server=False)
-        return await connect_tcp(
+        connect = functools.partial(
+            connect_tcp,
             address,
             frame_bytes_max=self.frame_bytes_max,
             frame_timeout=self._frame_timeout,
             credentials=self._client_credentials,
         )
+        return await self._names.connect(address, connect)
 
     async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
         """Call `accept` with each new connection until the listener is closed.

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from liferaft.errors import AddressError, Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
-from liferaft.transport.stream import StreamShares, StreamTransport, stop_accepting
+from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport
 from liferaft.transport.tls import HANDSHAKE_TIMEOUT, Credentials
 
 BACKLOG = 1024
@@ -25,31 +25,16 @@ KERNEL_UNSENT_BYTES_MAX = 128 * 1024
 megabytes, and a client that never reads would go unnoticed for that long."""
 
 
-class TcpListener:
-    """A `Listener` on a TCP port."""
-
-    def __init__(self, server: asyncio.Server, address: Address) -> None:
-        self._server = server
-        self._address = address
-
-    @property
-    def address(self) -> Address:
-        """The bound address, with the port that the operating system chose."""
-        return self._address
-
-    async def close(self) -> None:
-        """Stop accepting and free the port. Accepted connections stay open."""
-        await stop_accepting(self._server)
-
-
 async def connect_tcp(
     address: Address,
+    ip: str,
     *,
     frame_bytes_max: int,
     frame_timeout: float,
     credentials: Credentials | None = None,
 ) -> Transport:
-    """Connect to the listener at `address`; raises `Unreachable` if no process listens there."""
+    """Connect to one IP address of `address`; raises `Unreachable` if no process listens there."""
+    where = str(address) if ip == address.host else f"{address} ({ip})"
 
     def make_transport() -> StreamTransport:
         return StreamTransport(
@@ -61,32 +46,30 @@ async def connect_tcp(
     loop = asyncio.get_running_loop()
     try:
         if credentials is None:
-            stream, transport = await loop.create_connection(
-                make_transport, address.host, address.port
-            )
+            stream, transport = await loop.create_connection(make_transport, ip, address.port)
         else:
             stream, transport = await loop.create_connection(
                 make_transport,
-                address.host,
+                ip,
                 address.port,
                 ssl=credentials.context,
                 server_hostname=credentials.tls.name or address.host,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
             )
     except ssl.SSLError as error:
-        raise Unreachable(f"cannot connect to {address} with TLS: {_tls_reason(error)}") from error
+        raise Unreachable(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
     except ConnectionError as error:
         if credentials is None or isinstance(error, ConnectionRefusedError):
-            raise Unreachable(f"cannot connect to {address}: {reason_of(error)}") from error
+            raise Unreachable(f"cannot connect to {where}: {reason_of(error)}") from error
         raise Unreachable(
-            f"cannot connect to {address} with TLS: the server closed the connection during the"
+            f"cannot connect to {where} with TLS: the server closed the connection during the"
             " handshake. It may not use TLS"
         ) from error
     except (OSError, UnicodeError) as error:
-        raise Unreachable(f"cannot connect to {address}: {reason_of(error)}") from error
+        raise Unreachable(f"cannot connect to {where}: {reason_of(error)}") from error
     if is_connected_to_itself(stream):
         transport.abort()
-        raise Unreachable(f"cannot connect to {address}: no process listens on the port")
+        raise Unreachable(f"cannot connect to {where}: no process listens on the port")
     return transport
 
 
@@ -97,7 +80,7 @@ async def listen_tcp(
     frame_bytes_max: int,
     frame_timeout: float,
     credentials: Credentials | None = None,
-) -> TcpListener:
+) -> StreamListener:
     """Call `accept` with each new connection; raises `AddressError` if it cannot listen there."""
     shares = StreamShares(frame_bytes_max)
 
@@ -131,7 +114,7 @@ async def listen_tcp(
     except (OSError, UnicodeError) as error:
         raise AddressError(_advice(address, error)) from error
     bound_port: int = server.sockets[0].getsockname()[1]
-    return TcpListener(server, Address(kind="tcp", host=address.host, port=bound_port))
+    return StreamListener(server, Address(kind="tcp", host=address.host, port=bound_port))
 
 
 def _limit_kernel_buffer(listening: socket.socket) -> None:

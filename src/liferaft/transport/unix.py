@@ -16,7 +16,7 @@ from pathlib import Path
 from liferaft.errors import AddressError, Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
-from liferaft.transport.stream import StreamShares, StreamTransport, stop_accepting
+from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport
 from liferaft.transport.tcp import BACKLOG, reason_of
 
 _OWNER_ONLY = 0o600
@@ -26,7 +26,7 @@ class UnixListener:
     """A `Listener` on a Unix socket."""
 
     def __init__(self, server: asyncio.Server, address: Address) -> None:
-        self._server = server
+        self._listener = StreamListener(server, address)
         self._address = address
         self._file = _identity(address.host)
 
@@ -38,7 +38,7 @@ class UnixListener:
     async def close(self) -> None:
         """Stop accepting and remove the file. Accepted connections stay open."""
         self._remove_file()
-        await stop_accepting(self._server)
+        await self._listener.close()
 
     def _remove_file(self) -> None:
         """Remove the file, unless another listener has replaced it."""

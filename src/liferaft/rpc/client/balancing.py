@@ -49,6 +49,11 @@ class BalancedConnection:
         return self._connections[0].is_closed
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether a call is running, or an object is passed by reference."""
+        return bool(self._tasks) or any(each.is_in_use for each in self._connections)
+
+    @property
     def takes_values(self) -> bool:
         """Whether arguments must not be encoded. Here both forms are accepted."""
         return False

@@ -82,11 +82,8 @@ class CallbackServer:
             ours = msgspec.structs.replace(frame, number=-frame.number)
             self._dispatcher.stream(CALLBACK_SESSION, ours)
 
-    def forget(self) -> None:
-        """Start again, because another server process calls from now on, with new numbers.
-
-        Running calls of the previous one are cancelled and not answered.
-        """
+    def reset(self) -> None:
+        """Cancel the running calls without a reply, and forget the numbers of all calls."""
         earlier, self._dispatcher = self._dispatcher, self._new_dispatcher()
         self._refusals = Refusals(self._loop.time)
         ending = self._loop.create_task(earlier.stop())

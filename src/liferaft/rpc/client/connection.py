@@ -320,6 +320,8 @@ class ClientConnection(CallDriver):
         self._flush()
         if self._reconnecting is not None:
             self._reconnecting.cancel()
+        if self._callbacks is not None:
+            self._callbacks.reset()
 
     async def aclose(self) -> None:
         """Close the connection, and wait until its socket is closed."""
@@ -372,7 +374,7 @@ class ClientConnection(CallDriver):
     def _forget_references(self) -> None:
         super()._forget_references()
         if self._callbacks is not None:
-            self._callbacks.forget()
+            self._callbacks.reset()
 
     def _answer_callback(self, frame: CallFrame) -> None:
         if self._send is not None and self._protocol.state.is_bound:
@@ -675,6 +677,11 @@ class FailoverConnection:
         return self._current.is_closed
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether a call is running, or an object is passed by reference."""
+        return bool(self._closing) or self._current.is_in_use
+
+    @property
     def takes_values(self) -> bool:
         """Whether arguments must not be encoded. Here both forms are accepted."""
         return False
@@ -709,10 +716,12 @@ class FailoverConnection:
         arguments: tuple[Any, ...] | msgspec.Raw,
         *,
         time_left: float | None,
-        tell: Callable[..., None],
+        call_soon: Callable[..., None],
     ) -> Any:
         """Make a call from a thread; see `ClientConnection.call_from_thread`."""
-        return self._current.call_from_thread(method, arguments, time_left=time_left, tell=tell)
+        return self._current.call_from_thread(
+            method, arguments, time_left=time_left, call_soon=call_soon
+        )
 
     def call_streaming(
         self,

@@ -1,220 +1,249 @@
-"""A background thread with an event loop, for code that has none."""
+"""The way from blocking code to an event loop.
+
+Connections live on an event loop. `LoopRunner` lets other threads use one, and `Bridge` is the
+background loop for `liferaft.serve` and `liferaft.connect`. In each situation in which the loop
+would never run the work, they raise an error instead of waiting.
+"""
 
 import asyncio
 import concurrent.futures
+import contextlib
+import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, ClassVar, Final, NoReturn, TypeVar
+from typing import Any, ClassVar, Final, TypeVar
 
-from liferaft.errors import ConfigurationError, StubClosed
+from typing_extensions import override
+
+from liferaft.errors import ConfigurationError, StubClosed, UsageError
+from liferaft.rpc.protocol.threads import complete
+
+logger = logging.getLogger("liferaft.rpc")
 
 ResultT = TypeVar("ResultT")
 
-FORKED: Final = (
-    "was made before the process was forked, and works in the parent process only: "
-    "connect or serve anew in the child"
-)
+FORKED: Final = "belongs to the parent of this forked process: connect again in this process"
+_CLOSED: Final = "the stub is closed"
 
 
-OWN_THREAD: Final = (
-    "a blocking call on liferaft's own loop thread would wait for itself: "
-    "make it from an `async def` through an async interface, or from another thread"
-)
+def check_process() -> None:
+    """Raise an error if this process cannot start a connection or a server.
+
+    Raises `UsageError` while the interpreter exits, and `ConfigurationError` under gevent.
+    """
+    _check_real_threads()
+    main = threading.main_thread()
+    # The main thread counts as ended while it runs the `atexit` functions.
+    if sys.is_finalizing() or (threading.current_thread() is main and not main.is_alive()):
+        raise UsageError(
+            "cannot connect or serve while the interpreter exits; nothing was sent. Connect"
+            " earlier: an existing stub still works in an atexit function"
+        )
 
 
-class _Runner:
-    """Runs coroutines on an event loop for other threads."""
+def _check_real_threads() -> None:
+    if threading.get_ident.__module__ != "_thread":
+        raise ConfigurationError(
+            "liferaft needs real threads, but the monkey patching of gevent or eventlet has"
+            " replaced them; nothing was sent. Use gevent.monkey.patch_all(thread=False,"
+            " queue=False), or a process without monkey patching"
+        )
 
-    _loop: asyncio.AbstractEventLoop
-    _thread_id: int | None
-    _is_ending = False
+
+def check_running_loop(loop: asyncio.AbstractEventLoop, subject: str) -> None:
+    """Raise `ConfigurationError` unless `loop`, to which `subject` belongs, is the running one."""
+    if loop is not asyncio.get_running_loop():
+        state = ", which is closed" if loop.is_closed() else ""
+        raise ConfigurationError(
+            f"{subject} belongs to another event loop{state}; nothing was sent. Call"
+            " liferaft.aconnect on the loop that makes the calls; each asyncio.run has a new loop"
+        )
+
+
+class LoopRunner:
+    """Runs work on an event loop for other threads. It is created on the loop's thread.
+
+    All methods that pass work to the loop raise `StubClosed` if the loop has ended.
+    """
+
+    _fork_count: ClassVar[int] = 0
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop: Final = loop
+        self._thread_id: int | None = threading.get_ident()
+        self._forks_before = LoopRunner._fork_count
+        self._is_ending = False
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether the loop belongs to the parent of this process."""
+        return self._forks_before != LoopRunner._fork_count
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the loop can never run again."""
+        # The interpreter stops background threads before it deletes the last objects.
+        return self.is_forked or self._is_ending or sys.is_finalizing() or self.loop.is_closed()
+
+    @property
+    def is_own_thread(self) -> bool:
+        """Whether the current thread is the one of the loop."""
+        return threading.get_ident() == self._thread_id
+
+    def check(self) -> None:
+        """Raise `StubClosed` or `ConfigurationError` if this thread cannot wait for the loop."""
+        if self.is_gone:
+            raise StubClosed(f"the stub {FORKED}" if self.is_forked else _CLOSED)
+        if self.is_own_thread:
+            raise ConfigurationError(
+                "a blocking call on the thread of its event loop would wait for itself; nothing was"
+                " sent. Use an `async def` interface, or make the call with asyncio.to_thread"
+            )
+        _check_real_threads()
 
     def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Run a coroutine on the loop and wait for its result. An interrupt cancels it."""
-        future = self.submit(work)
+        try:
+            future = self.submit(_without_exit(work))
+        except (StubClosed, ConfigurationError):
+            work.close()
+            raise
         try:
             return future.result()
-        except BaseException:
-            future.cancel()  # KeyboardInterrupt while waiting; has no effect if the work has ended
-            raise
+        except _Exit as wrapper:
+            raise wrapper.args[0] from None
+        finally:
+            future.cancel()  # has an effect only after a KeyboardInterrupt in this thread
 
     def submit(self, work: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
-        """Run a coroutine on the loop; raises `StubClosed` if the loop has ended."""
-        try:
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        except RuntimeError as error:
-            work.close()
-            _raise_closed(error)
-        self._check_in_time()
+        """Start a coroutine on the loop, from another thread."""
+        with contextlib.ExitStack() as on_error:
+            on_error.callback(work.close)
+            self.check()
+            try:
+                future = asyncio.run_coroutine_threadsafe(work, self.loop)
+            except RuntimeError as error:
+                raise StubClosed(_CLOSED) from error
+            on_error.pop_all()
+        self._check_not_ending()
         return future
 
-    def call_soon(self, function: Callable[..., None], *arguments: Any) -> None:
-        """Call a function on the loop; raises `StubClosed` if the loop has ended."""
+    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Call a function on the loop, without waiting for it."""
         try:
-            self._loop.call_soon_threadsafe(function, *arguments)
+            self.loop.call_soon_threadsafe(function, *arguments)
         except RuntimeError as error:
-            _raise_closed(error)
-        self._check_in_time()
+            raise StubClosed(_CLOSED) from error
+        self._check_not_ending()
 
     def do(self, function: Callable[[], None]) -> None:
-        """Call a function that returns at once on the loop, before anything this thread runs later.
-
-        Raises what the function raises, and `StubClosed` if the loop has ended.
-        """
-        if threading.get_ident() == self._thread_id:
+        """Call a function on the loop and wait for it, from any thread; raises its exception."""
+        if self.is_own_thread and not self.is_gone:
             function()
             return
-        errors: list[BaseException] = []
-        done = threading.Lock()
-        done.acquire()
+        self.check()
+        future: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self.call_soon(complete, function, future)
+        future.result()
 
-        def call() -> None:
-            try:
-                function()
-            except BaseException as error:  # noqa: BLE001 - it is for the thread that waits
-                errors.append(error)
-            finally:
-                done.release()
+    def release(self) -> None:
+        """Declare that a stub no longer needs the loop. The user's own loop continues to run."""
 
-        self.call_soon(call)
-        with done:
-            if errors:
-                raise errors[0]
-
-    def _check_in_time(self) -> None:
-        """Raise `StubClosed` if the loop is ending, because it may not have run the work."""
+    def _check_not_ending(self) -> None:
+        """Check again after work was passed to the loop, which may have ended just before."""
         if self._is_ending:
-            _raise_closed(None)
+            raise StubClosed(_CLOSED)
 
 
-def _raise_closed(cause: BaseException | None) -> NoReturn:
-    raise StubClosed("the stub is closed") from cause
+class _Exit(Exception):
+    """Carries a `SystemExit` or `KeyboardInterrupt`, which would end the loop, to a thread."""
 
 
-class Bridge(_Runner):
+async def _without_exit(work: Coroutine[Any, Any, ResultT]) -> ResultT:
+    try:
+        return await work
+    except (SystemExit, KeyboardInterrupt) as error:
+        raise _Exit(error) from error
+
+
+class Bridge(LoopRunner):
     """The background event loop of this process, for code that has no event loop.
 
-    The first `acquire` starts its thread, and the last `release` ends it. A blocking call on the
-    loop's own thread would wait for itself, so it raises an error. A forked process has no such
-    thread: there the old bridge raises `StubClosed`, and `acquire` creates a new one.
+    The first `acquire` starts its thread, and the last `release` ends it. A forked process has no
+    such thread: there the old bridge raises `StubClosed`, and `acquire` creates a new one.
     """
 
     _shared: ClassVar["Bridge | None"] = None
     _lock: ClassVar[threading.Lock] = threading.Lock()
+    # Kept alive, because closing a loop in a child would change the parent's epoll instance.
+    _inherited: ClassVar[list["Bridge | None"]] = []
 
     def __init__(self) -> None:
+        super().__init__(_new_loop())
         self._users = 0
-        self._is_forked = False
-        self._loop = _new_loop()
+        self._released: asyncio.Future[None] = self.loop.create_future()
         self._thread = threading.Thread(target=self._run, name="liferaft-loop", daemon=True)
         self._thread.start()
         self._thread_id = self._thread.ident
 
     @classmethod
     def acquire(cls) -> "Bridge":
-        """Return the running bridge. Each call needs one `release`."""
+        """Return the running bridge. Each call needs one `release`. See `check_process`."""
+        check_process()
         with cls._lock:
             if cls._shared is None:
                 cls._shared = cls()
             bridge = cls._shared
-            bridge._users += 1  # noqa: SLF001 - of its own class
+            bridge._users += 1  # noqa: SLF001 - an instance of this class
             return bridge
-
-    @property
-    def is_forked(self) -> bool:
-        """Whether the bridge belongs to the parent of this process."""
-        return self._is_forked
 
     @classmethod
     def after_fork(cls) -> None:
-        """Mark the bridge as the parent's; called in a process that was just forked."""
+        """Mark all loops as the parent's; called in a process that was just forked."""
+        LoopRunner._fork_count += 1  # noqa: SLF001 - the base class
         cls._lock = threading.Lock()  # a thread of the parent may have held the old lock
-        bridge, cls._shared = cls._shared, None
-        if bridge is not None:
-            bridge._is_forked = True  # noqa: SLF001 - of its own class
+        cls._inherited.append(cls._shared)
+        cls._shared = None
 
+    @override
     def release(self) -> None:
         """Release the bridge. The last release waits until the thread has ended."""
-        if self._is_forked:
+        if self.is_gone:
             return
         with self._lock:
             self._users -= 1
             if self._users:
                 return
             Bridge._shared = None
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        if threading.current_thread() is not self._thread:
+        self.loop.call_soon_threadsafe(self._released.set_result, None)
+        if not self.is_own_thread:
             self._thread.join()
 
-    def check(self) -> None:
-        """Raise `ConfigurationError` on the loop's own thread, and `StubClosed` after a fork."""
-        if self._is_forked:
-            raise StubClosed(f"the stub {FORKED}")
-        if threading.get_ident() == self._thread.ident:
-            raise ConfigurationError(OWN_THREAD)
-
-    def submit(self, work: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
-        """Run a coroutine on the loop; raises `StubClosed` if it ended, or after a fork."""
-        try:
-            self.check()
-        except BaseException:
-            work.close()
-            raise
-        return super().submit(work)
-
-    def do(self, function: Callable[[], None]) -> None:
-        """See `_Runner`; also raises `StubClosed` after a fork."""
-        if self._is_forked:
-            raise StubClosed(f"the stub {FORKED}")
-        super().do(function)
-
     def _run(self) -> None:
-        asyncio.set_event_loop(self._loop)
+        loop = self.loop
+        asyncio.set_event_loop(loop)
         try:
-            self._loop.run_forever()
+            self._released.add_done_callback(lambda _: loop.stop())
+            while not self._released.done():
+                try:
+                    loop.run_forever()
+                except (SystemExit, KeyboardInterrupt):
+                    # asyncio passes these on from any task, also from one that a method started.
+                    logger.exception("a task on liferaft's event loop raised; the loop continues")
             # Work that was submitted so far is still started. Later work may be lost.
             self._is_ending = True
-            self._loop.run_until_complete(asyncio.sleep(0))
-            left = asyncio.all_tasks(self._loop)
+            loop.run_until_complete(asyncio.sleep(0))
+            left = asyncio.all_tasks(loop)
             for task in left:
                 task.cancel()
             if left:
-                self._loop.run_until_complete(asyncio.wait(left))
-            self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+                loop.run_until_complete(asyncio.wait(left))
+            loop.run_until_complete(loop.shutdown_asyncgens())
         finally:
             asyncio.set_event_loop(None)
-            self._loop.close()
-
-
-class LoopRunner(_Runner):
-    """The same for an event loop that the user runs. Created on the loop's thread."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._thread_id = threading.get_ident()
-        self._process = os.getpid()
-
-    @property
-    def is_forked(self) -> bool:
-        """See `Bridge`."""
-        return self._process != os.getpid()
-
-    def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
-        """Run a coroutine on the loop and wait for its result; not from the loop's own thread."""
-        if threading.get_ident() == self._thread_id:
-            work.close()
-            raise ConfigurationError(
-                "a blocking call on the loop's own thread would wait for itself: "
-                "call an `async def` method, or block in another thread"
-            )
-        return super().run(work)
-
-    def release(self) -> None:
-        """Do nothing: the user ends the loop."""
-
-
-Runner = Bridge | LoopRunner
+            loop.close()
 
 
 if hasattr(os, "register_at_fork"):
@@ -223,7 +252,7 @@ if hasattr(os, "register_at_fork"):
 
 def _new_loop() -> asyncio.AbstractEventLoop:
     try:
-        import uvloop  # noqa: PLC0415 - where it is not installed, asyncio's own loop does
+        import uvloop  # noqa: PLC0415 - it does not exist on Windows
     except ImportError:
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()

@@ -20,9 +20,9 @@ _current: ContextVar[weakref.ref[Interruptible] | None] = ContextVar("liferaft_c
 """A weak reference, because timers and tasks that a call creates keep its context alive."""
 
 
-def executing(what: Interruptible) -> None:
+def executing(call: Interruptible | None) -> None:
     """Set the call that is executed in this context."""
-    _current.set(weakref.ref(what))
+    _current.set(None if call is None else weakref.ref(call))
 
 
 def cancelled() -> bool:
@@ -33,8 +33,8 @@ def cancelled() -> bool:
     result is dropped. Returns False outside of a call.
     """
     current = _current.get()
-    what = None if current is None else current()
-    if what is not None and what.interruption is not None:
+    call = None if current is None else current()
+    if call is not None and call.interruption is not None:
         return True
     left = ambient.time_left()
     return left is not None and left <= 0

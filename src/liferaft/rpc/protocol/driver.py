@@ -25,6 +25,7 @@ from liferaft.errors import (
     Refused,
     StubClosed,
 )
+from liferaft.rpc.protocol import call_chain
 from liferaft.rpc.protocol import deadline as ambient
 from liferaft.rpc.protocol.bridge import LoopRunner
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
@@ -64,6 +65,11 @@ class ReferenceConnection:
     def is_closed(self) -> bool:
         """Whether the reference was released or its connection closed."""
         return self._is_released or self._driver.is_closed
+
+    @property
+    def is_in_use(self) -> bool:
+        """See `CallDriver`."""
+        return self._driver.is_in_use
 
     @property
     def takes_values(self) -> bool:
@@ -173,6 +179,7 @@ class ConnectionReferences:
         self._driver = driver
         self._protocol = protocol
         self._loop = loop
+        self._runner = LoopRunner(loop)
         self._flush = flush
         self._interceptors = interceptors
         self._is_release_due = False
@@ -211,7 +218,7 @@ class ConnectionReferences:
         )
         if self._interceptors:
             reference = InterceptedConnection(reference, self._interceptors)
-        return reference_stub(reference, LoopRunner(self._loop))
+        return reference_stub(reference, self._runner)
 
     def _release_soon(self) -> None:
         """Report released references at the end of this loop iteration; called from any thread."""
@@ -327,6 +334,13 @@ class CallDriver:
         self._bound_waiter: asyncio.Future[None] | None = None
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether a call is running, or an object is passed by reference."""
+        references = self._references
+        has_references = references is not None and not references.table.is_empty
+        return not self._is_closed and (has_references or self.pending_count > 0)
+
+    @property
     def takes_values(self) -> bool:
         """Whether arguments must not be encoded. Here both forms are accepted."""
         return False
@@ -379,11 +393,14 @@ class CallDriver:
                 )
             self._check_callable(method, time_left)
         exported: list[int] | None = None
+        chain = call_chain.current.get()
         if method.has_references:
             assert isinstance(arguments, tuple), "they are encoded here, with their references"
             # Keeps stubs in the arguments alive until the reply: see `ReferenceTable.result_out`.
             values = arguments
             arguments, exported = self.references.arguments_out(method, values)
+            if exported:
+                chain = (*chain, call_chain.new_id())
         now = loop.time()
         waiter: Waiter = loop.create_future()
         try:
@@ -393,13 +410,15 @@ class CallDriver:
                 now=now,
                 deadline=None if time_left is None else now + time_left,
                 waiter=waiter,
-                metadata=dict(metadata) if metadata else None,
+                metadata=self._metadata(metadata, chain) if metadata or chain else None,
                 object_name=object,
                 exported=exported,
             )
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             self._take_back(exported)
             raise self._unfit(method, arguments, error) from error
+        if exported:
+            self.references.add_context(exported, chain[-1])
         self._flush()
         try:
             outcome = await waiter
@@ -407,6 +426,9 @@ class CallDriver:
             protocol.cancel(call)
             self._flush()
             raise
+        finally:
+            if exported:
+                self.references.remove_context(exported, chain[-1])
         if type(outcome) is wire.Reply:
             return self.read(method, outcome)
         raise decode_failure(outcome, method.declared) if type(outcome) is wire.Failure else outcome
@@ -417,19 +439,19 @@ class CallDriver:
         arguments: msgspec.Raw | tuple[Any, ...],
         *,
         time_left: float | None,
-        tell: Callable[..., None],
+        call_soon: Callable[..., None],
     ) -> Any:
         """Make a call from a thread and return its result, without creating a task.
 
-        `tell` schedules a function on the event loop, or raises. The thread decodes the result. Not
-        for methods with streams or references, and not for the loop's own thread.
+        `call_soon` schedules a function on the event loop, or raises. The thread decodes the
+        result. Not for methods with streams or references, and not for the loop's own thread.
         """
         waiter = ThreadWaiter()
-        tell(self.begin, waiter, method, arguments, time_left)
+        call_soon(self.begin, waiter, method, arguments, time_left)
         try:
             outcome = waiter.wait()
         except BaseException:  # interrupted while waiting, so the result is not needed
-            tell(self._give_up, waiter)
+            call_soon(self._give_up, waiter)
             raise
         if type(outcome) is wire.Reply:
             return read_result(self.interface.name, method, outcome)
@@ -456,6 +478,8 @@ class CallDriver:
                 now=now,
                 deadline=None if time_left is None else now + time_left,
                 waiter=waiter,
+                # The loop runs this function in a copy of the thread's context.
+                metadata=self._metadata(None, call_chain.current.get()),
             )
         except LiferaftError as error:
             waiter.set_result(error)
@@ -516,7 +540,7 @@ class CallDriver:
                 waiter=streamed.outcome,
                 streams=streamed.streams,
                 silence_max=self.timeout,
-                metadata=dict(metadata) if metadata else None,
+                metadata=self._metadata(metadata, call_chain.current.get()),
                 object_name=object,
             )
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -561,6 +585,8 @@ class CallDriver:
             return
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
+        if object is not None:  # the chain selects the context of a callback
+            metadata = self._metadata(metadata, call_chain.current.get())
         try:
             self._protocol.notify(
                 method, arguments, dict(metadata) if metadata else None, object_name=object
@@ -664,6 +690,14 @@ class CallDriver:
         self._flush()
 
     # Helpers.
+
+    def _metadata(
+        self, metadata: Mapping[str, str] | None, chain: call_chain.Chain
+    ) -> dict[str, str] | None:
+        # A replicated object makes no calls, and would store the chain in its log.
+        if chain and not self._protocol.is_durable:
+            return call_chain.added_to(metadata, chain)
+        return dict(metadata) if metadata else None
 
     def _check_callable(self, method: MethodSignature, time_left: float | None) -> None:
         if self._is_closed:

@@ -98,6 +98,10 @@ class Connection(Protocol):
         """Whether `close` was called."""
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether a call is running, or an object is passed by reference."""
+
+    @property
     def takes_values(self) -> bool:
         """Whether arguments must not be encoded."""
 
@@ -172,6 +176,11 @@ class InterceptedConnection:
     def is_closed(self) -> bool:
         """See `Connection`."""
         return self._inner.is_closed
+
+    @property
+    def is_in_use(self) -> bool:
+        """See `Connection`."""
+        return bool(self._tasks) or self._inner.is_in_use
 
     @property
     def takes_values(self) -> bool:
@@ -261,7 +270,7 @@ class InterceptedConnection:
         async def send(invocation: Invocation) -> None:
             self._inner.notify(method, invocation.arguments, metadata=invocation.metadata)
 
-        spawn(self._through(method, arguments, metadata, send), self._tasks)
+        spawn(lambda: self._through(method, arguments, metadata, send), self._tasks)
 
     def close(self) -> None:
         """See `Connection`."""

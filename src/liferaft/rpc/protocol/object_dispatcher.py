@@ -9,6 +9,7 @@ connections: `server.server` passes the calls to it, and on a client `client.cal
 """
 
 import asyncio
+import contextlib
 import functools
 import inspect
 import logging
@@ -25,8 +26,9 @@ from liferaft.errors import (
     Overloaded,
     PermissionDenied,
     Refused,
+    UsageError,
 )
-from liferaft.rpc.protocol import cancellation
+from liferaft.rpc.protocol import call_chain, cancellation
 from liferaft.rpc.protocol.dispatch import (
     RETRY_AFTER,
     Request,
@@ -49,8 +51,8 @@ from liferaft.rpc.protocol.interception import Interceptor, Invocation, chained
 from liferaft.rpc.protocol.outgoing import OutgoingCalls, Timing
 from liferaft.rpc.protocol.references import RELEASES, SERVER_LEASE, ReferenceTable, Target
 from liferaft.rpc.protocol.streams import ServedStreams, not_repeatable, run_streaming
-from liferaft.rpc.protocol.workers import STOPPING, Job, Workers
-from liferaft.rpc.schema.interface import Interface, MethodSignature, is_awaited
+from liferaft.rpc.protocol.workers import STOPPING, Job, Workers, awaited, runs_on_loop
+from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import (
@@ -189,7 +191,7 @@ class SessionReferences:
         if not digits.isdecimal() or len(digits) > len(str(1 << 63)):
             raise NoSuchObject(f"{name!r} is no reference")
         if digits == "0":
-            return Target(RELEASES.methods, self._releases(session), {})
+            return Target(RELEASES.methods, self._releases(session), {}, {})
         table = self._tables.get(session)
         if table is None:
             raise NoSuchObject("the referenced object is gone: its lease ended, or its process")
@@ -353,8 +355,25 @@ class _Execution(Job, eq=False, kw_only=True):
             if isinstance(outcome, Refused) and not self.is_begun:
                 self.dispatcher.refused(self, outcome)
                 return
+            if not self._is_expected(outcome):
+                logger.error(
+                    "%s raised an exception that its interface does not declare; the call came"
+                    " from %s",
+                    self.signature.function.__qualname__,
+                    self.request.peer,
+                    exc_info=outcome,
+                )
             outcome = encode_raised(self.number, outcome, self.signature.declared)
         self.dispatcher.executed(self, outcome)
+
+    def _is_expected(self, error: BaseException) -> bool:
+        """Return whether the exception is declared, or is a way in which any call can end."""
+        if isinstance(error, Refused | InvalidArgument) and not error.is_of_a_call:
+            return True
+        declared = (codec.cls for codec in self.signature.declared)
+        return isinstance(error, (DeadlineExceeded, *declared)) or (
+            error is self.interruption and not isinstance(error, UsageError)
+        )
 
 
 class _Notification(Job, eq=False, kw_only=True):
@@ -402,11 +421,14 @@ class ObjectDispatcher:
         self.interface = interface
         self.calls_served = 0
         functions: dict[str, tuple[Callable[..., Any], bool]] = {}
-        for method in interface.methods:
+        for method, signature in interface.methods.items():
             function = getattr(implementation, method)
-            functions[method] = (function, is_awaited(function))
+            functions[method] = (
+                function,
+                runs_on_loop(function, is_declared_async=signature.is_async),
+            )
         self._own = Target(
-            interface.methods, functions, dict.fromkeys(interface.methods, interface.name)
+            interface.methods, functions, dict.fromkeys(interface.methods, interface.name), {}
         )
         self._memory = memory or Memory()
         self._sessions: Final = IncomingSessions[_Execution](self._memory)
@@ -498,6 +520,9 @@ class ObjectDispatcher:
             return
         function, is_async = target.functions[method]
         job = _Notification(signature.prepare(function, values), None, name=method)
+        if notification.metadata or target.contexts:
+            # The job does not continue the chain, because no call waits for a one-way call.
+            job.context = target.context_for(call_chain.take_from(notification.metadata))
         interface = target.interfaces.get(method)
         if self._interception is not None and interface is not None:
             job.function = self._interception.around(
@@ -509,7 +534,7 @@ class ObjectDispatcher:
                 object=notification.object,
                 metadata=notification.metadata,
                 peer=sender.peer,
-                run=_run_awaited if is_async else self._run_blocking,
+                run=_run_awaited if is_async else functools.partial(self._run_blocking, job),
             )
             is_async = True
         self._workers.start(job, is_async=is_async)
@@ -613,6 +638,9 @@ class ObjectDispatcher:
             size_bytes=len(request.frame),
             signature=signature,
         )
+        if call.metadata or target.contexts:
+            execution.chain = call_chain.take_from(call.metadata)
+            execution.context = target.context_for(execution.chain)
         session.running[number] = execution
         self._execution_count += 1
         self._execution_bytes += execution.size_bytes
@@ -653,7 +681,9 @@ class ObjectDispatcher:
         """Add streams and interceptors around the method; return whether the call is a task now."""
         signature = execution.signature
         is_blocking = not is_async and not _gives_async_iterator(function, signature)
-        run: Callable[..., Awaitable[Any]] = self._run_blocking if is_blocking else _run_awaited
+        run: Callable[..., Awaitable[Any]] = (
+            functools.partial(self._run_blocking, execution) if is_blocking else _run_awaited
+        )
         if signature.has_streams:
             streams = self._open_streams(execution, signature)
             values = streams.arguments(values, is_blocking=is_blocking)
@@ -684,8 +714,9 @@ class ObjectDispatcher:
         execution.function = functools.partial(run, call) if has_stream else call
         return is_async
 
-    async def _run_blocking(self, call: Callable[[], Any]) -> Any:
-        return await asyncio.wrap_future(self._workers.submit(call))
+    async def _run_blocking(self, job: Job, call: Callable[[], Any]) -> Any:
+        with contextlib.closing(self._workers.thread_for(job, is_stream=False)) as thread:
+            return await awaited(await thread.run(call))
 
     def _open_streams(self, execution: _Execution, signature: MethodSignature) -> ServedStreams:
         streams = execution.streams = ServedStreams(
@@ -742,12 +773,12 @@ class ObjectDispatcher:
 
 
 async def _run_awaited(call: Callable[[], Any]) -> Any:
-    result = call()
-    return await result if inspect.isawaitable(result) else result
+    return await awaited(call())
 
 
 def _gives_async_iterator(function: Callable[..., Any], signature: MethodSignature) -> bool:
     """Return whether the method returns an async iterator, so that calling it does not block."""
+    function = inspect.unwrap(function)
     if inspect.isasyncgenfunction(function):
         return True
     is_async = signature.result_items is not None and signature.result_items.is_async

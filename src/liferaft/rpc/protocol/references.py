@@ -4,7 +4,7 @@
 is told of released references: see `on_release` and `clear`.
 """
 
-import inspect
+import contextvars
 import threading
 import types
 import weakref
@@ -12,7 +12,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from liferaft.errors import InvalidArgument, NoSuchObject, Overloaded
-from liferaft.rpc.schema.interface import Interface, MethodSignature, is_awaited
+from liferaft.rpc.protocol.call_chain import Chain
+from liferaft.rpc.protocol.workers import runs_on_loop
+from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.reference_types import ReferenceTarget
 from liferaft.rpc.wire.codec import of_a_call
 
@@ -42,15 +44,22 @@ CLIENT_LEASE: Final = 30.0
 
 
 class Target(NamedTuple):
-    """The methods that may be called, and for each its function and whether it is awaited.
+    """The methods that may be called, and for each its function and whether it runs on the loop.
 
     `interfaces` has the interface of each method. Internal methods, which interceptors do not see,
-    have none.
+    have none. `contexts` has the context of each running call that passed the object as an
+    argument, by its id in the call chain; and under "" that of the last such call.
     """
 
     methods: Mapping[str, MethodSignature]
     functions: Mapping[str, tuple[Callable[..., Any], bool]]
     interfaces: Mapping[str, str]
+    contexts: dict[str, contextvars.Context]
+
+    def context_for(self, chain: Chain) -> contextvars.Context | None:
+        """Return the context for a call with this chain; None if the object was no argument."""
+        keys = (*reversed(chain), "")
+        return next((self.contexts[key] for key in keys if key in self.contexts), None)
 
 
 class Exported:
@@ -59,33 +68,25 @@ class Exported:
     def __init__(self, value: Any) -> None:
         self.value = value
         self.count = 0
-        self.target = Target({}, {}, {})
+        self.target = Target({}, {}, {}, {})
 
     def offer(self, interface: Interface) -> None:
         """Allow the methods of one more interface."""
         found: dict[str, tuple[Callable[..., Any], bool]] = {}
         for name, method in interface.methods.items():
             function = self.value if interface.is_function else getattr(self.value, name)
-            is_async = is_awaited(function)
-            if interface.is_function and method.is_async and not is_async:
-                function, is_async = _awaiting(function), True
+            # A function that is declared to return an awaitable is often a lambda.
+            is_async = (interface.is_function and method.is_async) or runs_on_loop(
+                function, is_declared_async=method.is_async
+            )
             found[name] = (function, is_async)
-        methods, functions, interfaces = self.target
+        methods, functions, interfaces, contexts = self.target
         self.target = Target(
             {**methods, **interface.methods},
             {**functions, **found},
             {**interfaces, **dict.fromkeys(interface.methods, interface.name)},
+            contexts,
         )
-
-
-def _awaiting(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a function that may return an awaitable, such as a lambda, in an `async def`."""
-
-    async def call(*values: Any) -> Any:
-        result = function(*values)
-        return await result if inspect.isawaitable(result) else result
-
-    return call
 
 
 class ReferenceTable:
@@ -170,6 +171,17 @@ class ReferenceTable:
         except BaseException:
             self.take_back(out)
             raise
+
+    def add_context(self, numbers: list[int], call_id: str) -> None:
+        """Let the calls of these objects run in copies of the current context; see `Target`."""
+        context = contextvars.copy_context()
+        for exported in filter(None, map(self._exports.get, numbers)):
+            exported.target.contexts.update({call_id: context, "": context})
+
+    def remove_context(self, numbers: list[int], call_id: str) -> None:
+        """Undo `add_context` for a call that has ended. The last context of each object stays."""
+        for exported in filter(None, map(self._exports.get, numbers)):
+            exported.target.contexts.pop(call_id, None)
 
     def take_back(self, numbers: list[int]) -> None:
         """Stop counting references that did not reach the other end."""

@@ -4,7 +4,7 @@
 
 - `StreamReader` and `send_all` are used by both ends.
 - `StreamedCall` is a call with streams at the end that makes it. The user gets a `ResultStream`, or
-  a `BlockingStream` or `BridgedStream` if the connection is on another event loop.
+  a `BlockingStream` from a blocking method.
 - `ServedStreams` is the same call at the end that serves it.
 - `DeferredStream` is the result of a call that starts later, for example after its interceptors.
 """
@@ -12,10 +12,9 @@
 import asyncio
 import contextlib
 import functools
-import inspect
+import logging
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from concurrent import futures
 from typing import Any, Final, Protocol, Self
 
 import msgspec
@@ -27,16 +26,20 @@ from liferaft.errors import (
     LiferaftError,
     ProtocolError,
     StubClosed,
+    UsageError,
 )
 from liferaft.rpc.protocol import cancellation
-from liferaft.rpc.protocol.bridge import Bridge
+from liferaft.rpc.protocol.bridge import LoopRunner, check_running_loop
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.flow_control import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
-from liferaft.rpc.protocol.workers import Job, Workers
+from liferaft.rpc.protocol.threads import CallThread, close_iterator
+from liferaft.rpc.protocol.workers import Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure, encode
 from liferaft.rpc.wire.frames import Chunk, Credit
+
+logger = logging.getLogger("liferaft.rpc")
 
 
 class Progress:
@@ -48,6 +51,7 @@ class Progress:
 
     async def wait(self) -> None:
         """Wait for the next change."""
+        check_running_loop(self._loop, "the stream")
         waiter: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append(waiter)
         await waiter
@@ -240,7 +244,14 @@ class StreamedCall:
         sender = self.streams.senders[place]
         try:
             await send_all(items, sender, progress=self.progress, flush=self.flush)
-        except Exception as error:  # noqa: BLE001 - the caller's own iterator broke: it is told
+        except BaseException as error:
+            if isinstance(error, asyncio.CancelledError | GeneratorExit) and (
+                self.outcome.done() or self._loop.is_closed()
+            ):
+                raise  # this task is being ended; the iterator has not failed
+            if not isinstance(error, Exception | asyncio.CancelledError):
+                logger.exception("an argument iterator of %s raised", self.method.name)
+            # The code that made the call gets the exception of its own iterator.
             self._failure = error
             if not self.outcome.done():
                 self._cancel_call()
@@ -317,7 +328,8 @@ class ResultStream(AsyncIterator[Any]):
 class BlockingStream(Iterator[Any]):
     """A `ResultStream` for blocking code: use `for`, and `close` to end it early."""
 
-    def __init__(self, stream: ResultStream, bridge: Bridge) -> None:
+    def __init__(self, stream: ResultStream, bridge: LoopRunner, stub: object) -> None:
+        self._stub = stub  # the event loop may end when the stub is deleted
         self._stream = stream
         self._bridge = bridge
         self._items: list[Any] = []
@@ -344,87 +356,6 @@ class BlockingStream(Iterator[Any]):
         self.close()
 
 
-class BridgedStream(AsyncIterator[Any]):
-    """A `ResultStream` for code on another event loop than the connection's."""
-
-    def __init__(self, stream: ResultStream, bridge: Bridge) -> None:
-        self._stream = stream
-        self._bridge = bridge
-        self._items: list[Any] = []
-
-    def __repr__(self) -> str:
-        return repr(self._stream)
-
-    async def __anext__(self) -> Any:
-        """Return the next item; raises what the method raised, once its items were taken."""
-        if not self._items:
-            found = await asyncio.wrap_future(self._bridge.submit(self._stream.some()))
-            self._items = found[::-1]
-        if not self._items:
-            raise StopAsyncIteration
-        return self._items.pop()
-
-    async def aclose(self) -> None:
-        """End the stream; the server is told. May be called again."""
-        await asyncio.wrap_future(self._bridge.submit(self._stream.aclose()))
-
-
-class AwaitedIterator(AsyncIterator[Any]):
-    """Makes a blocking iterator, passed as an argument, awaitable. It runs on its own thread.
-
-    The thread ends with the stream, at the latest when the iterator returns its next item.
-    """
-
-    def __init__(self, items: Iterator[Any]) -> None:
-        self._items = items
-        self._thread = futures.ThreadPoolExecutor(1, "liferaft-argument")
-
-    async def __anext__(self) -> Any:
-        """Return the next item; the iterator may block meanwhile."""
-        item = await asyncio.get_running_loop().run_in_executor(self._thread, _next, self._items)
-        if item is _END:
-            raise StopAsyncIteration
-        return item
-
-    async def aclose(self) -> None:
-        """Close the iterator when it is idle, and end the thread, without waiting for either."""
-        close = getattr(self._items, "close", None)
-        if close is not None:
-            self._thread.submit(close)
-        self._thread.shutdown(wait=False)
-
-
-class ElsewhereIterator(AsyncIterator[Any]):
-    """An async iterator, passed as an argument, that belongs to another event loop."""
-
-    def __init__(self, items: AsyncIterator[Any], loop: asyncio.AbstractEventLoop) -> None:
-        self._items = items
-        self._loop = loop
-
-    async def __anext__(self) -> Any:
-        """Return the next item, awaited on the iterator's own loop."""
-        return await asyncio.wrap_future(
-            asyncio.run_coroutine_threadsafe(_anext(self._items), self._loop)
-        )
-
-    async def aclose(self) -> None:
-        """Close the iterator on its own loop."""
-        close = getattr(self._items, "aclose", None)
-        if close is not None:
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(close(), self._loop))
-
-
-async def _anext(items: AsyncIterator[Any]) -> Any:
-    return await anext(items)
-
-
-_END: Final = object()
-
-
-def _next(items: Iterator[Any]) -> Any:
-    return next(items, _END)
-
-
 SILENCE_MAX: Final = 60.0
 """Seconds of silence after which the streams of a client are given up."""
 CHECK_INTERVAL: Final = 10.0
@@ -435,9 +366,8 @@ class ServedStreams:
     """The streams of a running call, at the end that serves it. Lives on the server's loop.
 
     Methods that are awaited get and return async iterators. Blocking methods get iterators that
-    wait in the method's own thread. An iterator that a blocking method returns is read on the
-    worker threads, a few items at a time, so that it occupies no thread while the client has
-    enough.
+    wait in the method's own thread. An iterator that a blocking method returns is read in the
+    thread that called the method, a few items at a time.
 
     `request` returns the request to which frames are sent, and `received_at` when the client was
     last active. If that is too long ago, `give_up` is called. Each stream buffers at most `window`
@@ -506,7 +436,9 @@ class ServedStreams:
         sender = self._streams.senders[RESULT]
         try:
             await send_all(items, sender, progress=self._progress, flush=self._flush_soon)
-        except Exception:
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException:
             await self._drain(sender)
             raise
         await self._drain(sender)
@@ -593,32 +525,34 @@ async def run_streaming(
 ) -> None:
     """Call a method that returns a stream, and send the stream, as the task of `job`."""
     cancellation.executing(job)
-    if is_blocking:
-        produced = await asyncio.wrap_future(workers.submit(call))
-    else:
-        produced = call()
-        if inspect.isawaitable(produced):
-            produced = await produced
-    if hasattr(produced, "__aiter__"):
-        await streams.send_result(aiter(produced))
-    else:
-        await streams.send_result(_AskedInThreads(iter(produced), workers))
+    with contextlib.ExitStack() as stack:
+
+        @functools.cache
+        def thread() -> CallThread:
+            return stack.enter_context(contextlib.closing(workers.thread_for(job, is_stream=True)))
+
+        items = await awaited(await thread().run(call) if is_blocking else call())
+        if hasattr(items, "__aiter__"):
+            await streams.send_result(aiter(items))
+        else:
+            iterator = await thread().run(lambda: iter(items))  # `__iter__` may block too
+            await streams.send_result(_ReadAhead(iterator, thread()))
 
 
-class _AskedInThreads(AsyncIterator[Any]):
-    """A blocking iterator that is read on the worker threads.
+class _ReadAhead(AsyncIterator[Any]):
+    """A blocking iterator that is read and encoded on its thread, several items at a time.
 
-    Each item is sent as soon as it exists. After a number of items the thread is released, and
-    reading continues when they were sent.
+    Each item is sent as soon as it exists. After a number of items the thread pauses until they
+    were sent.
     """
 
-    def __init__(self, items: Iterator[Any], workers: Workers) -> None:
+    def __init__(self, items: Iterator[Any], thread: CallThread) -> None:
         self._items = items
-        self._workers = workers
+        self._thread = thread
         self._loop = asyncio.get_running_loop()
         self._ready: deque[msgspec.Raw] = deque()
         self._progress = Progress()
-        self._is_asking = False
+        self._is_reading = False
         self._is_closed = False
         self._outcome: BaseException | None = None
 
@@ -627,50 +561,42 @@ class _AskedInThreads(AsyncIterator[Any]):
         while not self._ready:
             if self._outcome is not None:
                 raise self._outcome
-            if not self._is_asking:
-                self._is_asking = True
-                self._workers.submit(self._ask)
+            if not self._is_reading:
+                self._is_reading = True
+                self._thread.submit(self._read)
             await self._progress.wait()
         return self._ready.popleft()
 
     async def aclose(self) -> None:
         """Close the iterator as soon as it is idle."""
         self._is_closed = True
-        if not self._is_asking:
-            self._workers.submit(self._close)
+        self._thread.submit(functools.partial(close_iterator, self._items))
 
-    def _ask(self) -> None:
+    def _read(self) -> None:
         """Read items, in a worker thread."""
-        tell = self._loop.call_soon_threadsafe
+        call_soon = self._loop.call_soon_threadsafe
         size_bytes = count = 0
         try:
             for item in self._items:
                 raw = msgspec.Raw(encode(item))
-                tell(self._arrived, raw)
+                call_soon(self._arrived, raw)
                 size_bytes += len(memoryview(raw))
                 count += 1
                 if self._is_closed or size_bytes >= CHUNK_BYTES or count >= ITEMS_AT_ONCE_MAX:
-                    tell(self._asked, None)
+                    call_soon(self._paused, None)
                     return
         except BaseException as error:  # noqa: BLE001 - whatever it raises is the call's outcome
-            tell(self._asked, error)
+            call_soon(self._paused, error)
         else:
-            tell(self._asked, StopAsyncIteration())
-
-    def _close(self) -> None:
-        close = getattr(self._items, "close", None)
-        if close is not None:
-            close()
+            call_soon(self._paused, StopAsyncIteration())
 
     def _arrived(self, item: msgspec.Raw) -> None:
         self._ready.append(item)
         self._progress.wake()
 
-    def _asked(self, outcome: BaseException | None) -> None:
-        self._is_asking = False
+    def _paused(self, outcome: BaseException | None) -> None:
+        self._is_reading = False
         self._outcome = outcome
-        if self._is_closed and outcome is None:
-            self._workers.submit(self._close)
         self._progress.wake()
 
 
@@ -725,14 +651,23 @@ def start_deferred(
             started.cancel()
             raise
 
-    call = spawn(begin(follow), tasks)
+    call = spawn(lambda: begin(follow), tasks)
     call.add_done_callback(functools.partial(_ended, items, is_closed))
     return DeferredStream(call, items)
 
 
-def spawn(work: Awaitable[Any], tasks: Tasks) -> "asyncio.Future[Any]":
-    """Run an awaitable in a task that is in `tasks` until it has ended."""
-    task = asyncio.ensure_future(work)
+def spawn(work: Callable[[], Awaitable[Any]], tasks: Tasks) -> "asyncio.Future[Any]":
+    """Run an async function in a task that is in `tasks` until it has ended."""
+
+    async def run() -> Any:
+        try:
+            return await work()
+        except (SystemExit, KeyboardInterrupt) as error:  # these would end the event loop
+            logger.exception("an interceptor raised")
+            text = f"an interceptor raised {error!r}; the call may have been executed"
+            raise UsageError(text) from error
+
+    task = asyncio.ensure_future(run())
     tasks[task] = None
     task.add_done_callback(tasks.pop)
     return task
@@ -782,6 +717,7 @@ class DeferredStream(AsyncIterator[Any]):
 
     async def __anext__(self) -> Any:
         """Return the next item; raises the exception of the call, after the interceptors."""
+        check_running_loop(self._call.get_loop(), "the stream")
         items = await asyncio.shield(self._items)
         try:
             if items is not None:

@@ -1,124 +1,192 @@
-"""Makes stubs: objects whose methods call another process.
+"""Stubs: objects whose methods call another process.
 
-Besides reflection, this is the only metaprogramming in the package. A stub knows its connection,
-but no frames or sessions.
+`CallerStubCreator` makes a class with the methods of an interface. `StubCore` is the state of one
+stub. Awaited methods use the connection directly, on its event loop. Blocking methods pass the call
+to that loop and wait. A stub knows no frames or sessions.
 """
 
 import asyncio
+import contextlib
 import functools
-from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, Final
+import os
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable
+from typing import Any, ClassVar, Final, NoReturn
 
 import msgspec
 
-from liferaft.errors import StubClosed
+from liferaft.errors import InvalidArgument, StubClosed
 from liferaft.rpc.protocol import deadline as ambient
-from liferaft.rpc.protocol.bridge import FORKED, Bridge, Runner
+from liferaft.rpc.protocol.bridge import (
+    FORKED,
+    Bridge,
+    LoopRunner,
+    check_process,
+    check_running_loop,
+)
 from liferaft.rpc.protocol.interception import Connection
 from liferaft.rpc.protocol.streams import (
-    AwaitedIterator,
     BlockingStream,
-    BridgedStream,
-    ElsewhereIterator,
 )
-from liferaft.rpc.schema.interface import AWAITED, Interface, ItemCodec, MethodSignature
+from liferaft.rpc.protocol.threads import CallThread, ThreadIterator
+from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.reference_types import CLASSES_KEPT
 
 _CORE: Final = "_liferaft"
 
+IN_USE_INTERVAL: Final = 1.0
+"""Seconds between checks whether the connection of a deleted stub can be closed."""
+
 
 class StubCore:
-    """The state of a stub: its connection, and the bridge if that is on another event loop."""
+    """The state of a stub: its connection, and the event loop of that connection.
 
-    def __init__(self, connection: Connection, bridge: Runner | None) -> None:
-        self.connection = connection
-        self.bridge = bridge
+    `new_connection` is given if the stub owns the connection. Then the connection is closed when
+    the stub is deleted, and replaced when the stub is used in a forked process.
+    """
+
+    _reconnect_lock: ClassVar[threading.Lock] = threading.Lock()
+
+    def __init__(
+        self,
+        connection: Connection,
+        runner: LoopRunner,
+        new_connection: Callable[[], Connection] | None = None,
+    ) -> None:
+        self._new_connection = new_connection
         self._is_closed = False
+        self._finalizer: weakref.finalize[..., StubCore] | None = None
+        self._use(connection, runner)
+
+    @classmethod
+    def connect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
+        """Connect on the background loop; raises what `Connection.wait_bound` does."""
+        connection = new_connection()
+        return cls(connection, _open_on_bridge(connection), new_connection)
+
+    @classmethod
+    async def aconnect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
+        """Connect on the running loop; raises what `Connection.wait_bound` does."""
+        check_process()
+        connection = new_connection()
+        await _open(connection)
+        return cls(connection, LoopRunner(asyncio.get_running_loop()), new_connection)
+
+    @classmethod
+    def after_fork(cls) -> None:
+        """Replace the lock, which a thread of the parent may have held."""
+        cls._reconnect_lock = threading.Lock()
+
+    def _use(self, connection: Connection, runner: LoopRunner) -> None:
+        self.connection = connection
         # Makes a call from a thread without a task on the loop, if the connection supports it.
-        self.call_from_thread: Callable[..., Any] | None = None
-        if isinstance(bridge, Bridge):
-            self.call_from_thread = getattr(connection, "call_from_thread", None)
+        self._call_from_thread: Callable[..., Any] | None = getattr(
+            connection, "call_from_thread", None
+        )
+        self.runner = runner  # last, because other threads use the connection when they see it
+        if self._new_connection is not None:
+            self._finalizer = weakref.finalize(self, _stub_deleted, connection, runner)
+            self._finalizer.atexit = False  # the user's atexit functions may still make calls
+
+    # Closing.
 
     def close(self) -> None:
-        """Close the stub, from any thread or, without a bridge, on the connection's loop."""
-        if self._is_closed:
+        """Close the stub, from any thread. A blocking stub waits until its socket is closed."""
+        if not self._begin_closing():
             return
-        self._is_closed = True
-        if self.bridge is None:
-            self.connection.close()
-            return
-        if self.bridge.is_forked:
-            return  # the parent process closes it
+        runner = self.runner
         try:
-            self.bridge.run(self.connection.aclose())
+            if runner.is_own_thread:
+                self.connection.close()
+            elif isinstance(runner, Bridge):
+                runner.run(self.connection.aclose())
+            else:
+                runner.call_soon(self.connection.close)  # the user's loop may not be running
         finally:
-            self.bridge.release()
+            runner.release()
 
     async def aclose(self) -> None:
-        """Close the stub, and wait until the socket is closed."""
-        if self._is_closed:
-            return
-        self._is_closed = True
-        if self.bridge is None:
-            await self.connection.aclose()
-            return
-        if self.bridge.is_forked:
-            return  # as in close
-        try:
-            await asyncio.wrap_future(self.bridge.submit(self.connection.aclose()))
-        finally:
-            self.bridge.release()
+        """Close the stub, and wait until its socket is closed."""
+        runner = self.runner
+        is_own_loop = runner.loop is asyncio.get_running_loop()
+        if not is_own_loop and not isinstance(runner, Bridge):
+            self.close()
+        elif self._begin_closing():
+            try:
+                closing = self.connection.aclose()
+                await (closing if is_own_loop else asyncio.wrap_future(runner.submit(closing)))
+            finally:
+                runner.release()
 
-    def call(self, method: MethodSignature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Make a call from this thread and wait for its result, without creating a task."""
-        assert self.call_from_thread is not None
-        values = method.flatten(args, kwargs)
-        if self._is_closed:
-            name = self.connection.interface.name
-            raise StubClosed(f"{name}.{method.name}: the stub is closed")
-        assert isinstance(self.bridge, Bridge)
-        self.bridge.check()
-        left = ambient.time_left()
-        return self.call_from_thread(
-            method,
-            values if method.has_buffers else method.arguments.encode(values),
-            time_left=self.connection.timeout if left is None else left,
-            tell=self.bridge.call_soon,
+    def _begin_closing(self) -> bool:
+        """Mark the stub as closed, and return whether there is a connection to close."""
+        was_closed, self._is_closed = self._is_closed, True
+        # Of several threads that close the stub, only one detaches the finalizer.
+        is_first = not was_closed if self._finalizer is None else bool(self._finalizer.detach())
+        return is_first and not self.runner.is_gone
+
+    # Awaited calls.
+
+    def on_running_loop(self, method: MethodSignature) -> Connection:
+        """Return the connection; raises `ConfigurationError` if it is on another event loop."""
+        loop = asyncio.get_running_loop()
+        if self.runner.loop is not loop:
+            self._check_open(method)
+            if self.runner.is_forked:
+                self._use(self._connection_for_child(method), LoopRunner(loop))
+                self.connection.open()
+            check_running_loop(self.runner.loop, f"{self._name(method)}: the stub")
+        return self.connection
+
+    # Blocking calls.
+
+    def call(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
+        """Make a call without streams from this thread, and wait for its result."""
+        runner = self._runner_for(method)
+        connection = self.connection
+        arguments = self._encoded(method, values)
+        if (time_left := ambient.time_left()) is None:
+            time_left = connection.timeout
+        if self._call_from_thread is None or method.has_references:
+            return runner.run(connection.call(method, arguments, time_left=time_left))
+        runner.check()
+        return self._call_from_thread(
+            method, arguments, time_left=time_left, call_soon=runner.call_soon
         )
 
-    def notify(
-        self, method: MethodSignature, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
+    def call_streaming(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
+        """Make a call with streams from this thread; return its result or its stream."""
+        runner = self._runner_for(method)
+        time_left = ambient.time_left()
+        values = tuple(
+            ThreadIterator(iter(value), CallThread.new("liferaft-argument"))
+            if place in method.argument_items
+            else value
+            for place, value in enumerate(values, 1)
+        )
+        if method.result_items is None:
+            return runner.run(self.connection.call_streaming(method, values, time_left=time_left))
+
+        async def start() -> Any:
+            return self.connection.start_streaming(method, values, time_left=time_left).reader()
+
+        return BlockingStream(runner.run(start()), runner, self)
+
+    def notify(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
         """Send a one-way call from this thread, before any later call."""
-        assert self.bridge is not None
-        values = method.flatten(args, kwargs)
-        self._check_usable(method)
-        arguments = self._encoded(method, values)
-        self.bridge.do(functools.partial(self.connection.notify, method, arguments))
+        runner = self._runner_for(method)
+        runner.do(functools.partial(self.connection.notify, method, self._encoded(method, values)))
 
-    def work(
-        self, method: MethodSignature, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[Runner, Coroutine[Any, Any, Any]]:
-        """Return a call as a coroutine for the bridge, with small arguments already encoded."""
-        assert self.bridge is not None
-        values = method.flatten(args, kwargs)
-        connection = self.connection
-        self._check_usable(method)
-        if method.has_streams:
-            return self.bridge, self._streaming_work(method, values)
-        arguments = self._encoded(method, values)
-        if method.is_oneway:
-            return self.bridge, _notify(connection, method, arguments)
-        left = ambient.time_left()
-        time_left = connection.timeout if left is None else left
-        return self.bridge, connection.call(method, arguments, time_left=time_left)
-
-    def _check_usable(self, method: MethodSignature) -> None:
-        name = f"{self.connection.interface.name}.{method.name}"
-        if self._is_closed:
-            raise StubClosed(f"{name}: the stub is closed")
-        if self.bridge is not None and self.bridge.is_forked:
-            raise StubClosed(f"{name}: the stub {FORKED}")
+    def _runner_for(self, method: MethodSignature) -> LoopRunner:
+        """Return the way to the connection's loop; in a forked process, connect first."""
+        self._check_open(method)
+        if self.runner.is_forked:
+            with self._reconnect_lock:
+                if self.runner.is_forked:
+                    connection = self._connection_for_child(method)
+                    self._use(connection, _open_on_bridge(connection))
+        return self.runner
 
     def _encoded(
         self, method: MethodSignature, values: tuple[Any, ...]
@@ -126,94 +194,100 @@ class StubCore:
         """Return the arguments, encoded in this thread if the connection accepts that."""
         # The buffers of a one-way call are copied now, because it has no reply that shows when they
         # were sent.
-        stays_where_it_is = method.has_buffers and not method.is_oneway
-        if self.connection.takes_values or method.has_references or stays_where_it_is:
+        is_zero_copy = method.has_buffers and not method.is_oneway
+        if self.connection.takes_values or method.has_references or is_zero_copy:
             return values
         return method.arguments.encode(values)
 
-    def _streaming_work(
-        self, method: MethodSignature, values: tuple[Any, ...]
-    ) -> Coroutine[Any, Any, Any]:
-        time_left = ambient.time_left()
-        values = tuple(
-            _awaited(value, method.argument_items.get(place))
-            for place, value in enumerate(values, 1)
-        )
-        if method.result_items is None:
-            return self.connection.call_streaming(method, values, time_left=time_left)
-        return _start_streaming(self.connection, method, values, time_left)
+    def _connection_for_child(self, method: MethodSignature) -> Connection:
+        if self._new_connection is None:
+            raise StubClosed(f"{self._name(method)}: the reference {FORKED}")
+        return self._new_connection()
+
+    def _check_open(self, method: MethodSignature) -> None:
+        if self._is_closed:
+            raise StubClosed(f"{self._name(method)}: the stub is closed")
+
+    def _name(self, method: MethodSignature) -> str:
+        return f"{self.connection.interface.name}.{method.name}"
 
 
-async def _start_streaming(
-    connection: Connection,
-    method: MethodSignature,
-    values: tuple[Any, ...],
-    time_left: float | None,
-) -> Any:
-    return connection.start_streaming(method, values, time_left=time_left).reader()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=StubCore.after_fork)
 
 
-def _awaited(value: Any, items: ItemCodec | None) -> Any:
-    """Return an argument; iterators are wrapped so that the connection's loop can await them."""
-    if items is None:
-        return value
-    if items.is_async:
-        return ElsewhereIterator(aiter(value), asyncio.get_running_loop())
-    return AwaitedIterator(iter(value))
+async def _open(connection: Connection) -> None:
+    connection.open()
+    try:
+        await connection.wait_bound()
+    except BaseException:
+        await connection.aclose()
+        raise
+
+
+def _open_on_bridge(connection: Connection) -> Bridge:
+    bridge = Bridge.acquire()
+    try:
+        bridge.run(_open(connection))
+    except BaseException:
+        bridge.release()
+        raise
+    return bridge
+
+
+def _stub_deleted(connection: Connection, runner: LoopRunner) -> None:
+    """Called by the garbage collector in any thread, so it must not wait or take a lock."""
+    if not runner.is_gone:
+        with contextlib.suppress(StubClosed):  # the loop has just ended, and closed the socket
+            runner.call_soon(_close_when_unused, connection, runner)
+
+
+def _close_when_unused(connection: Connection, runner: LoopRunner) -> None:
+    # Streams, references and callbacks may outlive their stub: `connect(...).open_account()`.
+    if connection.is_in_use:
+        runner.loop.call_later(IN_USE_INTERVAL, _close_when_unused, connection, runner)
+    else:
+        connection.close()
+        runner.release()
 
 
 class CallerStubCreator:
-    """Makes stubs: objects with exactly the methods of an interface.
-
-    A stub turns a Python call into a call of its connection. If the interface has only `async def`
-    methods, the stub can live on the event loop of its connection. Every other stub reaches its
-    connection through a bridge to the background loop.
-    """
+    """Makes stubs: objects with exactly the methods of an interface."""
 
     def __init__(self, interface: Interface) -> None:
         self.interface = interface
-        self._on_loop: type | None = None
-        self._bridged: type | None = None
 
-    def create(self, connection: Connection, bridge: Runner | None = None) -> Any:
-        """Return a stub that calls over `connection`, which must be open.
+    def create(self, connection: Connection) -> Any:
+        """Return a stub for a connection on the running loop, which the stub does not own.
 
-        All connections of one creator must have the same class. Without a `bridge` the stub belongs
-        to the running loop. Then blocking methods are not possible: all must be `async def` or
-        one-way.
+        All methods are awaited, also those that the interface declares with `def`; one-way methods
+        stay as they are declared. Nodes and the simulator use such stubs.
         """
-        if bridge is None:
-            if self._on_loop is None:
-                kind = type(connection)
-                self._on_loop = _make_class(self.interface, lambda m: _method_on_loop(m, kind))
-            cls = self._on_loop
-        else:
-            if self._bridged is None:
-                self._bridged = _make_class(self.interface, _bridged_method)
-            cls = self._bridged
-        stub = cls()
-        setattr(stub, _CORE, StubCore(connection, bridge))
+        core = StubCore(connection, LoopRunner(asyncio.get_running_loop()))
+        return self._stub(core, _method_on_loop)
+
+    def create_as_declared(self, core: StubCore) -> Any:
+        """Return a stub whose `def` methods block, and whose `async def` methods are awaited."""
+        return self._stub(core, _declared_method)
+
+    def _stub(
+        self, core: StubCore, make_method: Callable[[MethodSignature], Callable[..., Any]]
+    ) -> Any:
+        stub = _make_class(self.interface, make_method)()
+        setattr(stub, _CORE, core)
         return stub
 
 
-def reference_stub(connection: Connection, runner: Runner) -> Any:
-    """Return a stub for a referenced object, for the connection's loop or for other threads."""
-    interface = connection.interface
-    creator = _reference_creator(interface, type(connection))
-    return creator.create(connection, runner if needs_bridge(interface) else None)
-
-
-@functools.lru_cache(maxsize=CLASSES_KEPT)
-def _reference_creator(interface: Interface, _kind: type[Connection]) -> CallerStubCreator:
-    """Return the creator of stubs over one class of connections."""
-    return CallerStubCreator(interface)
+def reference_stub(connection: Connection, runner: LoopRunner) -> Any:
+    """Return a stub for an object that the other end passed by reference."""
+    return CallerStubCreator(connection.interface).create_as_declared(StubCore(connection, runner))
 
 
 def core_of(stub: object) -> StubCore:
     """Return the state of a stub; raises `TypeError` for any other object."""
     core = getattr(stub, _CORE, None)
     if not isinstance(core, StubCore):
-        raise TypeError(f"{stub!r} is no liferaft stub")
+        raise TypeError(f"{stub!r} is not a liferaft stub")
     return core
 
 
@@ -222,11 +296,7 @@ def is_stub(value: object) -> bool:
     return isinstance(getattr(value, _CORE, None), StubCore)
 
 
-def needs_bridge(interface: Interface) -> bool:
-    """Return whether the interface has a blocking method."""
-    return any(not method.is_async for method in interface.methods.values())
-
-
+@functools.lru_cache(maxsize=CLASSES_KEPT)
 def _make_class(
     interface: Interface, make_method: Callable[[MethodSignature], Callable[..., Any]]
 ) -> type:
@@ -241,6 +311,10 @@ def _make_class(
         "__doc__": interface.cls.__doc__,
         "__class__": property(lambda _: interface.cls),
         "__repr__": _repr,
+        "__reduce_ex__": _refuse_pickling,
+        # Frameworks copy the objects that hold a stub. The copy refers to the same remote object.
+        "__copy__": lambda self: self,
+        "__deepcopy__": lambda self, _: self,
         "__enter__": _enter,
         "__exit__": _exit,
         "__aenter__": _aenter,
@@ -258,91 +332,62 @@ def _make_class(
     return type(f"{interface.name}Stub", (), namespace)
 
 
-def _method_on_loop(method: MethodSignature, kind: type[Connection]) -> Callable[..., Any]:
-    if method.is_oneway and not method.is_async:
-
-        def send(self: Any, /, *args: Any, **kwargs: Any) -> None:
-            self._liferaft.connection.notify(method, method.flatten(args, kwargs))
-
-        return send
-    if method.result_items is not None:
-        return _streaming_method_on_loop(method)
-    start: Callable[..., Any] = kind.call
+def _declared_method(method: MethodSignature) -> Callable[..., Any]:
+    if method.is_async:
+        return _method_on_loop(method)
+    start: Callable[..., Any] = StubCore.call
     if method.is_oneway:
-        start = _notify
+        start = StubCore.notify
     elif method.has_streams:
-        start = kind.call_streaming
+        start = StubCore.call_streaming
 
-    # Returning the coroutine saves one Python frame for each call. Also, wrong arguments are
-    # reported by the call itself, as in Python, not when it is awaited.
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return start(self._liferaft.connection, method, method.flatten(args, kwargs))
+        return start(self._liferaft, method, method.flatten(args, kwargs))
 
-    setattr(call, AWAITED, True)
     return call
 
 
-def _streaming_method_on_loop(method: MethodSignature) -> Callable[..., Any]:
+def _method_on_loop(method: MethodSignature) -> Callable[..., Any]:
+    # Awaited methods are real coroutine functions, because frameworks such as FastAPI check that.
+
+    async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        connection = self._liferaft.on_running_loop(method)
+        return await connection.call(method, method.flatten(args, kwargs))
+
+    async def call_streaming(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        connection = self._liferaft.on_running_loop(method)
+        return await connection.call_streaming(method, method.flatten(args, kwargs))
+
+    def notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        self._liferaft.connection.notify(method, method.flatten(args, kwargs))
+
+    async def awaited_notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        previous = self._liferaft.connection
+        if (connection := self._liferaft.on_running_loop(method)) is not previous:
+            await connection.wait_bound()  # otherwise the first call after a fork would be lost
+        connection.notify(method, method.flatten(args, kwargs))
+
     def stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         values = method.flatten(args, kwargs)
-        connection: Connection = self._liferaft.connection
+        connection: Connection = self._liferaft.on_running_loop(method)
         return connection.start_streaming(method, values, time_left=ambient.time_left()).reader()
 
-    async def awaited(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+    async def awaited_stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         return stream(self, *args, **kwargs)
 
-    return awaited if method.is_awaited else stream
-
-
-def _bridged_method(method: MethodSignature) -> Callable[..., Any]:
-    if method.result_items is not None:
-        return _bridged_streaming_method(method)
-
-    def block(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        core: StubCore = self._liferaft
-        if core.call_from_thread is not None:
-            return core.call(method, args, kwargs)
-        bridge, work = core.work(method, args, kwargs)
-        return bridge.run(work)
-
-    def block_in_full(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        bridge, work = self._liferaft.work(method, args, kwargs)
-        return bridge.run(work)
-
-    def send(self: Any, /, *args: Any, **kwargs: Any) -> None:
-        self._liferaft.notify(method, args, kwargs)
-
-    async def wait(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        bridge, work = self._liferaft.work(method, args, kwargs)
-        return await asyncio.wrap_future(bridge.submit(work))
-
-    if method.is_async:
-        return wait
     if method.is_oneway:
-        return send
-    return block_in_full if method.has_streams or method.has_references else block
+        return awaited_notify if method.is_async else notify
+    if method.result_items is not None:
+        return awaited_stream if method.is_awaited else stream
+    return call_streaming if method.has_streams else call
 
 
-def _bridged_streaming_method(method: MethodSignature) -> Callable[..., Any]:
-    def block(self: Any, /, *args: Any, **kwargs: Any) -> BlockingStream:
-        bridge, work = self._liferaft.work(method, args, kwargs)
-        return BlockingStream(bridge.run(work), bridge)
-
-    def stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
-        bridge, work = self._liferaft.work(method, args, kwargs)
-        return BridgedStream(bridge.run(work), bridge)
-
-    async def awaited(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
-        bridge, work = self._liferaft.work(method, args, kwargs)
-        return BridgedStream(await asyncio.wrap_future(bridge.submit(work)), bridge)
-
-    if method.is_awaited:
-        return awaited
-    return stream if method.is_async else block
-
-
-async def _notify(connection: Connection, method: MethodSignature, arguments: Any) -> None:
-    connection.notify(method, arguments)
+def _refuse_pickling(self: Any, _protocol: int) -> NoReturn:
+    # A pickle that could connect again would have to contain the token and the interceptors.
+    raise InvalidArgument(
+        f"cannot pickle {self!r}, because a stub has a connection: pass the address, and call"
+        " liferaft.connect in the other process"
+    )
 
 
 def _repr(self: Any) -> str:

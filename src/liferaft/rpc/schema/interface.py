@@ -39,7 +39,6 @@ ONEWAY = "__liferaft_oneway__"
 RAISES = "__liferaft_raises__"
 IDEMPOTENT = "__liferaft_idempotent__"
 ROLES = "__liferaft_roles__"
-AWAITED = "__liferaft_awaited__"
 _STREAMS: Mapping[Any, bool] = {
     abc.Iterator: False,
     abc.Iterable: False,
@@ -49,11 +48,6 @@ _STREAMS: Mapping[Any, bool] = {
     abc.AsyncGenerator: True,
 }
 """Annotations of streams, and whether their items are awaited."""
-
-
-def is_awaited(function: Callable[..., Any]) -> bool:
-    """Return whether the result of a method must be awaited: an `async def`, or one of a stub."""
-    return inspect.iscoroutinefunction(function) or hasattr(function, AWAITED)
 
 
 def oneway(method: MethodT) -> MethodT:

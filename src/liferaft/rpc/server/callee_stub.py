@@ -3,6 +3,7 @@
 `liferaft.serve` returns it. The dispatchers execute the calls, the server handles the connections.
 """
 
+import asyncio
 import functools
 import random as random_module
 from collections.abc import Callable, Sequence
@@ -12,7 +13,7 @@ from typing import Self
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError
-from liferaft.rpc.protocol.bridge import Bridge
+from liferaft.rpc.protocol.bridge import Bridge, LoopRunner, check_process
 from liferaft.rpc.protocol.incoming import Memory
 from liferaft.rpc.protocol.interception import Interceptor
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
@@ -59,7 +60,8 @@ class CalleeStub:
         self._limits = limits
         self._memory = memory
         self._server: Server | None = None
-        self._bridge: Bridge | None = None
+        # The event loop of the running server.
+        self._runner: LoopRunner | None = None
         self.host(
             implementation,
             interface,
@@ -81,8 +83,8 @@ class CalleeStub:
 
     @property
     def is_running(self) -> bool:
-        """Whether calls are accepted."""
-        return self._server is not None
+        """Whether calls are accepted. A forked process does not inherit the server."""
+        return self._runner is not None and not self._runner.is_gone
 
     @property
     def calls_served(self) -> int:
@@ -131,7 +133,8 @@ class CalleeStub:
 
     async def astart(self) -> Self:
         """Serve on the running loop; raises `AddressError` if it cannot listen at the address."""
-        if self._server is not None:
+        check_process()
+        if self.is_running:
             raise ConfigurationError(f"{self!r} is running already")
         server = Server(
             self._address,
@@ -147,7 +150,7 @@ class CalleeStub:
                 self._dispatchers[name] = self._makers[name]()
             server.host(name, self._dispatchers[name])
         await server.start()
-        self._server = server
+        self._server, self._runner = server, LoopRunner(server.loop)
         return self
 
     async def astop(self, *, drain: float = 0.0) -> None:
@@ -158,6 +161,25 @@ class CalleeStub:
         servers are restarted one after the other. Then all connections are closed. Cancelling this
         closes them at once.
         """
+        runner = self._runner
+        if runner is None or runner.is_gone:
+            return
+        is_own_loop = runner.loop is asyncio.get_running_loop()
+        if not is_own_loop and not isinstance(runner, Bridge):
+            raise self._wrong_loop()
+        self._runner = None
+        try:
+            stopping = self._stop(drain)
+            await (stopping if is_own_loop else asyncio.wrap_future(runner.submit(stopping)))
+        finally:
+            runner.release()
+
+    def _wrong_loop(self) -> ConfigurationError:
+        return ConfigurationError(
+            f"{self!r} was started on an event loop: stop it with `await astop()` on that loop"
+        )
+
+    async def _stop(self, drain: float) -> None:
         server, self._server = self._server, None
         if server is None:
             return
@@ -177,17 +199,22 @@ class CalleeStub:
         except BaseException:
             bridge.release()
             raise
-        self._bridge = bridge
+        self._runner = bridge
         return self
 
     def stop(self, *, drain: float = 0.0) -> None:
         """Stop the server; may be called again. `drain` is as in `astop`."""
-        bridge, self._bridge = self._bridge, None
-        if bridge is not None and not bridge.is_forked:
-            try:
-                bridge.run(self.astop(drain=drain))
-            finally:
-                bridge.release()
+        runner = self._runner
+        if runner is None or runner.is_gone:
+            return
+        if not isinstance(runner, Bridge):
+            raise self._wrong_loop()
+        runner.check()
+        self._runner = None
+        try:
+            runner.run(self._stop(drain))
+        finally:
+            runner.release()
 
     def __enter__(self) -> Self:
         return self if self.is_running else self.start()

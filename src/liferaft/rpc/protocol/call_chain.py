@@ -1,0 +1,42 @@
+"""The call chain: the ids of the running calls that caused the current call.
+
+A method that makes a call sends the chain in the call's metadata, and the next method passes it on.
+So a process recognizes a call that returns to it, also by way of callbacks or other servers:
+
+- A nested call must not wait for a worker thread, because the calls that occupy the threads may be
+  waiting for it (`workers.Workers`).
+- A callback runs in the context of the call that passed it (`references.Target`).
+
+Only calls that occupy a thread or a serial object, and calls that pass references, add an id.
+"""
+
+import secrets
+from collections.abc import Mapping
+from contextvars import ContextVar
+from typing import Final
+
+Chain = tuple[str, ...]
+
+KEY: Final = "liferaft.chain"
+"""The metadata key. Its value is the ids, separated by commas, the outermost call first."""
+CHARACTERS_MAX: Final = 512
+"""The end of a longer chain is used, which has about 30 ids."""
+
+current: Final[ContextVar[Chain]] = ContextVar("liferaft_call_chain", default=())
+"""The chain that is sent with calls from this context."""
+
+
+def new_id() -> str:
+    """Return an id that differs from those of other processes."""
+    return secrets.token_urlsafe(6)
+
+
+def added_to(metadata: Mapping[str, str] | None, chain: Chain) -> dict[str, str]:
+    """Return the metadata together with a chain."""
+    return {**(metadata or {}), KEY: ",".join(chain)}
+
+
+def take_from(metadata: dict[str, str] | None) -> Chain:
+    """Remove the chain from the metadata of a received call, and return it."""
+    text = metadata.pop(KEY, "") if metadata else ""
+    return tuple(text[-CHARACTERS_MAX:].split(",")) if text else ()

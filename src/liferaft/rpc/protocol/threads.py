@@ -1,0 +1,161 @@
+"""Threads for blocking user code: methods, callbacks and iterators."""
+
+import asyncio
+import contextvars
+import functools
+import logging
+import queue
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import Future
+from typing import Any, Final, TypeVar
+
+logger = logging.getLogger("liferaft.rpc")
+
+ResultT = TypeVar("ResultT")
+
+Submit = Callable[[Callable[[], Any]], Future[Any]]
+"""Runs a function on a thread, and returns the future of its result."""
+
+
+class ThreadPool:
+    """Runs functions in order on at most `size` threads, which start when they are needed.
+
+    `concurrent.futures.ThreadPoolExecutor` is not suitable, because of its exit handler. It refuses
+    all work once the main thread has returned, and a method that never returns keeps the process
+    alive. Up to Python 3.11 it also makes each process fail that a method starts with
+    `multiprocessing` (CPython issue 88110).
+    """
+
+    def __init__(self, size: int, name: str) -> None:
+        self._size = size
+        self._name = name
+        self._queue: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = (
+            queue.SimpleQueue()
+        )
+        self._threads: list[threading.Thread] = []
+        self._unfinished: set[Future[Any]] = set()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the next function would have to wait for a thread."""
+        return len(self._unfinished) >= self._size
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether one of the threads still exists."""
+        return any(thread.is_alive() for thread in self._threads)
+
+    def submit(self, function: Callable[[], ResultT]) -> Future[ResultT]:
+        """Run a function. Only one thread may call this method."""
+        if len(self._threads) < min(len(self._unfinished) + 1, self._size):
+            thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+            thread.start()
+            self._threads.append(thread)
+        future: Future[ResultT] = Future()
+        self._unfinished.add(future)
+        self._queue.put((function, future))
+        return future
+
+    def close(self) -> None:
+        """End the threads after the functions that were submitted. Does not wait."""
+        for _ in self._threads:
+            self._queue.put(None)
+
+    def join(self) -> None:
+        """Wait until the threads of a closed pool have ended."""
+        for thread in self._threads:
+            thread.join()
+
+    def _work(self) -> None:
+        while (work := self._queue.get()) is not None:
+            complete(*work)
+            self._unfinished.discard(work[1])
+            del work  # an idle thread must not keep the arguments of its last call alive
+
+
+def complete(function: Callable[[], ResultT], future: Future[ResultT]) -> Future[ResultT]:
+    """Call a function unless the future is cancelled, and store its outcome in the future."""
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(function())
+        except StopIteration as error:
+            # asyncio's futures reject this exception, so the waiting task would never wake.
+            replacement = RuntimeError("the function raised StopIteration")
+            replacement.__cause__ = error
+            future.set_exception(replacement)
+        except BaseException as error:  # noqa: BLE001 - the future passes it on
+            future.set_exception(error)
+    return future
+
+
+class CallThread:
+    """One thread and one context for all blocking parts of a call.
+
+    A generator needs both: a SQLite cursor works only in the thread that created it, and
+    `ContextVar.reset` only in the context of its `set`. The context starts as a copy of the current
+    one. `submit` runs functions on the thread, and `close` is called after the last of them.
+    """
+
+    def __init__(self, submit: Submit, close: Callable[[], None] | None = None) -> None:
+        self.context: Final = contextvars.copy_context()
+        self._submit = submit
+        self._close = close
+
+    @staticmethod
+    def new(name: str) -> "CallThread":
+        """Return one with a new thread."""
+        pool = ThreadPool(1, name)
+        return CallThread(pool.submit, pool.close)
+
+    def submit(self, function: Callable[[], ResultT]) -> Future[ResultT]:
+        """Run a function after those that were submitted earlier."""
+        return self._submit(functools.partial(self.context.run, function))
+
+    async def run(self, function: Callable[[], ResultT]) -> ResultT:
+        """Run a function and return its result, as if the current task had called it.
+
+        The task then sees the context variables that the function has set.
+        """
+        result = await asyncio.wrap_future(self.submit(function))
+        for variable, value in self.context.items():
+            variable.set(value)
+        return result
+
+    def close(self) -> None:
+        """Release the thread after the functions that were submitted. Does not wait."""
+        if self._close is not None:
+            self._close()
+
+
+_END: Final = object()
+
+
+class ThreadIterator(AsyncIterator[Any]):
+    """Makes a blocking iterator awaitable. It reads one item at a time, on `thread`."""
+
+    def __init__(self, items: Iterator[Any], thread: CallThread) -> None:
+        self._items = items
+        self._thread = thread
+
+    async def __anext__(self) -> Any:
+        """Return the next item."""
+        item = await asyncio.wrap_future(self._thread.submit(lambda: next(self._items, _END)))
+        if item is _END:
+            raise StopAsyncIteration
+        return item
+
+    async def aclose(self) -> None:
+        """Close the iterator and the thread. Does not wait, because the iterator may block."""
+        self._thread.submit(functools.partial(close_iterator, self._items))
+        self._thread.close()
+
+
+def close_iterator(items: Iterator[Any]) -> None:
+    """Close a generator. Its exception is logged, because the call has already ended."""
+    close = getattr(items, "close", None)
+    try:
+        if close is not None:
+            close()
+    except BaseException:
+        logger.exception("%r raised an exception while it was closed", items)

@@ -1,0 +1,109 @@
+"""Connections to host names with several IP addresses.
+
+Examples are names with A and AAAA records, and the headless services of Kubernetes. A name is
+resolved again for each connection, so a client follows a server that has moved.
+"""
+
+import asyncio
+import concurrent.futures
+import ipaddress
+import socket
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from liferaft.errors import Unreachable
+from liferaft.transport.address import Address
+from liferaft.transport.base import Transport
+from liferaft.transport.tcp import reason_of
+
+ATTEMPT_DELAY: Final = 0.25
+"""Seconds after which the next address is tried in addition. Source: RFC 8305, section 5."""
+
+NAMES_MAX: Final = 256
+"""Maximum number of names whose attempts are remembered, because redirects can add names."""
+
+Connect = Callable[[str], Coroutine[Any, Any, Transport]]
+"""Connects to one IP address; raises `Unreachable`."""
+
+
+class NameConnector:
+    """Connects to the first IP address of a name that accepts the connection.
+
+    The address that was used least recently comes first. A server that hangs still accepts TCP
+    connections, so a client that connects again must not get the same one.
+    """
+
+    def __init__(self) -> None:
+        # For each name, the addresses that were tried, the most recent one last.
+        self._tried: dict[Address, dict[str, None]] = {}
+
+    async def connect(self, address: Address, connect: Connect) -> Transport:
+        """Return a connection; raises `Unreachable` with the reason for each IP address."""
+        if _is_ip(address.host):
+            return await connect(address.host)
+        ips = await _resolve(address)
+        tried = dict.fromkeys(ip for ip in self._tried.pop(address, ()) if ip in ips)
+        self._tried[address] = tried
+        if len(self._tried) > NAMES_MAX:
+            del self._tried[next(iter(self._tried))]
+
+        async def attempt(ip: str) -> Transport:
+            tried[ip] = tried.pop(ip, None)  # moves it to the end
+            return await connect(ip)
+
+        return await _first_connected([*(ip for ip in ips if ip not in tried), *tried], attempt)
+
+
+def _is_ip(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+async def _resolve(address: Address) -> list[str]:
+    future: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
+    future.set_running_or_notify_cancel()
+
+    def look_up() -> None:
+        try:
+            found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError) as error:
+            future.set_exception(Unreachable(f"cannot connect to {address}: {reason_of(error)}"))
+        else:
+            future.set_result(list(dict.fromkeys(str(each[4][0]) for each in found)))
+
+    # A lookup cannot be cancelled. In the loop's executor, a name server that does not answer would
+    # occupy the threads that other work needs, and delay the end of the process.
+    threading.Thread(target=look_up, name="liferaft-resolver", daemon=True).start()
+    return await asyncio.wrap_future(future)
+
+
+async def _first_connected(ips: list[str], connect: Connect) -> Transport:
+    """Start one attempt after another, without ending the earlier ones, until one succeeds."""
+    attempts: list[asyncio.Task[Transport]] = []
+    reasons: list[str] = []
+    try:
+        while ips or attempts:
+            if ips:
+                attempts.append(asyncio.create_task(connect(ips.pop(0))))
+            delay = ATTEMPT_DELAY if ips else None
+            await asyncio.wait(attempts, timeout=delay, return_when=asyncio.FIRST_COMPLETED)
+            for attempt in [each for each in attempts if each.done()]:
+                attempts.remove(attempt)
+                try:
+                    return attempt.result()
+                except Unreachable as error:
+                    reasons.append(str(error))
+    finally:
+        for attempt in attempts:
+            attempt.cancel()
+            attempt.add_done_callback(_discard)
+    raise Unreachable("; ".join(reasons))
+
+
+def _discard(attempt: asyncio.Task[Transport]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().abort()
