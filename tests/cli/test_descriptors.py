@@ -4,26 +4,19 @@ import asyncio
 import subprocess
 import sys
 from pathlib import Path
-from typing import Protocol
 
 import pytest
 
 import liferaft
 from liferaft.errors import LiferaftError, Overloaded, Unreachable
 from liferaft.ops.processes import free_addresses
-from liferaft.recipes.todo import Item
+from liferaft.recipes.todo import AsyncTodo
 from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes
 
 FILES_MAX = 128
 DEADLINE = 60.0
-
-
-class AsyncTodo(Protocol):
-    """The interface for clients on an event loop."""
-
-    async def add(self, text: str, *, by: str = "") -> Item: ...
 
 
 async def connect(address: str) -> AsyncTodo | LiferaftError:

@@ -24,8 +24,8 @@ import uvloop
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.ops.processes import LocalCluster, free_addresses
+from liferaft.recipes.kv import AsyncKeyValue
 from tests.cluster.latency_probes import Interval, merged, onlooker
-from tools.bench.raft import AsyncKeyValue
 
 VALUE_BYTES = 1024
 LANES = 64

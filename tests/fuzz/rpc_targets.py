@@ -26,6 +26,7 @@ from liferaft.transport.address import parse_address
 from liferaft.transport.frames import FrameSplitter, encode_frame, joined
 from liferaft.transport.memory import MemoryNetwork
 from tests.fuzz.target import Broken, Target, join, pieces
+from tests.rpc.manual_client import deliver
 
 FRAME_BYTES_MAX = 16 * 1024
 SESSION = b"s" * 16
@@ -278,7 +279,7 @@ def run_caller(data: bytes) -> None:
         except LiferaftError:  # a permanent error, or a server with a frame limit of 0
             protocol.time_passed(now)
         try:
-            protocol.receive([piece], now)
+            deliver(protocol, [piece], now)
         except ProtocolError as error:
             protocol.connection_lost(error)
             protocol.connection_opened(now)

@@ -1,27 +1,19 @@
 """Acknowledged writes survive a SIGKILL of all nodes at once, in the middle of writes."""
 
 import asyncio
-from typing import Protocol
 
 import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
-from liferaft.recipes.todo import Item
+from liferaft.recipes.todo import AsyncTodo
 
 pytestmark = pytest.mark.processes
 
 ROUNDS = 3
 WRITERS = 4
 ACKNOWLEDGED_PER_ROUND = 60
-
-
-class AsyncTodo(Protocol):
-    """The interface of the to-do list for async clients."""
-
-    async def add(self, text: str, *, by: str = "") -> Item: ...
-    async def items(self) -> list[Item]: ...
 
 
 class Writers:

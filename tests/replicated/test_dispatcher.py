@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from liferaft.errors import LiferaftError
-from liferaft.recipes.todo import NoSuchItem, TodoList
+from liferaft.recipes.todo import AsyncTodo, NoSuchItem, TodoList
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
@@ -17,7 +17,6 @@ from liferaft.rpc.server.server import Limits
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.sim.environment.loop import run_simulated
-from liferaft.sim.workloads import AsyncTodo
 from liferaft.sim.world import World
 from liferaft.transport.address import Address
 

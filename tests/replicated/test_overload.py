@@ -5,13 +5,12 @@ it can apply a few hundred commands per second.
 """
 
 import asyncio
-from typing import Protocol
 
 import pytest
 
 from liferaft.errors import LiferaftError, Overloaded
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 
@@ -28,10 +27,6 @@ WAIT_MAX = RaftConfig().election_timeout
 """The default of a node."""
 
 ROUND_TRIP_MAX = 0.1
-
-
-class AsyncKeyValue(Protocol):
-    async def put(self, key: bytes, value: bytes) -> None: ...
 
 
 class Greedy:

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from liferaft.rpc.protocol.core import RpcProtocol, Side
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
@@ -13,6 +14,22 @@ INTERFACE = Interface.of(Counter)
 INCREMENT = INTERFACE.methods["increment"]
 VALUE = INTERFACE.methods["value"]
 ONE, OTHER = b"1" * 16, b"2" * 16
+
+
+def deliver(calls: OutgoingCalls[Any], frames: list[bytes], now: float) -> None:
+    """Pass frames of the server to a client that serves no callbacks."""
+    protocol = RpcProtocol(
+        Side.CLIENT,
+        peer="the server",
+        send=lambda _: None,
+        clock=lambda: now,
+        on_answer=calls.receive,
+        on_control=calls.receive,
+        frame_bytes_max=calls.frame_bytes_max,
+    )
+    protocol.session = ONE
+    calls.frames_received(now)
+    protocol.receive(frames, now)
 
 
 class Hand:
@@ -36,7 +53,7 @@ class Hand:
         return frames
 
     def give(self, *frames: wire.Frame) -> None:
-        self.protocol.receive([encode(frame) for frame in frames], self.now)
+        deliver(self.protocol, [encode(frame) for frame in frames], self.now)
 
     def bind(self, incarnation: bytes = ONE, *, is_durable: bool = False) -> list[wire.Frame]:
         self.protocol.connection_opened(self.now)

@@ -256,29 +256,23 @@ def test_async_methods_are_served_on_the_running_loop() -> None:
     run(scene())
 
 
-def test_aconnect_supports_blocking_methods() -> None:
-    async def scene() -> None:
-        async with await liferaft.aserve(TodoList(), Todo, "127.0.0.1:0") as host:
-            todo = await liferaft.aconnect(Todo, host.address)
-            item = await asyncio.to_thread(todo.add, "milk")
-            await liferaft.aclose(todo)
-
-        assert Item(1, "milk") == item
-
-    run(scene())
+def test_aconnect_refuses_blocking_methods_before_it_connects() -> None:
+    with pytest.raises(liferaft.InterfaceError, match=r"Todo\.add .* use liferaft\.connect"):
+        run(liferaft.aconnect(Todo, "127.0.0.1:1"))
 
 
-def test_connect_supports_async_methods() -> None:
-    with liferaft.serve(CounterObject(), Counter, "127.0.0.1:0") as host:
-        counter = liferaft.connect(Counter, host.address)
-        value = run(_incremented(counter))
-        liferaft.close(counter)
-
-    assert 5 == value
+def test_connect_refuses_async_methods_before_it_connects() -> None:
+    with pytest.raises(liferaft.InterfaceError, match=r"Counter\.\w+ .* use liferaft\.aconnect"):
+        liferaft.connect(Counter, "127.0.0.1:1")
 
 
-async def _incremented(counter: Counter) -> int:
-    return await counter.increment(by=5)
+def test_an_interface_with_both_forms_is_refused() -> None:
+    class Mixed(Protocol):
+        def one(self) -> None: ...
+        async def other(self) -> None: ...
+
+    with pytest.raises(liferaft.InterfaceError, match=r"Mixed\.other .* or all with `async def`"):
+        liferaft.connect(Mixed, "127.0.0.1:1")
 
 
 class Outer(Protocol):

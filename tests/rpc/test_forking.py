@@ -1,5 +1,11 @@
-"""Stubs and loops made before a fork raise an error in the child, and still work in the parent."""
+"""A forked child has none of the parent's sockets, and its stubs connect again."""
 
+import socket
+import stat
+import contextlib
+from pathlib import Path
+from liferaft.transport import descriptors
+from liferaft.rpc.protocol import deadline
 import asyncio
 import os
 import traceback
@@ -49,14 +55,13 @@ def in_a_forked_child(work: Callable[[], str]) -> str:
     return said
 
 
-def test_a_stub_from_before_a_fork_raises_and_a_new_stub_works() -> None:
+def test_a_stub_connects_again_in_a_forked_child() -> None:
     with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
         stub = liferaft.connect(Adder, host.address)
         assert 3 == stub.add(1, 2)
 
         def use_it() -> str:
-            with pytest.raises(StubClosed, match="connect or serve anew in the child"):
-                stub.add(1, 2)
+            assert 30 == stub.add(10, 20)
             liferaft.close(stub)
             anew = liferaft.connect(Adder, host.address)
             total = anew.add(3, 4)
@@ -72,7 +77,7 @@ def test_a_loop_from_before_the_fork_does_nothing() -> None:
     bridge = Bridge.acquire()
 
     def use_it() -> str:
-        with pytest.raises(StubClosed, match="connect or serve anew in the child"):
+        with pytest.raises(StubClosed, match="parent of this forked process"):
             bridge.do(lambda: None)
         return "refused"
 
@@ -94,18 +99,16 @@ def test_a_forked_child_does_not_affect_the_server_of_its_parent() -> None:
             liferaft.close(stub)
 
 
-async def test_an_async_stub_from_before_a_fork_raises() -> None:
-    async with await liferaft.aserve(AdderObject(), AsyncAdder, "127.0.0.1:0") as host:
+async def test_an_async_stub_connects_again_in_a_forked_child() -> None:
+    async with liferaft.serve(AdderObject(), AsyncAdder, "127.0.0.1:0") as host:
         stub = await liferaft.aconnect(AsyncAdder, host.address)
 
         def use_it() -> str:
             loop = asyncio.new_event_loop()
             asyncio._set_running_loop(None)
-            with pytest.raises(StubClosed, match="connect or serve anew in the child"):
-                loop.run_until_complete(stub.add(1, 2))
-            return "said"
+            return str(loop.run_until_complete(stub.add(10, 20)))
 
-        assert "said" == in_a_forked_child(use_it)
+        assert "30" == in_a_forked_child(use_it)
         assert 3 == await stub.add(1, 2)
         await liferaft.aclose(stub)
 
@@ -118,3 +121,42 @@ async def test_a_blocking_stub_works_inside_a_running_loop_as_in_a_notebook() ->
         awaited = await liferaft.aconnect(AsyncAdder, host.address)
         assert 3 == await awaited.add(1, 2)
         await liferaft.aclose(awaited)
+
+
+def _socket_names() -> str:
+    names = []
+    for descriptor in [int(each.name) for each in Path("/proc/self/fd").iterdir()]:
+        with contextlib.suppress(OSError):  # the directory's descriptor, or a socket without a peer
+            if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                with socket.socket(fileno=os.dup(descriptor)) as each:
+                    names.append(each.getsockname())
+                    names.append(each.getpeername())
+    return f"sockets: {names}"
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:0", "unix:{}/socket"])
+def test_a_child_has_neither_listeners_nor_connections(address: str, tmp_path: Path) -> None:
+    with liferaft.serve(AdderObject(), Adder, address.format(tmp_path)) as server:
+        stub = liferaft.connect(Adder, server.address)
+        name = server.address.rpartition(":")[2]
+        in_parent, in_child = _socket_names(), in_a_forked_child(_socket_names)
+        assert 3 == stub.add(1, 2)
+        liferaft.close(stub)
+
+    assert 3 == in_parent.count(name)
+    assert in_child.startswith("sockets")
+    assert name not in in_child
+
+
+def test_a_child_keeps_a_file_that_has_the_number_of_a_closed_socket(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("kept")
+    with socket.socket() as old, (tmp_path / "file").open() as file:
+        closed = descriptors.close_on_fork(old.fileno())
+        os.dup2(file.fileno(), old.fileno())
+        assert "kept" == in_a_forked_child(lambda: os.read(old.fileno(), 4).decode())
+        closed()
+
+
+def test_a_child_does_not_inherit_the_deadline_of_a_call() -> None:
+    with liferaft.deadline(60):
+        assert "None" == in_a_forked_child(lambda: str(deadline.time_left()))

@@ -3,10 +3,11 @@
 import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
+from liferaft.recipes.kv import AsyncKeyValue
 from liferaft.rpc.protocol.reads import View
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed, simulate
-from liferaft.sim.workloads import DICTIONARY, KEYS, AsyncKeyValue, BuiltinWorkload, Client, _key
+from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, Client, _key
 
 BANK = "examples.bank.bank"
 BANKS = "tests.sim.banks"

@@ -12,7 +12,7 @@ import msgspec
 from liferaft.api import aclose, aconnect
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
-from tools.bench.raft import AsyncKeyValue
+from liferaft.recipes.kv import AsyncKeyValue
 
 NODES = 3
 LANES = 4

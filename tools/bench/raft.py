@@ -6,10 +6,11 @@ nodes.
 """
 
 from collections.abc import Mapping
-from typing import Final, Protocol
+from typing import Final
 
 from liferaft.api import aclose, aconnect
 from liferaft.ops.processes import LocalCluster
+from liferaft.recipes.kv import AsyncKeyValue
 from liferaft.rpc.protocol.reads import Reads, Within
 from tools.bench import etcd
 from tools.bench.load import Measurement, measure
@@ -25,16 +26,6 @@ READS: Final[Mapping[str, Reads]] = {
 }
 KEYS = 5_000
 """About as many keys as a small configuration store has, so that the state stays small."""
-
-
-class AsyncKeyValue(Protocol):
-    """The key-value store's interface for async clients."""
-
-    async def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
-
-    async def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key."""
 
 
 async def bench_raft(*, in_flight: int, seconds: float, size_bytes: int) -> list[Measurement]:

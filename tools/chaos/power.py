@@ -23,8 +23,8 @@ from liferaft.demo.verification import ClientResults, NodeView, find_problems, i
 from liferaft.errors import LiferaftError
 from liferaft.ops.processes import LocalCluster
 from liferaft.raft.types import NodeId
+from liferaft.recipes.todo import AsyncTodo
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
-from tools.chaos.single_node import AsyncTodo
 
 TODO: Final = "Todo=liferaft.recipes.todo:TodoList"
 

@@ -14,7 +14,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
@@ -24,7 +24,7 @@ from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import LiferaftError
 from liferaft.ops.node import new_event_loop
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.todo import Item, TodoList
+from liferaft.recipes.todo import AsyncTodo, TodoList
 from liferaft.replicated.node import replicated_node
 from liferaft.storage.disk import Disk, SystemDisk
 from liferaft.transport.memory import MemoryNetwork
@@ -44,16 +44,6 @@ _SNAPSHOTS: Final = SnapshotPolicy(entries=40)
 
 ANSWER_TIMEOUT: Final = 30.0
 """Timeout in seconds for a call, sufficient for a disk that other programs use, too."""
-
-
-class AsyncTodo(Protocol):
-    """The to-do list's interface for async clients."""
-
-    async def add(self, text: str, *, by: str = "") -> Item:
-        """Add an item at the end and return it."""
-
-    async def items(self) -> list[Item]:
-        """Return all items, the oldest first."""
 
 
 @asynccontextmanager

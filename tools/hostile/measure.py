@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Final, Protocol, Self
+from typing import Final, Self
 
 import msgspec
 
@@ -18,7 +18,7 @@ from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.processes import LocalCluster
-from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.rpc.wire.codec import encode
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 from tools.memory import resident_bytes
@@ -35,16 +35,6 @@ BEGIN_SECONDS_MAX: Final = 60.0
 """Time limit for the first action of the attackers, sufficient for a slow machine."""
 SETTLING_SECONDS: Final = 1.0
 """Time between the first action of the attackers and the measurement."""
-
-
-class AsyncKeyValue(Protocol):
-    """The interface of `KeyValue` for asyncio clients."""
-
-    async def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
-
-    async def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key."""
 
 
 class Outcome(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
 from liferaft.rpc.protocol.reads import Reads
-from liferaft.rpc.schema.description import Description, MethodDescription, Stream
+from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, MethodSignature, StreamType
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, Directory, read_description
@@ -130,7 +130,7 @@ class RemoteServer:
             if len(matches) != 1 or matches[0] == name:
                 raise
             described = await self.describe(matches[0])
-        cls = interface_class(_async_description(described))
+        cls = interface_class(described, is_async=True)
         stub: object = await self._connect(
             cls, self.address, name=described.object, reads=self._reads
         )
@@ -140,28 +140,6 @@ class RemoteServer:
         """Return the object and the method name for a text like "todo.add" or "add"."""
         name, _, method = path.rpartition(".")
         return await self.object(name), method
-
-
-def _async_description(description: Description) -> Description:
-    """Return the description with all methods made async; the signatures stay the same."""
-    methods = [_async_method(method) for method in description.methods]
-    return msgspec.structs.replace(description, methods=methods)
-
-
-def _async_method(method: MethodDescription) -> MethodDescription:
-    def as_async(described: Any) -> Any:
-        if isinstance(described, Stream):
-            return msgspec.structs.replace(described, is_async=True)
-        return described
-
-    return msgspec.structs.replace(
-        method,
-        parameters=[
-            msgspec.structs.replace(each, type=as_async(each.type)) for each in method.parameters
-        ],
-        result=as_async(method.result),
-        is_async=not isinstance(method.result, Stream),
-    )
 
 
 def annotation_of(method: MethodSignature, position: int | str) -> Any:

@@ -238,6 +238,7 @@ class Node:
             network=self._network,
             random=self._random,
             tokens=Tokens.from_file(config.tokens) if config.tokens else None,
+            redirect_reason=lambda: peers.describe_reach(config.node_id, core.configuration.voters),
         )
         self._parts.push_async_callback(server.stop)
         driver = self._make_driver(core, wal, peers)

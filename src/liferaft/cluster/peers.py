@@ -15,7 +15,7 @@ the node also connects to addresses that it only knows from there (`reach_announ
 import asyncio
 import logging
 import random as random_module
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -386,6 +386,19 @@ class Peers:
     def unreached(self) -> list[str]:
         """The nodes without a connection; see `PeerConnections.unreached`."""
         return self._connections.unreached
+
+    def describe_reach(self, own: NodeId, voters: Sequence[NodeId]) -> str:
+        """Tell a client why this node knows no leader: how many of the voters it reaches."""
+        count = sum(each == own or self._connections.is_connected(each) for each in voters)
+        summary = f"{count} of {len(voters)} nodes {'answers' if count == 1 else 'answer'}"
+        if not voters:
+            summary = f"{own} waits until its cluster is founded, or until it is added to one"
+        elif 2 * count > len(voters):
+            summary += ", but no leader takes calls; `liferaft member list` and the logs tell why"
+        else:
+            summary += ", no majority; start the other nodes, or repair the network"
+        unreached = ", ".join(self.unreached)
+        return f"{summary}. {own} cannot reach {unreached}" if unreached else summary
 
     def start(self) -> None:
         """Start to connect in the background; attempts are repeated without a limit."""

@@ -38,7 +38,6 @@ from liferaft.rpc.protocol.dispatch import (
     RETRY_AFTER,
     Redirected,
     Request,
-    Sender,
     denial,
     is_allowed,
     too_many_in_flight,
@@ -47,7 +46,7 @@ from liferaft.rpc.protocol.reads import VIEW_MARK, View, bound_of
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode, encode_failure
-from liferaft.rpc.wire.frames import Call, Chunk, Credit, Failure, Notify
+from liferaft.rpc.wire.frames import Call, Failure
 
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election; most are shorter."""
@@ -68,32 +67,6 @@ class _ObjectDispatcher:
         self.interface: Final[Interface] = hosted.interface
         self.is_durable: Final = True
         self._hosted = hosted
-
-    def notify(self, notification: Notify, sender: Sender) -> None:
-        """Do nothing: there are no one-way methods."""
-
-    def cancel(self, session: bytes, number: int) -> None:
-        """Do nothing: a command in the log cannot be cancelled, and the reply will be dropped."""
-
-    def stream(self, session: bytes, frame: Chunk | Credit) -> None:
-        """Do nothing: there are no streams."""
-
-    def answered(self, session: bytes, data: bytes) -> None:
-        """Do nothing: there are no references, so no client was called."""
-
-    def leave(self, session: bytes) -> None:
-        """Do nothing: the log removes the session when it was idle for long enough."""
-
-    def acknowledge(self, session: bytes, acked_below: int) -> None:
-        """Do nothing: the next command contains the acknowledgement."""
-
-    def may_come_back(self, session: bytes) -> bool:  # noqa: ARG002 - see `Dispatcher`
-        """Return False: the client does not need this node, as all nodes have the replies."""
-        return False
-
-    def is_missed(self, since: float) -> bool:  # noqa: ARG002 - see `Dispatcher`
-        """Return False: this node does not wait for any client."""
-        return False
 
     def _refusal_of(self, request: Request) -> Refused | None:
         """Return why this client may not call this method, None if it may."""

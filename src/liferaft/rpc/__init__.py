@@ -19,8 +19,8 @@ How a call `todo.add("milk")` flows:
    this returns, and waits for the reply.
 3. `protocol.outgoing`: `OutgoingCalls` numbers the call within its session, encodes it, and sends
    it again until it is answered or its deadline passes.
-4. `server.server`: a `ServedConnection` decodes the frame and passes the call to the object's
-   dispatcher.
+4. `protocol.core`: on the server, `RpcProtocol.receive` decodes the frame and passes the call to
+   the object's dispatcher.
 5. `protocol.object_dispatcher`: `ObjectDispatcher` looks the number up in the session
    (`protocol.incoming`). A call that was already answered gets the stored reply. A new one is
    executed by `protocol.workers`, and its reply is stored and sent.

@@ -45,12 +45,12 @@ from liferaft.errors import (
     RemoteError,
     SessionExpired,
 )
-from liferaft.recipes.kv import KeyValue
-from liferaft.recipes.todo import Item, NoSuchItem, TodoList
+from liferaft.recipes.kv import AsyncKeyValue, KeyValue
+from liferaft.recipes.todo import AsyncTodo, Item, NoSuchItem, TodoList
 from liferaft.replicated.loader import find_named, load_objects
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
-from liferaft.rpc.schema.interface import Interface, raises
+from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
 
@@ -163,30 +163,6 @@ ITEMS_MAX: Final = 60
 """Clients complete items with ids up to this number, many of which do not exist yet."""
 CHECK_SECONDS: Final = 20.0
 CHECK_BYTES: Final = 512 * 1024 * 1024
-
-
-class AsyncTodo(Protocol):
-    """The to-do list, as an async client uses it."""
-
-    async def add(self, text: str, *, by: str = "") -> Item:
-        """Add an item."""
-
-    @raises(NoSuchItem)
-    async def complete(self, item_id: int, *, by: str = "") -> Item:
-        """Mark an item as done."""
-
-    async def items(self) -> list[Item]:
-        """Return all items."""
-
-
-class AsyncKeyValue(Protocol):
-    """The key-value store, as an async client uses it."""
-
-    async def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
-
-    async def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key."""
 
 
 class TodoLedger:

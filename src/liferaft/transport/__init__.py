@@ -7,11 +7,12 @@ not know which transport is in use: a `Network` makes the connections, from an `
     address      Address: "127.0.0.1:7400", "unix:/path", "memory:name"
     system       SystemNetwork: TCP, TLS and Unix sockets behind one Network
     tcp, unix    connecting and listening, with an error message for each cause
+    names        host names with several IP addresses
     tls          certificates
     stream       StreamTransport: one connected socket. Batches writes, limits memory and time
     frames       the length prefix of a frame, and FrameSplitter
     fairness     Turns and Budget: no client may take all time or memory of a server
     memory       MemoryNetwork: connections inside one process
     leaky        LeakySocket, LeakyNetwork: drop, delay, duplicate and reorder frames on purpose
-    descriptors  the limit on open files
+    descriptors  the limit on open files; closing sockets in forked processes
 """

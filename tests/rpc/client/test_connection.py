@@ -407,7 +407,7 @@ async def test_the_error_for_an_unknown_object_lists_the_served_objects() -> Non
 async def test_an_address_without_a_server_is_reported_within_the_deadline() -> None:
     loop = asyncio.get_running_loop()
     connection = connection_to(MemoryNetwork(), Counter, "memory:a,memory:b", timeout=2.0)
-    with pytest.raises(Unreachable, match="nobody answers at memory:a,memory:b"):
+    with pytest.raises(Unreachable, match=r"memory:a: no listener .*; .*memory:b: no listener"):
         await connection.wait_bound()
     await connection.aclose()
 

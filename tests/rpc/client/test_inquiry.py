@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from liferaft.rpc.client.connection import ANSWER_WITHIN, SILENCE_MIN, ClientConnection, Inquirer
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, Inquirer
 from liferaft.rpc.protocol.dispatch import Redirected
 from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.stub import CallerStubCreator

@@ -1,5 +1,6 @@
 """Streams of blocking methods over TCP: threads, early ends and bounded memory."""
 
+import itertools
 import asyncio
 import subprocess
 import sys
@@ -17,13 +18,13 @@ GROWTH_MAX_BYTES = 64 * 1024 * 1024
 
 
 class Feed(Protocol):
-    """Streams of a class that blocks; one method is awaited."""
+    """Blocking methods; the object implements the last two with `async def`."""
 
     def count(self, to: int) -> Iterator[int]: ...
     def total(self, numbers: Iterator[int], most: int = 1_000_000) -> int: ...
     def double(self, numbers: Iterator[int]) -> Iterator[int]: ...
-    async def sum_up(self, numbers: AsyncIterator[int]) -> int: ...
-    def upwards(self) -> AsyncIterator[int]: ...
+    def sum_up(self, numbers: Iterator[int]) -> int: ...
+    def upwards(self) -> Iterator[int]: ...
 
 
 class FeedObject:
@@ -92,20 +93,15 @@ def test_argument_streams_work_between_blocking_client_and_server(feed: Feed) ->
     assert [0, 2, 4] == list(feed.double(iter(range(3))))
 
 
-def test_async_methods_of_a_blocking_class_can_stream(feed: Feed) -> None:
-    async def numbers() -> AsyncIterator[int]:
-        for number in range(100):
-            yield number
+def test_a_blocking_stub_streams_to_and_from_async_methods(feed: Feed) -> None:
+    assert [0, 1, 2] == list(itertools.islice(feed.upwards(), 3))
+    assert 4950 == feed.sum_up(iter(range(100)))
 
-    async def scene() -> tuple[int, list[int]]:
-        upwards = []
-        async for number in feed.upwards():
-            upwards.append(number)
-            if number == 5:
-                break
-        return await feed.sum_up(numbers()), upwards
 
-    assert (4950, [0, 1, 2, 3, 4, 5]) == asyncio.run(scene())
+@pytest.mark.parametrize("feed", [0], indirect=True, ids=["on the loop"])
+def test_a_method_that_blocks_the_loop_cannot_wait_for_an_argument_stream(feed: Feed) -> None:
+    with pytest.raises(liferaft.RemoteError, match="would wait for itself"):
+        feed.total(iter(range(3)))
 
 
 def test_the_thread_of_an_argument_stream_ends_with_the_stream(feed_object: FeedObject) -> None:

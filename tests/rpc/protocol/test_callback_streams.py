@@ -12,11 +12,11 @@ import pytest
 
 import liferaft
 from liferaft.errors import DeadlineExceeded, OutcomeUnknown, RemoteError, StubClosed, Unreachable
-from liferaft.rpc.protocol.object_dispatcher import SessionReferences
+from liferaft.rpc.protocol.callbacks import SessionReferences
 from liferaft.rpc.protocol.streams import SILENCE_MAX
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Cancel, Chunk
 from liferaft.transport.base import Network
 from liferaft.transport.memory import MemoryNetwork
@@ -159,7 +159,7 @@ class Scene:
     def open_calls(self) -> int:
         """How many callbacks are being executed at the client."""
         callbacks = connection_of(self.reader)._callbacks
-        return 0 if callbacks is None else callbacks._dispatcher._execution_count
+        return 0 if callbacks is None else callbacks._execution_count
 
 
 async def test_callbacks_support_result_streams_argument_streams_and_both() -> None:
@@ -229,7 +229,7 @@ async def test_a_server_that_has_dropped_a_client_cancels_its_streams() -> None:
     references = SessionReferences(Interface.of(Reader), received_at=lambda _: 0.0)
     sent: list[Any] = []
     references.attach(b"s" * 16, sent.append)
-    references.answered(b"s" * 16, encode(Chunk(-7, 0, 0, [], is_last=True)))
+    references.answered(b"s" * 16, Chunk(-7, 0, 0, [], is_last=True))
 
     assert [Cancel(7)] == [decode_frame(frame) for frame in sent]
 

@@ -270,7 +270,7 @@ async def test_blocking_methods_run_on_threads_or_on_the_loop() -> None:
     names = [await ask(each, 1, "thread") for each in (on_threads, on_loop)]
     await on_threads.stop()
 
-    assert ["liferaft-worker_0", threading.current_thread().name] == names
+    assert ["liferaft-worker", threading.current_thread().name] == names
 
 
 async def test_the_deadline_of_a_call_is_the_ambient_deadline_of_its_method() -> None:

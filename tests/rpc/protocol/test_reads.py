@@ -91,7 +91,7 @@ def test_the_view_of_a_single_object_is_found_without_the_object_name() -> None:
 
 
 def test_with_several_objects_a_view_needs_the_object_name() -> None:
-    with pytest.raises(NoSuchObject, match="has Clock, Watch: say which one by name"):
+    with pytest.raises(NoSuchObject, match="has Clock, Watch: choose one by name"):
         hosting("Clock", "Clock@stale", "Watch").find("@stale")
 
 

@@ -139,7 +139,7 @@ async def test_a_reference_with_interceptors_is_released_like_any_other() -> Non
         account, again = await bank.account("ada"), await bank.account("ada")
         assert account is again
         liferaft.close(account)
-        with pytest.raises(StubClosed, match=r"Account\.pay: the reference was let go of"):
+        with pytest.raises(StubClosed, match=r"Account\.pay: the reference was closed"):
             await again.pay(1)
         other = await bank.account("bob")
         del other

@@ -26,7 +26,7 @@ from liferaft.errors import (
     StubClosed,
 )
 from liferaft.rpc.protocol import references
-from liferaft.rpc.protocol.object_dispatcher import SessionReferences
+from liferaft.rpc.protocol.callbacks import SessionReferences
 from liferaft.rpc.protocol.references import SERVER_LEASE, ReferenceTable
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
@@ -293,7 +293,7 @@ async def test_closing_a_stub_releases_its_reference_at_once() -> None:
         await asyncio.sleep(0.1)
 
         assert 0 == here.exports_of_host
-        with pytest.raises(StubClosed, match="let go of"):
+        with pytest.raises(StubClosed, match="closed"):
             await account.deposit(1)
 
 

@@ -36,6 +36,7 @@ from liferaft.rpc.wire.codec import (
 )
 from liferaft.transport.frames import joined
 from tests.profiles import machine_settings
+from tests.rpc.manual_client import deliver
 from tests.rpc.objects import Counter
 
 INTERFACE = Interface.of(Counter)
@@ -176,7 +177,7 @@ class SessionMachine(RuleBasedStateMachine):
             self.to_caller += answers
 
     def _deliver_to_caller(self, position: int) -> None:
-        self.protocol.receive([self.to_caller[position % len(self.to_caller)]], self.now)
+        deliver(self.protocol, [self.to_caller[position % len(self.to_caller)]], self.now)
         self._take()
 
     # The client.

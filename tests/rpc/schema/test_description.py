@@ -201,7 +201,7 @@ def test_an_interface_made_from_its_description_has_the_same_signatures() -> Non
 
 
 def test_a_generated_interface_has_the_same_decorators_docstrings_and_exceptions() -> None:
-    made = interface_class(carried(Everything))
+    made = interface_class(carried(Everything), is_async=True)
     methods = Interface.of(made).methods
 
     assert (Everything.__doc__ or "").splitlines()[0] == (made.__doc__ or "").splitlines()[0]

@@ -69,7 +69,8 @@ async def test_a_server_serves_several_objects_by_name() -> None:
         assert 3 == host.calls_served
         with pytest.raises(ConfigurationError, match="'slow' is already served"):
             host.host(SlowObject(), Slow, name="slow")
-        with pytest.raises(NoSuchObject, match="say which one by name"):
+        host.host(SlowObject(), Slow, name="slower")
+        with pytest.raises(NoSuchObject, match="choose one by name, as in name='slow'"):
             await liferaft.aconnect(Slow, "memory:host", network=network)
         await liferaft.aclose(counter)
         await liferaft.aclose(slow)

@@ -16,7 +16,7 @@ async def test_a_stub_made_from_a_description_works_like_one_made_from_the_class
     network = MemoryNetwork()
     async with await liferaft.aserve(CounterObject(), Counter, "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
-        interface = liferaft.interface_class(description)
+        interface = liferaft.interface_class(description, is_async=True)
         stub: Any = await liferaft.aconnect(interface, "memory:host", network=network)
 
         assert [1, 6] == [await stub.increment(), await stub.increment(by=5)]
@@ -53,7 +53,7 @@ async def test_each_object_of_a_server_is_described_by_its_name() -> None:
         assert "second" == second.object
         with pytest.raises(NoSuchObject, match="it has Counter, second"):
             await liferaft.adescribe("memory:host", name="third", network=network)
-        with pytest.raises(NoSuchObject, match="say which one"):
+        with pytest.raises(NoSuchObject, match="choose one"):
             await liferaft.adescribe("memory:host", network=network)
 
 
@@ -61,7 +61,7 @@ async def test_a_stub_from_an_outdated_description_reports_the_mismatch() -> Non
     network = MemoryNetwork()
     async with await liferaft.aserve(CounterObject(), Counter, "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
-    interface = liferaft.interface_class(description)
+    interface = liferaft.interface_class(description, is_async=True)
 
     class Newer(Protocol):
         async def increment(self, by: str) -> int: ...

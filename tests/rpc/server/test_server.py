@@ -113,7 +113,7 @@ async def test_a_client_of_another_protocol_is_disconnected(greeting: wire.Hello
         peer = await Peer().connect(network)
         answers = await peer.say(greeting)
 
-    assert [wire.Goodbye("what came is not understood", is_final=False)] == answers
+    assert [wire.Goodbye("the client sent an invalid frame", is_final=False)] == answers
     assert peer.is_closed
 
 
@@ -347,13 +347,13 @@ async def test_a_copy_of_a_call_that_was_refused_is_refused_too() -> None:
     """The client knows that nothing was executed, but the network may still repeat the frame."""
     network = MemoryNetwork()
     counter = CounterObject()
-    async with hosted(network, counter, Counter) as host:
-        host.server.limits = Limits(in_flight_max=0)
+    async with hosted(network, counter, Counter, limits=Limits(in_flight_max=1)):
         peer = await Peer().connect(network)
         await peer.say(HELLO, BIND)
-        call = wire.Call(1, 1, "Counter", "increment", 1.0, msgspec.Raw(encode((1,))))
+        await peer.say(wire.Call(1, 1, "Counter", "hang", None, msgspec.Raw(encode(()))))
+        call = wire.Call(2, 1, "Counter", "increment", 1.0, msgspec.Raw(encode((1,))))
         first = await peer.say(call)
-        host.server.limits = Limits()
+        await peer.say(wire.Cancel(1))
         copy = await peer.say(call)
         again = await peer.say(msgspec.structs.replace(call, time_left=0.5))
 

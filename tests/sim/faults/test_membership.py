@@ -8,12 +8,12 @@ import pytest
 
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.raft.types import NodeId
-from liferaft.recipes.todo import TodoList
+from liferaft.recipes.todo import AsyncTodo, TodoList
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.faults.membership import ACTIONS, KINDS, Operator, draw_changes
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import behind, simulate
-from liferaft.sim.workloads import AsyncTodo, Client
+from liferaft.sim.workloads import Client
 from liferaft.sim.world import Settings, World
 
 

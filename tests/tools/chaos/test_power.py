@@ -39,6 +39,9 @@ class Forgetful:
             raise DeadlineExceeded("no answer")
         return self._items[-1]
 
+    async def complete(self, item_id: int, *, by: str = "") -> Item:
+        raise AssertionError("the writers only add items")
+
     async def items(self) -> list[Item]:
         return list(self._items)
 

@@ -9,14 +9,9 @@ import pytest
 
 from liferaft import api
 from liferaft.ops.processes import LocalCluster
+from liferaft.recipes.kv import AsyncKeyValue
 from tools.hostile.attacks import Attacker, Target
-from tools.hostile.measure import (
-    GROWTH_BYTES_MAX,
-    AsyncKeyValue,
-    Outcome,
-    measure,
-    table,
-)
+from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table
 from tools.memory import resident_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]

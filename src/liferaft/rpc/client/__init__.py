@@ -4,5 +4,5 @@
   `FailoverConnection` moves to another server when the current one stops
 - `addresses`: which address to try next, and when
 - `balancing`: distributes calls over several servers
-- `callbacks`: serves the server's calls to objects that the client passed by reference
+- `inquiry`: finds the new leader of a cluster while the current server is silent
 """

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from liferaft.errors import AddressError
+from liferaft.errors import AddressError, ConnectionLost, LiferaftError, NoLeader, Unreachable
 from liferaft.transport.address import Address
 
 BACKOFF_FIRST: Final = 0.02
@@ -35,6 +35,7 @@ class _Server:
     attempts: int = 0  # failed attempts since any server worked
     again_at: float = 0.0
     gone_until: float = 0.0  # redirects to it are ignored until then
+    failure: LiferaftError | None = None  # why the last attempt failed
 
 
 class AddressBook:
@@ -70,18 +71,18 @@ class AddressBook:
     @property
     def addresses(self) -> list[Address]:
         """All known addresses, the configured ones first."""
-        return [host.address for host in self._servers]
+        return [server.address for server in self._servers]
 
     @property
     def others(self) -> list[Address]:
         """All addresses except the current one, in the order in which they are tried."""
-        return [host.address for host in self._others_first()[:-1]]
+        return [server.address for server in self._others_first()[:-1]]
 
     def redirected(self, address: Address) -> None:
         """Try this address next, because a server redirected the client there."""
-        for host in self._servers:
-            if host.address == address:
-                self._named = host
+        for server in self._servers:
+            if server.address == address:
+                self._named = server
                 return
         if len(self._servers) >= ADDRESSES_MAX:
             self._servers.remove(next(h for h in reversed(self._servers) if h is not self._current))
@@ -92,8 +93,37 @@ class AddressBook:
         """Record that the current server works, which resets all backoffs."""
         if self._is_seeking:
             self._is_seeking = False
-            for host in self._servers:
-                host.attempts = 0
+            for server in self._servers:
+                server.attempts = 0
+
+    def bound(self) -> None:
+        """Forget the reasons of earlier failures, because a server has accepted the client."""
+        for server in self._servers:
+            server.failure = None
+
+    def failed(self, reason: LiferaftError, *, is_guess: bool = False) -> LiferaftError:
+        """Record why the current server cannot be used, and return an error about all servers.
+
+        A guess about an unfinished attempt does not replace an earlier answer of the server.
+        """
+        if not is_guess or type(self._current.failure) in (type(None), Unreachable):
+            self._current.failure = reason
+        order = self._others_first()
+        failures = {each.address: each.failure for each in order if each.failure is not None}
+        # The answer of one server explains more than that the others are down.
+        answers = [each for each in failures.values() if type(each) is not Unreachable]
+        main = next(reversed(answers), reason)
+        main = next((each for each in reversed(answers) if isinstance(each, NoLeader)), main)
+        tried = "; ".join(
+            _describe(address, failures[address])
+            for address in self.addresses
+            if address in failures
+        )
+        if isinstance(main, NoLeader):
+            return NoLeader(f"{main}. This client tried: {tried}")
+        if isinstance(main, ConnectionLost):
+            return (type(main) if len(failures) == 1 else Unreachable)(tried)
+        return main
 
     def choose_next(self, now: float, *, is_gone: bool, stays: bool = False) -> float:
         """Choose the next address, and return how many seconds to wait before connecting.
@@ -114,7 +144,7 @@ class AddressBook:
             at_once = self._redirects <= REDIRECTS_AT_ONCE_MAX
             return 0.0 if at_once else max(named.again_at - now, self._pause(1))
         earliest = now + self._pause(1)
-        self._current = min(self._others_first(), key=lambda host: max(host.again_at, earliest))
+        self._current = min(self._others_first(), key=lambda server: max(server.again_at, earliest))
         return max(self._current.again_at, earliest) - now
 
     def _others_first(self) -> list[_Server]:
@@ -125,3 +155,9 @@ class AddressBook:
     def _pause(self, attempts: int) -> float:
         ceiling = min(BACKOFF_FIRST * 2.0 ** min(attempts - 1, 16), BACKOFF_MAX)
         return ceiling * (0.5 + self._random.random() / 2)
+
+
+def _describe(address: Address, failure: LiferaftError) -> str:
+    if isinstance(failure, NoLeader):
+        return f"{address} answers, but has no leader"
+    return str(failure) if str(address) in str(failure) else f"{address}: {failure}"

@@ -3,10 +3,8 @@
 - `ClientConnection` keeps a connection to one of its addresses.
 - `FailoverConnection` is what a stub uses. When a server announces that it stops, it makes a
   `ClientConnection` to another server for new calls, while the old one receives its last replies.
-- `Inquirer` asks the other servers of a cluster who serves an object while the current one is
-  silent.
 
-All of them live on one event loop. How calls are made is in `liferaft.rpc.protocol.driver`.
+Both live on one event loop. How calls are made is in `liferaft.rpc.protocol.driver`.
 """
 
 import asyncio
@@ -32,10 +30,13 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.client.addresses import AddressBook
-from liferaft.rpc.client.callbacks import CallbackServer
+from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, Inquirer, is_silent
 from liferaft.rpc.protocol.bridge import FORKED
+from liferaft.rpc.protocol.callbacks import CALLBACK_SESSION
+from liferaft.rpc.protocol.core import RpcProtocol, Side
 from liferaft.rpc.protocol.driver import CallDriver, ThreadWaiter, Waiter
 from liferaft.rpc.protocol.interception import Interceptor
+from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.outgoing import (
     GONE_AFTER,
     Disconnect,
@@ -44,127 +45,16 @@ from liferaft.rpc.protocol.outgoing import (
     State,
     Timing,
     copy_error,
-    give_up,
 )
 from liferaft.rpc.protocol.references import CLIENT_LEASE
-from liferaft.rpc.protocol.retransmission import RESEND_CAP, RESEND_FIRST
+from liferaft.rpc.protocol.retransmission import RESEND_CAP
 from liferaft.rpc.protocol.streams import StreamedCall
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.rpc.wire.codec import encode
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Network, Transport
-
-SILENCE_MIN: Final = 0.15
-"""Seconds of silence before the server is asked whether it is alive."""
-PINGS: Final = 2
-PING_WITHIN: Final = 0.1
-"""Seconds for each ping. All must be lost before other servers are asked. A server that is busy
-with a call sends no reply, but it answers pings."""
-ANSWER_WITHIN: Final = 1.0
-"""Seconds for each server. During an election a server delays its answer for half of this."""
-
-
-def is_silent(protocol: OutgoingCalls[object], now: float) -> bool:
-    """Return whether the server of a durable object owes a reply and has been silent.
-
-    Called when a call was not answered in the usual time.
-    """
-    if not protocol.is_durable or not protocol.state.is_bound or not protocol.session.pending:
-        return False
-    return now - protocol.received_at >= SILENCE_MIN
-
-
-class Inquirer:
-    """Asks other servers who serves an object while the current server is silent.
-
-    A machine that fails does not close its connections, and a slow server looks the same. If
-    clients left every silent server, all of them would leave an overloaded one at once. So a client
-    leaves only if another server has the object, or knows one that has. This is possible for
-    durable objects only, whose sessions do not belong to one server. It never opens a session and
-    sends no calls.
-    """
-
-    def __init__(
-        self, network: Network, *, object_name: str, signatures: dict[str, str], token: str
-    ) -> None:
-        self._network = network
-        self._token = token
-        # As if the session was bound before, so that the server does not open it.
-        self._bind = wire.Bind(object_name, signatures, is_resumed=True)
-
-    async def find_server(self, address: Address, session: bytes) -> Address | None:
-        """Ask the server at `address` who serves the object; None if it does not know."""
-        hello = wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session, self._token)
-        try:
-            async with asyncio.timeout(ANSWER_WITHIN):
-                transport = await self._network.connect(address)
-                try:
-                    return await _Probe(transport, address, hello, self._bind).answered()
-                finally:
-                    transport.abort()
-        except (LiferaftError, TimeoutError):
-            return None  # another server may know
-
-
-class _Probe:
-    """A handshake over one connection, up to its result; implements `Receiver`."""
-
-    def __init__(
-        self, transport: Transport, address: Address, hello: wire.Hello, bind: wire.Bind
-    ) -> None:
-        self._transport = transport
-        self._address = address
-        self._bind = bind
-        self._next: wire.Frame = hello
-        self._answer: asyncio.Future[Address | None] = asyncio.get_running_loop().create_future()
-
-    async def answered(self) -> Address | None:
-        """Repeat the question until it is answered, because frames may be lost."""
-        self._transport.start(self)
-        while not self._answer.done():
-            self._transport.send(encode(self._next))
-            await asyncio.wait([self._answer], timeout=RESEND_FIRST)
-        return self._answer.result()
-
-    def frames_received(self, frames: list[bytes]) -> None:
-        """See `Receiver`."""
-        try:
-            for data in frames:
-                self._take(decode_frame(data))
-        except (ProtocolError, AddressError):
-            self._finish(None)
-
-    def _take(self, frame: wire.Frame) -> None:
-        if isinstance(frame, wire.Welcome):
-            self._next = self._bind
-            self._transport.send(encode(self._bind))
-        elif isinstance(frame, wire.Bound):
-            self._finish(self._address)
-        elif isinstance(frame, wire.Redirect) and frame.address is not None:
-            self._finish(parse_address(frame.address))
-        else:
-            self._finish(None)
-
-    def _finish(self, answer: Address | None) -> None:
-        if not self._answer.done():
-            self._answer.set_result(answer)
-
-    def connection_closed(self, reason: LiferaftError | None) -> None:
-        """See `Receiver`."""
-        del reason
-        self._finish(None)
-
-    def bytes_received(self) -> None:
-        """See `Receiver`. Nothing to do, as the answers are small."""
-
-    def sending_paused(self) -> None:
-        """See `Receiver`. Nothing to do, as little is sent."""
-
-    def sending_resumed(self) -> None:
-        """See `Receiver`."""
-
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -207,9 +97,10 @@ class ClientConnection(CallDriver):
         self._book = AddressBook(addresses, random)
         self._random = random
         self._owner: FailoverConnection | None = None
-        protocol: OutgoingCalls[Waiter] = OutgoingCalls(
+        calls: OutgoingCalls[Waiter] = OutgoingCalls(
             object_name=object,
             signatures=interface.signatures,
+            interface_name=interface.name,
             new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
             timing=timing,
             is_balanced=is_balanced,
@@ -218,10 +109,20 @@ class ClientConnection(CallDriver):
             frame_bytes_max=network.frame_bytes_max,
             suspended=_suspended,
         )
-        super().__init__(protocol, interface=interface, timeout=timeout, interceptors=interceptors)
+        super().__init__(
+            calls,
+            interface=interface,
+            timeout=timeout,
+            interceptors=interceptors,
+            on_state_change=self._state_changed,
+        )
         self._network = network
         self._inquirer = Inquirer(
-            network, object_name=object, signatures=interface.signatures, token=token
+            network,
+            object_name=object,
+            signatures=interface.signatures,
+            token=token,
+            interface_name=interface.name,
         )
         self._inquiry: asyncio.Task[None] | None = None
         self._transport: Transport | None = None
@@ -229,11 +130,15 @@ class ClientConnection(CallDriver):
         # The last connection that was left with a `Goodbye`.
         self._closing: Transport | None = None
         self._reconnecting: asyncio.Task[None] | None = None
-        self._callbacks: CallbackServer | None = None
+        self._bound_waiter: asyncio.Future[None] | None = None
+        self._protocol: RpcProtocol
+        # Serves the server's calls to objects of this client, if the interface has references.
+        self._callbacks: ObjectDispatcher | None = None
+        self._stopping_callbacks: set[asyncio.Task[None]] = set()
         self._callback_interceptors = callback_interceptors
 
     def __repr__(self) -> str:
-        state = "closed" if self._is_closed else self._protocol.state.name.lower()
+        state = "closed" if self._is_closed else self._calls.state.name.lower()
         return f"<ClientConnection {self.interface.name} at {self.address_text} {state}>"
 
     @property
@@ -249,12 +154,12 @@ class ClientConnection(CallDriver):
     @property
     def is_bound(self) -> bool:
         """Whether a server has the object, so that calls are sent at once."""
-        return self._protocol.state is State.BOUND
+        return self._calls.state is State.BOUND
 
     @property
     def failure(self) -> LiferaftError | None:
         """Why there is no connection at present, None if there is one."""
-        return None if self._protocol.state.is_bound else self._protocol.failure
+        return None if self._calls.state.is_bound else self._calls.failure
 
     def open(self, owner: "FailoverConnection | None" = None) -> None:
         """Start to connect, and reconnect when the connection is lost; called once, on the loop.
@@ -266,6 +171,7 @@ class ClientConnection(CallDriver):
         self._check_open()
         assert self._reconnecting is None
         self._loop = asyncio.get_running_loop()
+        self._start_protocol()
         self._reconnecting = self._loop.create_task(
             self._keep_connected(), name="liferaft connection"
         )
@@ -279,10 +185,10 @@ class ClientConnection(CallDriver):
         in each case.
         """
         self._check_open()
-        protocol = self._protocol
-        if protocol.is_failure_permanent:
-            raise copy_error(protocol.failure)
-        if protocol.state is State.BOUND:
+        calls = self._calls
+        if calls.is_failure_permanent:
+            raise copy_error(calls.failure)
+        if calls.state is State.BOUND:
             return
         if self._bound_waiter is None or self._bound_waiter.done():
             self._bound_waiter = self._loop.create_future()
@@ -290,15 +196,15 @@ class ClientConnection(CallDriver):
             async with asyncio.timeout(self._time_left()):
                 await asyncio.shield(self._bound_waiter)
         except TimeoutError:
-            reason = copy_error(protocol.failure)
+            reason = copy_error(calls.failure)
             if type(reason) is ConnectionLost:
                 # Nothing was executed, because no object was bound.
                 reason = Unreachable(
                     f"{reason} before it answered: it has too many connections, only one side uses"
                     " TLS, or it does not accept the client's certificate"
                 )
-            elif isinstance(reason, Unreachable) and self.address_text not in str(reason):
-                reason = Unreachable(f"nobody answers at {self.address_text}: {reason}")
+            elif isinstance(reason, Unreachable) and str(self.addresses[0]) not in str(reason):
+                reason = Unreachable(f"no server answers at {self.address_text}: {reason}")
             raise reason from None
 
     def close(self) -> None:
@@ -308,7 +214,7 @@ class ClientConnection(CallDriver):
         if self._is_closed:
             return
         self._set_closed("is closed")
-        self._protocol.fail_all(StubClosed(f"the {self.interface.name} stub was closed"))
+        self._calls.fail_all(StubClosed(f"the {self.interface.name} stub was closed"))
         if self._bound_waiter is not None and not self._bound_waiter.done():
             self._bound_waiter.set_exception(
                 StubClosed(f"the {self.interface.name} stub was closed")
@@ -320,15 +226,14 @@ class ClientConnection(CallDriver):
         self._flush()
         if self._reconnecting is not None:
             self._reconnecting.cancel()
-        if self._callbacks is not None:
-            self._callbacks.reset()
+        self._stop_callbacks()
 
     async def aclose(self) -> None:
         """Close the connection, and wait until its socket is closed."""
         transports, reconnecting = (self._transport, self._closing), self._reconnecting
         self.close()
-        if self._callbacks is not None:
-            await self._callbacks.stop()
+        if self._stopping_callbacks:
+            await asyncio.wait(self._stopping_callbacks)
         if reconnecting is not None:
             await asyncio.wait([reconnecting])
         for transport in transports:
@@ -339,11 +244,11 @@ class ClientConnection(CallDriver):
         """Process the frames of one socket read."""
         if self._is_closed:
             return
+        now = self._loop.time()
+        self._calls.frames_received(now)
         try:
-            self._protocol.receive(frames, self._loop.time())
-            if self._protocol.incoming:
-                self._take_incoming()
-            if self._protocol.state is State.LEAVING and self._successor is None:
+            self._protocol.receive(frames, now)
+            if self._calls.state is State.LEAVING and self._successor is None:
                 self._start_draining()
         except ProtocolError as error:
             logger.warning("%s: %s; the connection is closed", self.address_text, ascii(str(error)))
@@ -352,63 +257,88 @@ class ClientConnection(CallDriver):
 
     def bytes_received(self) -> None:
         """Record that a part of a large frame arrived."""
-        self._protocol.bytes_received(self._loop.time())
+        self._calls.bytes_received(self._loop.time())
 
     def set_sending_paused(self, *, is_paused: bool) -> None:
         """Record whether sent data still waits in a buffer."""
-        self._protocol.set_sending_paused(self._loop.time(), is_paused=is_paused)
+        self._calls.set_sending_paused(self._loop.time(), is_paused=is_paused)
         self._flush()
 
-    def _take_incoming(self) -> None:
-        """Execute the server's calls to objects of this client."""
-        incoming, self._protocol.incoming = self._protocol.incoming, []
-        if self._callbacks is None:
-            self._callbacks = CallbackServer(
-                self.references,
-                answer=self._answer_callback,
+    def _start_protocol(self) -> None:
+        """Start a conversation. It lasts, across reconnections, as long as the references do."""
+        self._protocol = RpcProtocol(
+            Side.CLIENT,
+            peer="the server",
+            send=self._answer_callback,
+            clock=self._loop.time,
+            on_answer=self._calls.receive,
+            on_control=self._calls.receive,
+            frame_bytes_max=self._calls.frame_bytes_max,
+        )
+        self._protocol.session = CALLBACK_SESSION
+        if any(method.has_references for method in self.interface.methods.values()):
+            # The client has no object to call except those that it passes by reference.
+            self._callbacks = ObjectDispatcher(
+                None,
+                Interface("the client", object, {}),
                 interceptors=self._callback_interceptors,
+                is_called_back=True,
             )
-        for frame, data in incoming:
-            self._callbacks.take(frame, data)
+            self._callbacks.open_session(CALLBACK_SESSION)
+            self._callbacks.references.adopt(CALLBACK_SESSION, self.references)
+            self._protocol.bind("", self._callbacks)
+
+    def _stop_callbacks(self) -> None:
+        """Cancel the running callbacks, and send none of their replies."""
+        callbacks, self._callbacks = self._callbacks, None
+        if callbacks is not None:
+            self._protocol.close()
+            if callbacks.is_used:
+                stopping = self._loop.create_task(callbacks.stop())
+                self._stopping_callbacks.add(stopping)
+                stopping.add_done_callback(self._stopping_callbacks.discard)
 
     def _forget_references(self) -> None:
         super()._forget_references()
-        if self._callbacks is not None:
-            self._callbacks.reset()
+        # The next server numbers its calls from 1 again, and must not get the old replies.
+        self._stop_callbacks()
+        self._start_protocol()
 
     def _answer_callback(self, frame: CallFrame) -> None:
-        if self._send is not None and self._protocol.state.is_bound:
+        if self._send is not None and self._calls.state.is_bound:
             self._send(frame)
 
-    # Carrying out the protocol's decisions.
+    # The output of `OutgoingCalls`.
 
     def _deliver_answers(self) -> None:
         super()._deliver_answers()
-        if self._protocol.state.is_bound:
+        if self._calls.state.is_bound:
             self._book.succeeded()
 
-    def _tell_state(self) -> None:
-        waiter, protocol = self._bound_waiter, self._protocol
-        if waiter is None or waiter.done():
-            return
-        if protocol.state is State.BOUND:
-            waiter.set_result(None)
-        elif protocol.is_failure_permanent:
-            waiter.set_exception(copy_error(protocol.failure))
-            waiter.exception()  # as in close
-        else:
-            return
-        self._bound_waiter = None
+    def _state_changed(self) -> None:
+        calls, waiter = self._calls, self._bound_waiter
+        if calls.state.is_bound:
+            self._book.bound()
+            self._protocol.frame_bytes_max = calls.frame_bytes_max
+        if waiter is not None and not waiter.done():
+            if calls.state is State.BOUND:
+                waiter.set_result(None)
+            elif calls.is_failure_permanent:
+                waiter.set_exception(copy_error(calls.failure))
+                waiter.exception()  # as in close
+        if calls.disconnect is not None:
+            disconnect, calls.disconnect = calls.disconnect, None
+            self._leave(disconnect)
 
-    def _leave(self, leave: Disconnect) -> None:
-        if leave.address is not None:
-            self._redirected(leave.address)
-        if leave.is_graceful and self._transport is not None:
+    def _leave(self, disconnect: Disconnect) -> None:
+        if disconnect.address is not None:
+            self._redirected(disconnect.address)
+        if disconnect.is_graceful and self._transport is not None:
             self._closing = self._transport
             self._closing.close()
         if self._events is not None:
-            is_gone = leave.address is None and not isinstance(leave.reason, Refused)
-            self._events.end(leave.reason, is_gone=is_gone)
+            is_gone = disconnect.address is None and not isinstance(disconnect.reason, Refused)
+            self._events.end(disconnect.reason, is_gone=is_gone)
 
     def _redirected(self, text: str) -> None:
         try:
@@ -425,17 +355,15 @@ class ClientConnection(CallDriver):
                 async with asyncio.timeout(timeout):
                     transport = await self._network.connect(address)
             except (LiferaftError, TimeoutError) as error:
-                reason = str(error) or f"nobody answered at {address} within {timeout:g} s"
-                if str(address) not in reason:
-                    reason = f"{address}: {reason}"
-                self._protocol.connection_lost(Unreachable(reason))
+                reason = str(error) or f"{address} did not answer within {timeout:g} s"
+                self._calls.connection_lost(self._book.failed(Unreachable(reason)))
                 self._flush()
                 self._hand_over(is_refused=isinstance(error, LiferaftError))
             else:
                 is_gone = await self._use(transport)
             if self._is_drained():
                 break
-            stays = self._protocol.is_failure_permanent
+            stays = self._calls.is_failure_permanent
             pause = self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
             await asyncio.sleep(pause)
         await self._close_drained()
@@ -444,7 +372,7 @@ class ClientConnection(CallDriver):
 
     def _is_drained(self) -> bool:
         """Whether the connection has left its server and has all replies."""
-        return self._successor is not None and not self._protocol.session.pending
+        return self._successor is not None and not self._calls.session.pending
 
     def _start_draining(self) -> None:
         """Pass new calls to the owner, and end when the server has answered the old ones."""
@@ -452,33 +380,33 @@ class ClientConnection(CallDriver):
             return
         here, others = self._book.current, self._book.others
         self._book = AddressBook([here], self._random)
-        self._successor, self._protocol.is_draining = self._owner, True
+        self._successor, self._calls.is_draining = self._owner, True
         self._owner.replace(self, [*others, here])
         if self._bound_waiter is not None and not self._bound_waiter.done():
             self._bound_waiter.set_result(None)
 
     def _hand_over(self, *, is_refused: bool) -> None:
         """Pass the remaining calls to the owner if the server was stopping and is gone."""
-        protocol = self._protocol
-        is_late = self._loop.time() - protocol.received_at > GONE_AFTER
+        calls = self._calls
+        is_late = self._loop.time() - calls.received_at > GONE_AFTER
         if self._owner is not None and self._successor is not None and (is_refused or is_late):
-            self._owner.take_over(give_up(protocol))
+            self._owner.take_over(calls.give_up())
             self._flush()
 
-    def take_over(self, calls: Sequence[PendingCall[Waiter]]) -> None:
+    def take_over(self, pending: Sequence[PendingCall[Waiter]]) -> None:
         """Continue calls that another server left unanswered and that may run twice."""
-        for call in calls:
-            self._protocol.take_over(call, self._loop.time())
+        for call in pending:
+            self._calls.take_over(call, self._loop.time())
         self._flush()
 
     async def _close_drained(self) -> None:
         """Close without errors, because the stub and stubs of references are still in use."""
         assert self._owner is not None
-        self._protocol.forget()
+        self._calls.forget()
         self._flush()
         self._set_closed("has left its server, which stopped")
-        if self._callbacks is not None:
-            await self._callbacks.stop()
+        if self._stopping_callbacks:
+            await asyncio.wait(self._stopping_callbacks)
         if self._closing is not None:
             await self._closing.wait_closed()
         self._owner.drained(self)
@@ -495,46 +423,44 @@ class ClientConnection(CallDriver):
 
         It may have dropped them, and objects must not be kept for it forever.
         """
-        references, protocol = self._references, self._protocol
+        references, calls = self._references, self._calls
         if references is None or references.table.is_empty:
             return
-        if self._loop.time() - protocol.received_at > CLIENT_LEASE:
-            protocol.start_new_session(
-                f"nothing was received from the server for {CLIENT_LEASE:g} s"
-            )
+        if self._loop.time() - calls.received_at > CLIENT_LEASE:
+            calls.start_new_session(f"nothing was received from the server for {CLIENT_LEASE:g} s")
             self._flush()
 
     def _time_passed(self) -> None:
         super()._time_passed()
-        line = self._events
-        if line is None or self._inquiry is not None or not self._book.others:
+        events = self._events
+        if events is None or self._inquiry is not None or not self._book.others:
             return
-        if is_silent(self._protocol, self._loop.time()):
-            self._inquiry = self._loop.create_task(self._inquire(line), name="liferaft inquiry")
+        if is_silent(self._calls, self._loop.time()):
+            self._inquiry = self._loop.create_task(self._inquire(events), name="liferaft inquiry")
 
-    async def _inquire(self, line: "_ConnectionEvents") -> None:
+    async def _inquire(self, events: "_ConnectionEvents") -> None:
         """Leave the server if it stays silent and another one has taken its place."""
         found = await self._find_another()
         if found is not None:
             self._book.redirected(found)
-            line.end(Unreachable(f"{found} serves the object meanwhile"))
+            events.end(Unreachable(f"{found} serves the object meanwhile"))
             return
         await asyncio.sleep(RESEND_CAP)  # not more often than calls are repeated
         self._inquiry = None
 
     async def _find_another(self) -> Address | None:
         """Return the address of the object's new server, None if the current one answers."""
-        protocol, silent_since = self._protocol, self._protocol.received_at
+        calls, silent_since = self._calls, self._calls.received_at
         for _ in range(PINGS):
             if self._send is not None:
-                self._send(encode(wire.Ping(protocol.session.acked_below)))
-            await asyncio.sleep(max(PING_WITHIN, protocol.round_trip.interval))
+                self._send(encode(wire.Ping(calls.session.acked_below)))
+            await asyncio.sleep(max(PING_WITHIN, calls.round_trip.interval))
         for address in self._book.others:
-            if protocol.received_at != silent_since:
+            if calls.received_at != silent_since:
                 return None
-            found = await self._inquirer.find_server(address, protocol.session.session_id)
+            found = await self._inquirer.find_server(address, calls.session.session_id)
             if found not in (None, self._book.current):
-                return found if protocol.received_at == silent_since else None
+                return found if calls.received_at == silent_since else None
         return None
 
     async def _end_inquiry(self) -> None:
@@ -546,26 +472,30 @@ class ClientConnection(CallDriver):
     async def _use(self, transport: Transport) -> bool:
         """Use the connection until it ends or must be left; return whether its server is gone."""
         opened_at = self._loop.time()
-        line = _ConnectionEvents(self, self._loop.create_future())
-        self._transport, self._events = transport, line
+        events = _ConnectionEvents(self, self._loop.create_future())
+        self._transport, self._events = transport, events
         self._send = transport.send
-        transport.start(line)
-        self._protocol.connection_opened(opened_at)
+        transport.start(events)
+        if not self._calls.is_failure_permanent:
+            silent = Unreachable("the server does not answer the handshake")
+            self._calls.failure = self._book.failed(silent, is_guess=True)
+        self._calls.connection_opened(opened_at)
         self._flush()
         reason: LiferaftError | None = None
         try:
-            reason = await line.ended
+            reason = await events.ended
         finally:
             self._transport = self._events = self._send = None
-            line.is_current = False
+            events.is_current = False
             if not self._is_closed and not transport.is_closed:
                 transport.abort()
-            self._protocol.connection_lost(reason or ConnectionLost(f"{transport.peer}: closed"))
+            reason = reason or ConnectionLost(f"{transport.peer}: closed")
+            self._calls.connection_lost(self._book.failed(reason))
             self._flush()
             if self._loop.time() - opened_at > SETTLED_AFTER:
                 self._book.succeeded()
             await self._end_inquiry()
-        return line.is_gone
+        return events.is_gone
 
     # Helpers.
 

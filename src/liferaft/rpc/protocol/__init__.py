@@ -6,6 +6,7 @@ modules, "client" is the end that makes a call, and "server" the end that serves
 
 The protocol itself does no I/O and has no clock (import-linter checks this):
 
+- `core`: `RpcProtocol`, one end of a conversation. Every received frame goes through it
 - `outgoing`: calls that this end makes: handshake, numbering, resending, deadlines
 - `incoming`: calls that this end serves: duplicate detection and stored replies
 - `flow_control`: chunks and credit of streams
@@ -17,6 +18,9 @@ Classes that run it on an asyncio event loop:
 - `driver`: `CallDriver` makes calls over one connection at a time
 - `object_dispatcher`: `ObjectDispatcher` serves the calls of one object
 - `workers`: runs methods as tasks or on threads
+- `threads`: thread pools; one thread and context for a generator
+- `call_chain`: which running calls have caused a call
+- `callbacks`: the calls of a server to objects of its clients
 - `references`: objects passed by reference, and how often the other end holds each
 - `streams`: arguments and results that are iterators
 - `stub`: the objects whose methods a user calls

@@ -7,12 +7,12 @@ thread and never block.
 """
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 from liferaft.errors import Overloaded, Refused
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.frames import Call, Chunk, Credit, Notify
+from liferaft.rpc.wire.frames import Call, Chunk, Credit, Frame, Notify
 
 Roles = frozenset[str]
 EVERYTHING: Final[Roles] = frozenset({"*"})
@@ -142,6 +142,14 @@ class Dispatcher(Protocol):
     def dispatch(self, request: Request) -> None:
         """Execute a call and answer it, now or later."""
 
+
+@runtime_checkable
+class SessionDispatcher(Dispatcher, Protocol):
+    """A dispatcher whose sessions and running calls are in the memory of this process.
+
+    Only such a dispatcher has one-way calls, cancellation, streams and callbacks.
+    """
+
     def notify(self, notification: Notify, sender: Sender) -> None:
         """Execute a one-way call."""
 
@@ -151,7 +159,7 @@ class Dispatcher(Protocol):
     def stream(self, session: bytes, frame: Chunk | Credit) -> None:
         """Process a frame of a call's stream; raises `ProtocolError` for an invalid one."""
 
-    def answered(self, session: bytes, data: bytes) -> None:
+    def answered(self, session: bytes, frame: Frame) -> None:
         """Process the reply to a call of a client's object; raises `ProtocolError`."""
 
     def leave(self, session: bytes) -> None:

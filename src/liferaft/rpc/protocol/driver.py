@@ -1,8 +1,9 @@
-"""Makes calls over a connection: the asyncio driver of a `OutgoingCalls`.
+"""Makes calls over a connection: the asyncio driver of `OutgoingCalls`.
 
-`CallDriver` reports events to the protocol and carries out what it decides. It is used on one event
-loop only. Derived classes make the connection: `client.connection.ClientConnection` connects to a
-server, and `object_dispatcher.CallbackConnection` uses the connection that a client opened.
+`CallDriver` reports events to it, sends its frames, and wakes the waiting tasks and threads. It is
+used on one event loop only. Derived classes make the connection:
+`client.connection.ClientConnection` connects to a server, and `callbacks.CallbackConnection` uses
+the connection that a client opened.
 
 `ConnectionReferences` and `ReferenceConnection` do the same for objects that the other end passed
 by reference.
@@ -29,7 +30,7 @@ from liferaft.rpc.protocol import call_chain
 from liferaft.rpc.protocol import deadline as ambient
 from liferaft.rpc.protocol.bridge import LoopRunner
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.protocol.outgoing import Disconnect, OutgoingCalls, PendingCall
+from liferaft.rpc.protocol.outgoing import OutgoingCalls, PendingCall
 from liferaft.rpc.protocol.references import RELEASE, RELEASE_OBJECT, ReferenceTable
 from liferaft.rpc.protocol.streams import StreamedCall
 from liferaft.rpc.protocol.stub import reference_stub
@@ -149,7 +150,7 @@ class ReferenceConnection:
     def _check(self, method: MethodSignature) -> None:
         where = f"{self.interface.name}.{method.name}"
         if self._is_released:
-            raise StubClosed(f"{where}: the reference was let go of")
+            raise StubClosed(f"{where}: the reference was closed; nothing was executed")
         if self._epoch != self._driver.epoch:
             text = f"{where}: the peer that the reference came from has forgotten it"
             raise of_a_call(NoSuchObject(text))
@@ -166,7 +167,7 @@ class ConnectionReferences:
     def __init__(
         self,
         driver: "CallDriver",
-        protocol: OutgoingCalls[Any],
+        calls: OutgoingCalls[Any],
         loop: asyncio.AbstractEventLoop,
         *,
         flush: Callable[[], None],
@@ -177,7 +178,7 @@ class ConnectionReferences:
             make_stub=self._make_stub, on_release=self._release_soon, first_number=first_number
         )
         self._driver = driver
-        self._protocol = protocol
+        self._calls = calls
         self._loop = loop
         self._runner = LoopRunner(loop)
         self._flush = flush
@@ -208,13 +209,13 @@ class ConnectionReferences:
 
         Calls that were not sent yet keep theirs.
         """
-        unsent = self._protocol.session.pending.values()
+        unsent = self._calls.session.pending.values()
         self.table.clear([number for call in unsent for number in call.exported or ()])
 
     def _make_stub(self, number: int, interface: Interface) -> Any:
-        name = f"{self._protocol.object_name}#{number}"
+        name = f"{self._calls.object_name}#{number}"
         reference: Connection = ReferenceConnection(
-            self._driver, name, number, interface, self._protocol.epoch
+            self._driver, name, number, interface, self._calls.epoch
         )
         if self._interceptors:
             reference = InterceptedConnection(reference, self._interceptors)
@@ -232,13 +233,13 @@ class ConnectionReferences:
             self._is_release_due = False
             return
         waiter: asyncio.Future[object] = self._loop.create_future()
-        self._protocol.call(
+        self._calls.call(
             RELEASE,
             (dropped,),
             now=self._loop.time(),
             deadline=None,
             waiter=waiter,
-            object_name=f"{self._protocol.object_name}{RELEASE_OBJECT}",
+            object_name=f"{self._calls.object_name}{RELEASE_OBJECT}",
         )
         # One call at a time. References that are released meanwhile are reported with the next.
         waiter.add_done_callback(lambda _: self._release())
@@ -305,21 +306,30 @@ class Successor(Connection, Protocol):
 
 
 class CallDriver:
-    """Makes calls to one object and to objects that it refers to, over one connection."""
+    """Makes calls to one object and to objects that it refers to, over one connection at a time.
+
+    Each end has a derived class, which provides the connection: it sets `_loop` and `_send`,
+    reports events to `_calls`, and then calls `_flush`.
+    """
 
     def __init__(
         self,
-        protocol: OutgoingCalls[Waiter],
+        calls: OutgoingCalls[Waiter],
         *,
         interface: Interface,
         timeout: float | None,
         interceptors: Sequence[Interceptor] = (),
+        on_state_change: Callable[[], None] | None = None,
     ) -> None:
-        """Create the driver. `interceptors` apply to the calls of referenced objects."""
+        """Create the driver. `interceptors` apply to the calls of referenced objects.
+
+        `on_state_change` is called when the connection was bound or must be closed.
+        """
+        self._on_state_change = on_state_change
         self.interface = interface
         self._interceptors = interceptors
         self.timeout = timeout
-        self._protocol = protocol
+        self._calls = calls
         self._loop: asyncio.AbstractEventLoop
         self._send: Callable[[CallFrame], None] | None = None
         self._is_closed = False
@@ -330,8 +340,6 @@ class CallDriver:
         self._first_reference = 1
         # Takes new calls while this connection leaves its server; set by derived classes.
         self._successor: Successor | None = None
-        # Set while a task waits for the connection to be bound; set by derived classes.
-        self._bound_waiter: asyncio.Future[None] | None = None
 
     @property
     def is_in_use(self) -> bool:
@@ -348,7 +356,7 @@ class CallDriver:
     @property
     def pending_count(self) -> int:
         """The number of unanswered calls."""
-        return len(self._protocol.session.pending)
+        return len(self._calls.session.pending)
 
     @property
     def is_closed(self) -> bool:
@@ -358,7 +366,7 @@ class CallDriver:
     @property
     def epoch(self) -> int:
         """How often the other end has forgotten its references."""
-        return self._protocol.epoch
+        return self._calls.epoch
 
     async def call(
         self,
@@ -379,12 +387,12 @@ class CallDriver:
         the time is up, and `OutcomeUnknown` and `StubClosed`. If the task is cancelled, the server
         is told to cancel the call.
         """
-        protocol = self._protocol
+        calls = self._calls
         loop = self._loop
         if time_left is None and (time_left := ambient.time_left()) is None:
             time_left = self.timeout
         # Checked here and not in a function, because this runs for every call.
-        is_full = len(protocol.session.pending) >= UNANSWERED_MAX
+        is_full = len(calls.session.pending) >= UNANSWERED_MAX
         is_moved = self._successor is not None or self._is_closed
         if is_moved or is_full or (time_left is not None and time_left <= 0):
             if self._successor is not None and object is None:
@@ -399,12 +407,11 @@ class CallDriver:
             # Keeps stubs in the arguments alive until the reply: see `ReferenceTable.result_out`.
             values = arguments
             arguments, exported = self.references.arguments_out(method, values)
-            if exported:
-                chain = (*chain, call_chain.new_id())
+            chain += (call_chain.new_id(),) if exported else ()
         now = loop.time()
         waiter: Waiter = loop.create_future()
         try:
-            call = protocol.call(
+            call = calls.call(
                 method,
                 arguments,
                 now=now,
@@ -423,7 +430,7 @@ class CallDriver:
         try:
             outcome = await waiter
         except asyncio.CancelledError:
-            protocol.cancel(call)
+            calls.cancel(call)
             self._flush()
             raise
         finally:
@@ -472,7 +479,7 @@ class CallDriver:
         waiter.driver = self
         try:
             self._check_callable(method, time_left)
-            waiter.call = self._protocol.call(
+            waiter.call = self._calls.call(
                 method,
                 arguments,
                 now=now,
@@ -495,7 +502,7 @@ class CallDriver:
     def _give_up(self, waiter: ThreadWaiter) -> None:
         driver = waiter.driver
         if driver is not None and waiter.call is not None and not waiter.done():
-            driver._protocol.cancel(waiter.call)  # noqa: SLF001 - of its own class
+            driver._calls.cancel(waiter.call)  # noqa: SLF001 - an instance of this class
             driver._flush()  # noqa: SLF001
 
     def start_streaming(
@@ -518,21 +525,21 @@ class CallDriver:
             )
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
-        protocol, now = self._protocol, self._loop.time()
+        calls, now = self._calls, self._loop.time()
         begun: list[PendingCall[Waiter]] = []
 
         def flush() -> None:
-            protocol.send_streams(begun[0], self._loop.time())
+            calls.send_streams(begun[0], self._loop.time())
             self._flush()
 
         def cancel() -> None:
-            protocol.cancel(begun[0])
+            calls.cancel(begun[0])
             self._flush()
 
         streamed = StreamedCall(method, flush=flush, cancel=cancel)
         rest = streamed.write(arguments)
         try:
-            call = protocol.call(
+            call = calls.call(
                 method,
                 rest,
                 now=now,
@@ -588,42 +595,40 @@ class CallDriver:
         if object is not None:  # the chain selects the context of a callback
             metadata = self._metadata(metadata, call_chain.current.get())
         try:
-            self._protocol.notify(
+            self._calls.notify(
                 method, arguments, dict(metadata) if metadata else None, object_name=object
             )
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             raise self._unfit(method, arguments, error) from error
         self._flush()
 
-    # Carrying out the protocol's decisions.
+    # The output of `OutgoingCalls`.
 
     def _flush(self) -> None:
-        protocol = self._protocol
-        outgoing = protocol.outgoing
+        calls = self._calls
+        outgoing = calls.outgoing
         if outgoing:
             send = self._send
             if send is not None:
                 for frame in outgoing:
                     send(frame)
             outgoing.clear()
-        if protocol.progressed:
+        if calls.progressed:
             self._report_progress()
-        if protocol.answers:
+        if calls.answers:
             self._deliver_answers()
-        if protocol.has_forgotten:
-            protocol.has_forgotten = False
+        if calls.has_forgotten:
+            calls.has_forgotten = False
             self._forget_references()
-        if self._bound_waiter is not None:
-            self._tell_state()
-        if protocol.disconnect is not None:
-            leave, protocol.disconnect = protocol.disconnect, None
-            self._leave(leave)
-        due = protocol.deadline()
+        if calls.has_state_changed and self._on_state_change is not None:
+            calls.has_state_changed = False
+            self._on_state_change()
+        due = calls.deadline()
         if due is not None and (self._timer_at is None or due < self._timer_at):
             self._arm(due)
 
     def _deliver_answers(self) -> None:
-        answers = self._protocol.answers
+        answers = self._calls.answers
         for call, outcome in answers:
             if call.exported is not None:
                 self._connection_references().settle(call, outcome)
@@ -632,16 +637,10 @@ class CallDriver:
         answers.clear()
 
     def _report_progress(self) -> None:
-        progressed, self._protocol.progressed = self._protocol.progressed, []
+        progressed, self._calls.progressed = self._calls.progressed, []
         for call in progressed:
             if call.on_progress is not None:
                 call.on_progress()
-
-    def _tell_state(self) -> None:
-        """Report changes of the connection's state; defined by derived classes."""
-
-    def _leave(self, leave: Disconnect) -> None:
-        """Close the current connection; defined by derived classes."""
 
     # References.
 
@@ -654,7 +653,7 @@ class CallDriver:
         if self._references is None:
             self._references = ConnectionReferences(
                 self,
-                self._protocol,
+                self._calls,
                 self._loop,
                 flush=self._flush,
                 interceptors=self._interceptors,
@@ -686,7 +685,7 @@ class CallDriver:
 
     def _time_passed(self) -> None:
         self._timer = self._timer_at = None
-        self._protocol.time_passed(self._loop.time())
+        self._calls.time_passed(self._loop.time())
         self._flush()
 
     # Helpers.
@@ -695,14 +694,14 @@ class CallDriver:
         self, metadata: Mapping[str, str] | None, chain: call_chain.Chain
     ) -> dict[str, str] | None:
         # A replicated object makes no calls, and would store the chain in its log.
-        if chain and not self._protocol.is_durable:
+        if chain and not self._calls.is_durable:
             return call_chain.added_to(metadata, chain)
         return dict(metadata) if metadata else None
 
     def _check_callable(self, method: MethodSignature, time_left: float | None) -> None:
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
-        if len(self._protocol.session.pending) >= UNANSWERED_MAX:
+        if len(self._calls.session.pending) >= UNANSWERED_MAX:
             text = f"{UNANSWERED_MAX} calls of this stub are unanswered: wait for some"
             raise of_a_call(Overloaded(text))
         if time_left is not None and time_left <= 0:

@@ -2,10 +2,7 @@
 
 `ObjectDispatcher` finds the session of a call, checks limits and roles, passes the arguments to the
 method, and stores the reply. Its sessions are in memory and end with the process. It does not know
-connections: `server.server` passes the calls to it, and on a client `client.callbacks`.
-
-`SessionReferences` has the objects that clients passed by reference. The server calls them with a
-`CallbackConnection`, over the connection that the client opened.
+connections: on both ends, `core.RpcProtocol` passes the calls to it.
 """
 
 import asyncio
@@ -18,7 +15,6 @@ from typing import Any, Final
 
 from liferaft.errors import (
     ConfigurationError,
-    ConnectionLost,
     DeadlineExceeded,
     InvalidArgument,
     NoSuchObject,
@@ -29,6 +25,7 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.rpc.protocol import call_chain, cancellation
+from liferaft.rpc.protocol.callbacks import SessionReferences
 from liferaft.rpc.protocol.dispatch import (
     RETRY_AFTER,
     Request,
@@ -37,7 +34,6 @@ from liferaft.rpc.protocol.dispatch import (
     is_allowed,
     too_many_in_flight,
 )
-from liferaft.rpc.protocol.driver import CallDriver, Waiter
 from liferaft.rpc.protocol.flow_control import WINDOW, WINDOW_FIRST
 from liferaft.rpc.protocol.incoming import (
     EXECUTE,
@@ -48,21 +44,21 @@ from liferaft.rpc.protocol.incoming import (
     Memory,
 )
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, chained
-from liferaft.rpc.protocol.outgoing import OutgoingCalls, Timing
-from liferaft.rpc.protocol.references import RELEASES, SERVER_LEASE, ReferenceTable, Target
+from liferaft.rpc.protocol.references import ReferenceTable, Target
 from liferaft.rpc.protocol.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.protocol.workers import STOPPING, Job, Workers, awaited, runs_on_loop
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import (
-    decode_frame,
     encode,
     encode_expired,
     encode_failure,
     encode_raised,
 )
 from liferaft.rpc.wire.frames import Chunk, Credit, Notify, Reply
+
+logger = logging.getLogger("liferaft.rpc")
 
 
 class ServedInterceptors:
@@ -96,7 +92,7 @@ class ServedInterceptors:
         innermost interceptor lets the call continue.
         """
         job.is_begun = False
-        told = Invocation(
+        received = Invocation(
             interface,
             object if "#" in object else self._name,
             signature.name,
@@ -116,213 +112,9 @@ class ServedInterceptors:
             return await run(signature.prepare(function, invocation.arguments))
 
         def begin() -> Awaitable[Any]:
-            return chained(self._interceptors, execute)(told)
+            return chained(self._interceptors, execute)(received)
 
         return begin
-
-
-CALLBACK_SESSION: Final = bytes(wire.SESSION_BYTES)
-"""The session id of calls from a server to its client."""
-NEVER: Final = 1e7
-"""Seconds. Only the client sends pings to find out whether the other end is alive."""
-
-
-class SessionReferences:
-    """The references between one object and its clients, by session.
-
-    A callback uses the connection that the client's session has at present. Callbacks have their
-    own numbers and replies, which end with the client's session. A client that was silent for
-    `SERVER_LEASE` seconds loses its references.
-
-    `received_at` returns when a session was last active, in the loop's time. Calls to objects of
-    clients go through the `interceptors`.
-    """
-
-    def __init__(
-        self,
-        interface: Interface,
-        *,
-        received_at: Callable[[bytes], float | None],
-        interceptors: Sequence[Interceptor] = (),
-    ) -> None:
-        self._interceptors = interceptors
-        self._interface = interface
-        self._received_at = received_at
-        self._tables: dict[bytes, ReferenceTable] = {}
-        self._connections: dict[bytes, CallbackConnection] = {}
-        self._sends: dict[bytes, Callable[[CallFrame], None]] = {}
-        # Numbers are never used twice: a client that comes back may still have replies to earlier
-        # calls, and replies that it receives only now may contain earlier references.
-        self._next_number = 1
-        self._next_reference = 1
-        self._timer: asyncio.TimerHandle | None = None
-
-    def adopt(self, session: bytes, table: ReferenceTable) -> None:
-        """Use a table that belongs to another object."""
-        self._tables[session] = table
-
-    def of(self, session: bytes) -> ReferenceTable:
-        """Return the table of a session, and create it if needed; called on the event loop."""
-        table = self._tables.get(session)
-        if table is None:
-            connection = CallbackConnection(
-                interface=self._interface,
-                first_number=self._next_number,
-                first_reference=self._next_reference,
-                interceptors=self._interceptors,
-            )
-            self._connections[session] = connection
-            if session in self._sends:
-                connection.attach(self._sends[session])
-            table = self._tables[session] = connection.references
-            self._watch()
-        return table
-
-    def known(self, session: bytes) -> ReferenceTable:
-        """Return the table of a session, from any thread; raises `NoSuchObject` if it is gone."""
-        table = self._tables.get(session)
-        if table is None:
-            raise NoSuchObject("the client is gone, and its references with it")
-        return table
-
-    def target(self, session: bytes, name: str) -> Target:
-        """Return the object that a reference identifies; raises `NoSuchObject`."""
-        digits = name.rpartition("#")[2]
-        if not digits.isdecimal() or len(digits) > len(str(1 << 63)):
-            raise NoSuchObject(f"{name!r} is no reference")
-        if digits == "0":
-            return Target(RELEASES.methods, self._releases(session), {}, {})
-        table = self._tables.get(session)
-        if table is None:
-            raise NoSuchObject("the referenced object is gone: its lease ended, or its process")
-        return table.find(int(digits)).target
-
-    def attach(self, session: bytes, send: Callable[[CallFrame], None]) -> None:
-        """Set the connection over which a session's client is called from now on."""
-        self._sends[session] = send
-        connection = self._connections.get(session)
-        if connection is not None:
-            connection.attach(send)
-
-    def answered(self, session: bytes, data: bytes) -> None:
-        """Process the reply to a callback, or a frame of its streams; raises `ProtocolError`."""
-        connection = self._connections.get(session)
-        if connection is not None:
-            connection.frame_received(data)
-        elif session in self._sends:
-            frame = decode_frame(data)
-            if isinstance(
-                frame, wire.Chunk
-            ):  # of a call that was given up when its client was gone
-                self._sends[session](encode(wire.Cancel(-frame.number)))
-
-    def leave(self, session: bytes, reason: str = "the client is gone") -> None:
-        """Drop all references of a session."""
-        self._sends.pop(session, None)
-        self._tables.pop(session, None)
-        connection = self._connections.pop(session, None)
-        if connection is not None:
-            self._next_number = max(self._next_number, connection.next_number)
-            self._next_reference = max(self._next_reference, connection.references.next_number)
-            connection.end(reason)
-            # Otherwise objects of two clients that refer to each other would never be released.
-            connection.references.clear()
-
-    def stop(self) -> None:
-        """Drop all references of all sessions."""
-        for session in list(self._connections):
-            self.leave(session, "the server stops")
-        self._tables.clear()
-        self._sends.clear()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _releases(self, session: bytes) -> Mapping[str, tuple[Callable[..., Any], bool]]:
-        async def release(dropped: list[tuple[int, int]]) -> None:
-            table = self._tables.get(session)
-            if table is not None:
-                table.release(dropped)
-
-        return {"release": (release, True)}
-
-    # Leases.
-
-    def _watch(self) -> None:
-        if self._timer is None:
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(SERVER_LEASE / 4, self._check_client, loop)
-
-    def _check_client(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._timer = None
-        for session in list(self._connections):
-            received_at = self._received_at(session)
-            if received_at is None or loop.time() - received_at > SERVER_LEASE:
-                self.leave(session, "nothing was received from the client for too long")
-        if self._connections:
-            self._watch()
-
-
-class CallbackConnection(CallDriver):
-    """Calls the objects of one client, over the connection that its session has at present."""
-
-    def __init__(
-        self,
-        *,
-        interface: Interface,
-        first_number: int = 1,
-        first_reference: int = 1,
-        timeout: float | None = 10.0,
-        interceptors: Sequence[Interceptor] = (),
-    ) -> None:
-        """Create the connection. Calls without an ambient deadline end after `timeout` seconds."""
-        protocol: OutgoingCalls[Waiter] = OutgoingCalls(
-            object_name="",
-            signatures={},
-            new_session_id=lambda: CALLBACK_SESSION,
-            timing=Timing(NEVER, NEVER, NEVER, NEVER),
-            calls_back=True,
-        )
-        protocol.session.next_number = first_number
-        super().__init__(protocol, interface=interface, timeout=timeout, interceptors=interceptors)
-        self._first_reference = first_reference
-        self._loop = asyncio.get_running_loop()
-
-    @property
-    def next_number(self) -> int:
-        """The number of the next call."""
-        return self._protocol.session.next_number
-
-    def attach(self, send: Callable[[CallFrame], None]) -> None:
-        """Continue over the connection on which the client's session was bound last."""
-        self._send = send
-        self._protocol.attached(self._loop.time())
-        self._flush()
-
-    def frame_received(self, data: bytes) -> None:
-        """Process a frame of the client; raises `ProtocolError` for an invalid one."""
-        self._protocol.receive([data], self._loop.time())
-        self._flush()
-
-    def close(self) -> None:
-        """Give up every call, because the client is gone."""
-        self.end("the client is gone")
-
-    def end(self, reason: str) -> None:
-        """Give up every call for this reason. Later calls raise `StubClosed`."""
-        if self._is_closed:
-            return
-        self._is_closed = True
-        self._why_closed = f"is no more: {reason}"
-        self._protocol.fail_all(ConnectionLost(reason))
-        self._flush()
-        self._send = None
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-
-logger = logging.getLogger("liferaft.rpc")
 
 
 class _Execution(Job, eq=False, kw_only=True):
@@ -392,7 +184,7 @@ class _Notification(Job, eq=False, kw_only=True):
 
 
 class ObjectDispatcher:
-    """Serves the calls of one plain object; implements `dispatch.Dispatcher`.
+    """Serves the calls of one plain object; implements `dispatch.SessionDispatcher`.
 
     `threads` limits how many blocking methods run at a time. With 0 they run on the event loop
     itself, which suits methods that return at once. With `is_serial`, one call runs at a time, in
@@ -452,6 +244,11 @@ class ObjectDispatcher:
         return False
 
     @property
+    def is_used(self) -> bool:
+        """Whether a method was called, so that `stop` has threads or tasks to end."""
+        return self._workers.is_used
+
+    @property
     def session_count(self) -> int:
         """The number of known sessions."""
         return len(self._sessions)
@@ -459,13 +256,13 @@ class ObjectDispatcher:
     async def admit(
         self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
     ) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         self._admit(session, is_resumed=is_resumed)
         if self._has_references:
             self.references.attach(session, send)
 
     def open_session(self, session: bytes) -> None:
-        """Open a session that has no connection of its own."""
+        """Open a session without a handshake."""
         self._admit(session, is_resumed=False)
 
     def _admit(self, session: bytes, *, is_resumed: bool) -> None:
@@ -474,7 +271,7 @@ class ObjectDispatcher:
         self._sessions.admit(session, is_resumed=is_resumed, now=self._clock())
 
     def dispatch(self, request: Request) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         call = request.call
         number = call.number
         session = self._sessions.get(request.session)
@@ -487,18 +284,23 @@ class ObjectDispatcher:
             self._execute(request, session)
         elif action is WORKING:
             execution = session.running[number]
-            assert execution is not None, "it begins in the turn in which it arrives"
+            assert execution is not None, "a call starts as soon as it arrives"
             execution.request = request
             request.working()
         elif action is REPEAT:
             request.answer(session.reply(number))
         else:
             request.answer(
-                encode_failure(number, OutcomeUnknown("the reply is gone; executed or not"))
+                encode_failure(
+                    number,
+                    OutcomeUnknown(
+                        "the server no longer has the reply; the call may have been executed"
+                    ),
+                )
             )
 
     def notify(self, notification: Notify, sender: Sender) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         method, session = notification.method, sender.session
         assert session is not None
         try:
@@ -540,42 +342,42 @@ class ObjectDispatcher:
         self._workers.start(job, is_async=is_async)
 
     def cancel(self, session: bytes, number: int) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         execution = self._running(session, number)
         if execution is not None:
             self._interrupt(execution, DeadlineExceeded("the client gave up the call"))
 
     def stream(self, session: bytes, frame: Chunk | Credit) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         execution = self._running(session, frame.number)
         if execution is not None and execution.streams is not None:
             execution.session.active_at = self._clock()
             execution.streams.take(frame)
 
     def acknowledge(self, session: bytes, acked_below: int) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         known = self._sessions.get(session)
         if known is not None:
             known.active_at = self._clock()
             known.acknowledge(acked_below)
 
     def may_come_back(self, session: bytes) -> bool:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         return self._sessions.may_come_back(session)
 
     def is_missed(self, since: float) -> bool:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         return self._sessions.is_missed(since)
 
-    def answered(self, session: bytes, data: bytes) -> None:
-        """See `Dispatcher`."""
+    def answered(self, session: bytes, frame: wire.Frame) -> None:
+        """See `SessionDispatcher`."""
         known = self._sessions.get(session)
         if known is not None:
             known.active_at = self._clock()
-            self.references.answered(session, data)
+            self.references.answered(session, frame)
 
     def leave(self, session: bytes) -> None:
-        """See `Dispatcher`."""
+        """See `SessionDispatcher`."""
         self._sessions.leave(session)
         self.references.leave(session)
 
@@ -620,9 +422,9 @@ class ObjectDispatcher:
             values = signature.arguments.decode(call.arguments)
             given = None
             if signature.has_references:
-                came, table = values, self.references.of(request.session)
-                values = table.arguments_in(signature, came)
-                given = table, came, values
+                encoded, table = values, self.references.of(request.session)
+                values = table.arguments_in(signature, encoded)
+                given = table, encoded, values
         except InvalidArgument as error:
             session.withdraw(number)
             request.answer(encode_failure(number, error))
@@ -747,8 +549,8 @@ class ObjectDispatcher:
         """Refuse a call that an interceptor did not let through. It may be sent again."""
         self._ended(execution)
         if execution.given is not None:
-            table, came, _ = execution.given
-            table.not_taken(execution.signature, came)
+            table, encoded, _ = execution.given
+            table.not_taken(execution.signature, encoded)
             execution.given = None
         execution.session.withdraw(execution.number)
         execution.request.refuse(error)

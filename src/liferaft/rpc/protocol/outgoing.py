@@ -1,9 +1,9 @@
 """The calls that one end makes, without I/O and without a clock.
 
-`OutgoingCalls` is the state of one connection: the handshake, the calls without a reply, and
+`OutgoingCalls` is the calling half of a conversation: the handshake, the calls without a reply, and
 whether the server still answers. `driver.CallDriver` reports events to it (`connection_opened`,
-`receive`, `time_passed`, `connection_lost`) and then carries out `outgoing`, `answers` and `leave`.
-Times are passed in as `now`, in seconds.
+`receive`, `time_passed`, `connection_lost`) and then carries out `outgoing`, `answers` and
+`disconnect`. Times are passed in as `now`, in seconds.
 
 Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
@@ -22,7 +22,6 @@ from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 import msgspec
-from typing_extensions import override
 
 from liferaft.errors import (
     ConnectionLost,
@@ -65,6 +64,11 @@ CERTAIN_WITHIN: Final = 50.0
 """Seconds. If the server does not know the session of a call that is younger than this, the call
 was not executed, because the server would still have the session. Shorter than `SESSION_KEPT_MIN`,
 because clocks differ by up to 8 % while they are corrected."""
+
+GONE_AFTER: Final = 10.0
+"""Seconds. A server that is about to stop and was silent for longer is considered gone: it no
+longer waits for clients that lost their connection. See
+`liferaft.rpc.server.server.RETURN_WITHIN`."""
 
 WaiterT = TypeVar("WaiterT")
 
@@ -327,21 +331,31 @@ def copy_error(error: LiferaftError) -> LiferaftError:
 
 
 # Used for every call, and looking up a member of an enumeration is slow in Python 3.11.
+_DOWN: Final = State.DOWN
 _BOUND: Final = State.BOUND
 _LEAVING: Final = State.LEAVING
 
 Outcome = wire.Reply | wire.Failure | LiferaftError
 
 
-class CallerCalls(Generic[WaiterT]):
+SUSPENDED_MIN: Final = 1.0
+"""Seconds. A shorter suspension is not detected, because two clocks are read one after the
+other."""
+
+
+class OutgoingCalls(Generic[WaiterT]):
     """The calls to one object, and to objects that it refers to, until each has its reply."""
 
     def __init__(
         self,
         *,
         object_name: str,
-        session_id: bytes,
-        timing: Timing | None,
+        signatures: dict[str, str],
+        new_session_id: Callable[[], bytes],
+        interface_name: str = "",
+        token: str = "",
+        is_balanced: bool = False,
+        timing: Timing | None = None,
         frame_bytes_max: int = FRAME_BYTES_MAX,
         metadata: dict[str, str] | None = None,
         calls_back: bool = False,
@@ -349,6 +363,7 @@ class CallerCalls(Generic[WaiterT]):
     ) -> None:
         """Create the state without a connection.
 
+        With `is_balanced`, calls that another server may execute end as soon as this one is gone.
         With `calls_back` the calls go from a server to objects of its client. `suspended` returns
         for how many seconds this machine was suspended so far, because `now` may not advance
         meanwhile.
@@ -361,18 +376,37 @@ class CallerCalls(Generic[WaiterT]):
         self.answers: list[tuple[PendingCall[WaiterT], Outcome]] = []
         # Calls whose streams received something. The driver empties the list.
         self.progressed: list[PendingCall[WaiterT]] = []
-        # Calls by the server to objects of this side. The driver empties the list.
-        self.incoming: list[tuple[wire.Frame, bytes]] = []
-        self.session: OutgoingSession[WaiterT] = OutgoingSession(session_id)
+        self.session: OutgoingSession[WaiterT] = OutgoingSession(new_session_id())
         self.round_trip = RoundTrip()
         self._liveness: Final = Liveness(timing or Timing())
         self._due: float | None = None
-        self._frame_bytes_max = frame_bytes_max
+        self.frame_bytes_max = frame_bytes_max
         self._metadata = metadata  # sent with every call
         self._stream_sign = -1 if calls_back else 1
         self._suspended = suspended
         # Value of `suspended` before the oldest unanswered call was made, or earlier.
         self._suspended_before = 0.0
+        self.disconnect: Disconnect | None = None
+        # How often the server has forgotten its references. The driver resets the flag.
+        self.epoch = 0
+        self.has_forgotten = False
+        self.is_durable = False
+        # Set by the driver when another connection has the new calls. Then this one stays LEAVING.
+        self.is_draining = False
+        self._asked = object_name
+        self._signatures = signatures
+        self._draw_session = new_session_id
+        self._bound_incarnation: bytes | None = None
+        # Whether a server may already have opened the session.
+        self._has_greeted = False
+        self._incarnation = b""
+        self._handshake_at = 0.0
+        self._handshake_interval = 0.0
+        self._gives_back = is_balanced
+        self._token = token
+        self._interface_name = interface_name
+        # Set when the connection was bound or must be closed. The driver resets the flag.
+        self.has_state_changed = False
 
     @property
     def received_at(self) -> float:
@@ -416,7 +450,7 @@ class CallerCalls(Generic[WaiterT]):
             metadata,
         )
         frame = encode_apart(message) if method.has_buffers else encode(message)
-        check_call(method.name, frame, self._frame_bytes_max)
+        check_call(method.name, frame, self.frame_bytes_max)
         call = session.add(method, frame, deadline, waiter)
         call.exported, call.object_name, call.made_at = exported, object_name, now
         if len(session.pending) == 1:
@@ -449,7 +483,7 @@ class CallerCalls(Generic[WaiterT]):
         aside = set_bytes_aside(arguments) if method.has_buffers else arguments
         message = wire.Notify(name, method.name, aside, metadata)  # type: ignore[arg-type] # as in call
         frame = encode(message) if aside is arguments else encode_apart(message)
-        check_call(method.name, frame, self._frame_bytes_max)
+        check_call(method.name, frame, self.frame_bytes_max)
         if self.state.is_bound:
             self.outgoing.append(frame)
 
@@ -505,7 +539,8 @@ class CallerCalls(Generic[WaiterT]):
         ]
         if self.state is not State.DOWN:
             deadlines += self._liveness_deadlines()
-            deadlines += self._connection_dues()
+            if not self.state.is_bound:
+                deadlines.append(self._handshake_at)
         return min((due for due in deadlines if due is not None), default=None)
 
     def _liveness_deadlines(self) -> tuple[float, float]:
@@ -514,17 +549,14 @@ class CallerCalls(Generic[WaiterT]):
         arrives_at = max((call.arrives_at for call in pending), default=0.0)
         return self._liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
-    def _connection_dues(self) -> list[float]:
-        """Return when the handshake must continue; defined by `OutgoingCalls`."""
-        return []
-
     def _expire(self, call: PendingCall[WaiterT]) -> None:
         self.cancel(call)
         if call.streams is not None and call.sent_count and not self.state.is_bound:
             error: LiferaftError = ConnectionLost(f"{call.method.name}: {self.failure}")
         elif call.sent_count:
+            text = f"{call.method.name}: no answer within the deadline; it may have been executed"
             error = DeadlineExceeded(
-                f"{call.method.name}: no answer within the deadline; it may have been executed"
+                text if self.state.is_bound else f"{text}. Cause: {self.failure}"
             )
         else:
             error = unsent_error(self.failure)
@@ -566,9 +598,9 @@ class CallerCalls(Generic[WaiterT]):
             )
         )
         call.frame = with_outline(call.frame, outline)
-        if len(call.frame) > self._frame_bytes_max and not call.sent_count:
+        if len(call.frame) > self.frame_bytes_max and not call.sent_count:
             # The call was accepted before the server announced its frame limit.
-            self.answer(call, too_large(call.method.name, call.frame, self._frame_bytes_max))
+            self.answer(call, too_large(call.method.name, call.frame, self.frame_bytes_max))
             return
         self.outgoing.append(call.frame)
         if call.begun_at < self._liveness.begun_at:
@@ -610,9 +642,6 @@ class CallerCalls(Generic[WaiterT]):
 
     def _streamed(self, frame: wire.Chunk | wire.Credit, now: float) -> None:
         number = self._stream_sign * frame.number
-        if number < 0:
-            self.incoming.append((frame, b""))
-            return
         call = self.session.pending.get(number)
         if call is None or call.streams is None:
             if isinstance(frame, wire.Chunk):
@@ -623,61 +652,6 @@ class CallerCalls(Generic[WaiterT]):
         call.resend_at = now + WORKING_INTERVAL
         self.progressed.append(call)
         self.send_streams(call, now)
-
-    def _leave_when_done(self) -> None:
-        """Leave a server that stops, once it has answered; defined by `OutgoingCalls`."""
-
-
-SUSPENDED_MIN: Final = 1.0
-"""Seconds. A shorter suspension is not detected, because two clocks are read one after the
-other."""
-
-
-class OutgoingCalls(CallerCalls[WaiterT]):
-    """The state of a client's connection to one object, including reconnections."""
-
-    def __init__(
-        self,
-        *,
-        object_name: str,
-        signatures: dict[str, str],
-        new_session_id: Callable[[], bytes],
-        timing: Timing | None = None,
-        frame_bytes_max: int = FRAME_BYTES_MAX,
-        is_balanced: bool = False,
-        token: str = "",
-        metadata: dict[str, str] | None = None,
-        calls_back: bool = False,
-        suspended: Callable[[], float] = lambda: 0.0,
-    ) -> None:
-        """See `CallerCalls` for `calls_back` and `suspended`."""
-        super().__init__(
-            object_name=object_name,
-            session_id=new_session_id(),
-            timing=timing,
-            frame_bytes_max=frame_bytes_max,
-            metadata=metadata,
-            calls_back=calls_back,
-            suspended=suspended,
-        )
-        self.disconnect: Disconnect | None = None
-        # How often the server has forgotten its references. The driver resets the flag.
-        self.epoch = 0
-        self.has_forgotten = False
-        self.is_durable = False
-        # Set by the driver when another connection has the new calls. Then this one stays LEAVING.
-        self.is_draining = False
-        self._asked = object_name
-        self._signatures = signatures
-        self._draw_session = new_session_id
-        self._bound_incarnation: bytes | None = None
-        # Whether a server may already have opened the session.
-        self._has_greeted = False
-        self._incarnation = b""
-        self._handshake_at = 0.0
-        self._handshake_interval = 0.0
-        self._gives_back = is_balanced
-        self._token = token
 
     # Events that the driver reports.
 
@@ -692,8 +666,6 @@ class OutgoingCalls(CallerCalls[WaiterT]):
         self._has_greeted = True
         self.state = State.GREETING
         self.disconnect = None
-        if type(self.failure) is Unreachable:
-            self.failure = Unreachable("the server does not answer the handshake")
         self._liveness.begin(now)
         self._handshake_interval = self.round_trip.interval
         self._send_handshake(now)
@@ -710,9 +682,7 @@ class OutgoingCalls(CallerCalls[WaiterT]):
         """Record the reason. The calls wait for the next connection."""
         self.state = State.DOWN
         self.outgoing.clear()
-        # "No leader" from one node explains more than that another node is down.
-        is_known = isinstance(self.failure, NoLeader) and isinstance(reason, Unreachable)
-        if not (self.is_failure_permanent or is_known):
+        if not self.is_failure_permanent:
             self.failure = reason
         self._return_unaccepted()
 
@@ -726,23 +696,16 @@ class OutgoingCalls(CallerCalls[WaiterT]):
                 elif call.may_run_twice and self.state is State.DOWN:
                     self.answer(call, Reassignable(text))
 
-    def receive(self, frames: list[bytes], now: float) -> None:
-        """Process the frames of one socket read; raises `ProtocolError` for an invalid one."""
+    def frames_received(self, now: float) -> None:
+        """Record that frames of any kind arrived, so the server is alive."""
         self._liveness.frame_received(now)
-        session = self.session
-        for data in frames:
-            frame = decode_frame(data)
-            if type(frame) is wire.Reply:
-                self._answered(frame, now)
-            elif type(frame) in _INCOMING:
-                self.incoming.append((frame, data))
-            else:
-                handle = _HANDLERS.get(type(frame))
-                if handle is None:
-                    raise ProtocolError(f"a server does not send {type(frame).__name__}")
-                handle(self, frame, now)
-                if self.session is not session:
-                    return  # the rest belongs to the old session, whose numbers are used again
+
+    def receive(self, frame: wire.Frame, now: float) -> None:
+        """Process an answer or a frame of the handshake; see `core.RpcProtocol`."""
+        # After a session has expired, the rest of a socket read belongs to the old session, whose
+        # numbers the new one uses again.
+        if self.state is not _DOWN:
+            _HANDLERS[type(frame)](self, frame, now)
 
     def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame arrived, so the server is alive."""
@@ -777,6 +740,24 @@ class OutgoingCalls(CallerCalls[WaiterT]):
         assert self.state is State.DOWN
         self._begin_session(why, certain_after=math.inf)
 
+    def give_up(self) -> list[PendingCall[WaiterT]]:
+        """Answer the calls of a server that is gone, and return those that another may execute.
+
+        There must be no connection.
+        """
+        left: list[PendingCall[WaiterT]] = []
+        for call in list(self.session.pending.values()):
+            name = call.method.name
+            if call.may_run_twice:
+                self.session.settle(call.number)
+                left.append(call)
+            elif call.sent_count:
+                text = f"the server stopped; {name} may have been executed"
+                self.answer(call, OutcomeUnknown(text))
+            else:
+                self.answer(call, Unreachable(f"{name}: {self.failure}"))
+        return left
+
     def forget(self) -> None:
         """Record that the server has forgotten all references.
 
@@ -792,10 +773,6 @@ class OutgoingCalls(CallerCalls[WaiterT]):
 
     # Timers of the connection.
 
-    @override
-    def _connection_dues(self) -> list[float]:
-        return [] if self.state.is_bound else [self._handshake_at]
-
     def _ping(self, now: float) -> None:
         self._liveness.ping(now, is_busy=bool(self.session.pending))
         self._send_if_bound(wire.Ping(self.session.acked_below))
@@ -806,7 +783,7 @@ class OutgoingCalls(CallerCalls[WaiterT]):
             frame: wire.Frame = wire.Hello(name, version, self.session.session_id, self._token)
         else:
             is_resumed = self._bound_incarnation is not None
-            frame = wire.Bind(self._asked, self._signatures, is_resumed)
+            frame = wire.Bind(self._asked, self._signatures, is_resumed, self._interface_name)
         self.outgoing.append(encode(frame))
         self._handshake_at = now + self._handshake_interval
         self._handshake_interval = min(2 * self._handshake_interval, RESEND_CAP)
@@ -823,7 +800,7 @@ class OutgoingCalls(CallerCalls[WaiterT]):
             )
             return
         self._incarnation = frame.incarnation
-        self._frame_bytes_max = min(self._frame_bytes_max, frame.frame_bytes_max)
+        self.frame_bytes_max = min(self.frame_bytes_max, frame.frame_bytes_max)
         if self._bound_incarnation not in (None, frame.incarnation) and not self.is_durable:
             self._server_restarted()
         self.state = State.BINDING
@@ -846,6 +823,7 @@ class OutgoingCalls(CallerCalls[WaiterT]):
             return
         self.state = State.LEAVING if self.is_draining else State.BOUND
         self.object_name = frame.object
+        self.has_state_changed = True
         self.is_failure_permanent = False
         self.failure = Unreachable("the connection was lost")
         self.is_durable = frame.is_durable
@@ -920,12 +898,8 @@ class OutgoingCalls(CallerCalls[WaiterT]):
         if not (number in pending if number else self.state is State.BINDING):
             return  # a late copy: the call was answered meanwhile
         if frame.address is None:
-            self._disconnect(
-                NoLeader(
-                    "no leader takes calls at present: too few nodes of the cluster may run or"
-                    " reach each other. `liferaft member list` and the nodes' logs tell more"
-                )
-            )
+            reason = f": {frame.reason}" if frame.reason else ""
+            self._disconnect(NoLeader(f"the cluster has no leader{reason}"))
         else:
             self._disconnect(Unreachable(f"redirected to {frame.address}"), address=frame.address)
 
@@ -940,7 +914,6 @@ class OutgoingCalls(CallerCalls[WaiterT]):
             self._return_unaccepted()
             self._leave_when_done()
 
-    @override
     def _leave_when_done(self) -> None:
         """Move to another server once the one that stops has answered all calls."""
         if self.state is State.LEAVING and not any(
@@ -950,7 +923,7 @@ class OutgoingCalls(CallerCalls[WaiterT]):
             self._disconnect(ConnectionLost("the server stops"), is_graceful=True)
 
     def _pong(self, _frame: wire.Pong, _now: float) -> None:
-        """Do nothing more: `receive` has recorded that the server answers."""
+        """Do nothing more: `frames_received` has recorded that the server answers."""
 
     def _disconnect(
         self,
@@ -962,6 +935,7 @@ class OutgoingCalls(CallerCalls[WaiterT]):
     ) -> None:
         self.failure = reason
         self.is_failure_permanent = is_permanent
+        self.has_state_changed = True
         if is_permanent:
             for call in list(self.session.pending.values()):
                 if not call.sent_count:
@@ -970,11 +944,9 @@ class OutgoingCalls(CallerCalls[WaiterT]):
             self.disconnect = Disconnect(reason, address, is_permanent, is_graceful)
 
 
-_INCOMING: Final = frozenset({wire.Call, wire.Cancel, wire.Notify})
-"""Frames with which a server calls objects of this side. The driver passes them on."""
-
 _HANDLERS: Final[dict[type, Callable[..., None]]] = {
     wire.Welcome: OutgoingCalls._welcome,  # noqa: SLF001 - the class's own table
+    wire.Reply: OutgoingCalls._answered,  # noqa: SLF001
     wire.Bound: OutgoingCalls._bound,  # noqa: SLF001
     wire.Unbound: OutgoingCalls._unbound,  # noqa: SLF001
     wire.Failure: OutgoingCalls._failed,  # noqa: SLF001
@@ -986,27 +958,3 @@ _HANDLERS: Final[dict[type, Callable[..., None]]] = {
     wire.Goodbye: OutgoingCalls._goodbye,  # noqa: SLF001
     wire.Leaving: OutgoingCalls._server_stopping,  # noqa: SLF001
 }
-
-GONE_AFTER: Final = 10.0
-"""Seconds. A server that is about to stop and was silent for longer is considered gone: it no
-longer waits for clients that lost their connection. See
-`liferaft.rpc.server.server.RETURN_WITHIN`."""
-
-
-def give_up(protocol: OutgoingCalls[WaiterT]) -> list[PendingCall[WaiterT]]:
-    """Answer the calls of a server that is gone, and return those that another may execute.
-
-    There must be no connection.
-    """
-    left: list[PendingCall[WaiterT]] = []
-    for call in list(protocol.session.pending.values()):
-        name = call.method.name
-        if call.may_run_twice:
-            protocol.session.settle(call.number)
-            left.append(call)
-        elif call.sent_count:
-            text = f"the server stopped; {name} may have been executed"
-            protocol.answer(call, OutcomeUnknown(text))
-        else:
-            protocol.answer(call, Unreachable(f"{name}: {protocol.failure}"))
-    return left

@@ -497,22 +497,24 @@ class BlockingReader(Iterator[Any]):
 
     def __init__(self, reader: StreamReader, loop: asyncio.AbstractEventLoop) -> None:
         self._reader = reader
-        self._loop = loop
+        self._runner = LoopRunner(loop)
         self._items: list[Any] = []
+
+    def __aiter__(self) -> StreamReader:
+        """Return the items for an `async def` that a decorator has hidden."""
+        return self._reader
 
     def __next__(self) -> Any:
         """Return the next item; raises `StopIteration` at the end."""
         if not self._items:
-            work = self._reader.some(ITEMS_AT_ONCE_MAX)
-            found = asyncio.run_coroutine_threadsafe(work, self._loop).result()
-            self._items = found[::-1]
+            self._items = self._runner.run(self._reader.some(ITEMS_AT_ONCE_MAX))[::-1]
         if not self._items:
             raise StopIteration
         return self._items.pop()
 
     def close(self) -> None:
         """Stop reading. The client is told."""
-        self._loop.call_soon_threadsafe(self._reader.close)
+        self._runner.call_soon(self._reader.close)
 
 
 async def run_streaming(

@@ -236,7 +236,7 @@ def _open_on_bridge(connection: Connection) -> Bridge:
 
 
 def _stub_deleted(connection: Connection, runner: LoopRunner) -> None:
-    """Called by the garbage collector in any thread, so it must not wait or take a lock."""
+    """Schedule the closing. The garbage collector calls this anywhere, so it takes no lock."""
     if not runner.is_gone:
         with contextlib.suppress(StubClosed):  # the loop has just ended, and closed the socket
             runner.call_soon(_close_when_unused, connection, runner)

@@ -120,6 +120,11 @@ class Workers:
         self._context = contextvars.copy_context()
         self._context.run(_leave_call)
 
+    @property
+    def is_used(self) -> bool:
+        """Whether a job was started since the last `stop`."""
+        return self._loop is not None
+
     def start(self, job: Job, *, is_async: bool) -> None:
         """Run a job, now or when its turn comes, unless its deadline has passed by then."""
         if self._is_serial and self._jobs:

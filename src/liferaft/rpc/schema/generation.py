@@ -84,15 +84,44 @@ _ENUMS: Final[Mapping[str, type[enum.Enum]]] = {
 }
 
 
-def interface_class(description: Description) -> type:
+def interface_class(description: Description, *, is_async: bool = False) -> type:
     """Return a class that declares the described interface.
 
-    Raises `ProtocolError` for an invalid description.
+    The class is for `liferaft.connect`, or with `is_async` for `liferaft.aconnect`, regardless of
+    how the server declares its methods. Raises `ProtocolError` for an invalid description.
     """
+    description = _in_form(description, is_async=is_async)
     classes = Classes(description.classes)
     classes.make_all()
     made = _empty_interface(description.interface, description.doc)
     return _fill_interface(made, classes, description.methods)
+
+
+def _in_form(description: Description, *, is_async: bool) -> Description:
+    """Return the description with only awaited, or only blocking, methods and streams."""
+    replace = msgspec.structs.replace
+
+    def stream(described: Any) -> Any:
+        return replace(described, is_async=is_async) if isinstance(described, Stream) else described
+
+    def methods(owner: Description | InterfaceDescription) -> list[MethodDescription]:
+        return [
+            replace(
+                method,
+                parameters=[replace(each, type=stream(each.type)) for each in method.parameters],
+                result=stream(method.result),
+                is_async=is_async and not isinstance(method.result, Stream),
+            )
+            for method in owner.methods
+        ]
+
+    classes = {
+        key: replace(each, methods=methods(each))
+        if isinstance(each, InterfaceDescription)
+        else each
+        for key, each in description.classes.items()
+    }
+    return replace(description, methods=methods(description), classes=classes)
 
 
 def _empty_interface(name: str, doc: str) -> type:

@@ -1,7 +1,7 @@
 """Accepts connections, enforces limits, and passes calls to the dispatchers of the objects.
 
 `Server` listens and counts connections. `ServedConnection` is one connection: it answers the
-handshake and decodes frames. The object's dispatcher executes the calls
+handshake, and passes all frames to its `RpcProtocol`. The object's dispatcher executes the calls
 (`liferaft.rpc.protocol.dispatch`). A client that breaks the protocol loses its connection; this
 logs one warning and affects no one else.
 
@@ -28,14 +28,18 @@ from liferaft.errors import (
     SessionExpired,
     Unauthenticated,
 )
-from liferaft.rpc.protocol.dispatch import EVERYTHING, Dispatcher, Redirected, Roles
-from liferaft.rpc.protocol.incoming import Refusals
+from liferaft.rpc.protocol.core import RpcProtocol, Side
+from liferaft.rpc.protocol.dispatch import (
+    Dispatcher,
+    Redirected,
+    Roles,
+    SessionDispatcher,
+)
 from liferaft.rpc.protocol.reads import VIEW_MARK
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.buffers import CallFrame, outline_of
-from liferaft.rpc.wire.codec import decode_frame, encode, encode_failure
-from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.codec import encode
 from liferaft.transport import descriptors
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
@@ -87,8 +91,13 @@ class Server:
         random: Random,
         limits: Limits | None = None,
         tokens: Tokens | None = None,
+        redirect_reason: Callable[[], str] = str,
     ) -> None:
-        """Create the server. With `tokens`, only clients that have one of them are accepted."""
+        """Create the server. With `tokens`, only clients that have one of them are accepted.
+
+        `redirect_reason` returns the text for clients that a dispatcher redirects to no address.
+        """
+        self.redirect_reason = redirect_reason
         self.tokens = tokens
         self.limits = limits or Limits()
         limit = self.limits.frame_bytes_max
@@ -190,12 +199,15 @@ class Server:
         """Whether a client is connected, or lost its connection recently."""
         since = self.loop.time() - RETURN_WITHIN
         return len(self._transports) > len(self._greeting) or any(
-            each.is_missed(since) for each in self.dispatchers.values()
+            isinstance(each, SessionDispatcher) and each.is_missed(since)
+            for each in self.dispatchers.values()
         )
 
     def refuses(self, session: bytes, dispatcher: Dispatcher) -> bool:
         """Whether a session is refused because the server is draining and does not know it."""
-        return self.is_draining and not dispatcher.may_come_back(session)
+        return self.is_draining and not (
+            isinstance(dispatcher, SessionDispatcher) and dispatcher.may_come_back(session)
+        )
 
     async def stop(self) -> None:
         """Stop listening and close every connection. The dispatchers end the running calls.
@@ -226,20 +238,31 @@ class Server:
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
 
-    def find(self, name: str) -> tuple[str, Dispatcher]:
+    def find(self, name: str, bind: wire.Bind | None = None) -> tuple[str, Dispatcher]:
         """Return the full name and the dispatcher of an object; raises `NoSuchObject`.
 
-        An empty name means the only object, and "@stale" a read mode of it.
+        An empty name means the only object. Among several it means the one that is named like the
+        interface in `bind`, or else the only one with its methods. "@stale" is a read mode of it.
         """
-        public = self.object_names
-        if name[:1] in ("", VIEW_MARK) and len(public) == 1:
-            name = public[0] + name
+        candidates = public = self.object_names
+        if name[:1] in ("", VIEW_MARK):
+            if bind is not None and len(public) > 1:
+                candidates = [each for each in public if each == bind.interface] or [
+                    each
+                    for each in public
+                    if find_difference(bind.signatures, self.dispatchers[each]) is None
+                ]
+            if len(candidates) == 1:
+                name = candidates[0] + name
         if name in self.dispatchers:
             return name, self.dispatchers[name]
         known = ", ".join(public) or "no object"
         if name.partition(VIEW_MARK)[0]:
             raise NoSuchObject(f"there is no object {name!r} at {self.address}; it has {known}")
-        raise NoSuchObject(f"{self.address} has {known}: say which one by name")
+        example = next(iter(candidates or public), "...")
+        raise NoSuchObject(
+            f"{self.address} has {known}: choose one by name, as in name={example!r}"
+        )
 
     def forget(self, served: "ServedConnection") -> None:
         """Remove a closed connection from the lists."""
@@ -336,7 +359,7 @@ class Server:
         now = self.loop.time()
         for served in list(self._transports):
             if not served.is_paused and now - served.received_at > self.limits.silence_max:
-                served.end("nothing was heard for too long", is_final=False)
+                served.end("the client sent nothing for too long", is_final=False)
         self._sweeper = self.loop.call_later(SWEEP_INTERVAL, self._sweep)
 
 
@@ -350,37 +373,35 @@ NAME_CHARACTERS_MAX: Final = 255
 """Maximum length of an object's name, because the answer repeats it."""
 TEXT_SHOWN_MAX: Final = 1_000
 """Maximum number of characters of a client's signature in an error message."""
-TIME_LEFT_MAX: Final = 1e7
-"""Seconds; limits the value from the client, so that no timer overflows."""
 
 _NOTHING: Final[Roles] = frozenset()
 
 
 class ServedConnection:
-    """One accepted connection: its handshake, its bound objects, and its calls in flight."""
+    """One accepted connection: answers the handshake, and runs the server's `RpcProtocol`."""
 
     def __init__(self, server: "Server", transport: Transport) -> None:
         loop = server.loop
         self.transport = transport
         self.received_at = loop.time()
         self.is_paused = False
-        self.in_flight: dict[int, None] = {}
-        self.session: bytes | None = None
-        self.roles: Roles = EVERYTHING if server.tokens is None else _NOTHING
+        self._protocol = RpcProtocol(
+            Side.SERVER,
+            peer=transport.peer,
+            send=transport.send,
+            clock=loop.time,
+            on_answer=self._callback_answered,
+            on_control=self._control,
+            frame_bytes_max=server.frame_bytes_max,
+            in_flight_max=server.limits.in_flight_max,
+            redirect_reason=server.redirect_reason,
+        )
         self._is_admitted = server.tokens is None
-        self.frame_bytes_max = server.frame_bytes_max
         self._server = server
-        self._bound: dict[str, Dispatcher] = {}
         self._binding: set[str] = set()
-        self._refusals = Refusals(loop.time)
         self._is_ended = False
         timeout = server.limits.handshake_timeout
         self._handshake_timer = loop.call_later(timeout, self._handshake_late)
-
-    @property
-    def peer(self) -> str:
-        """See `Sender`."""
-        return self.transport.peer
 
     # Events of the connection.
 
@@ -390,15 +411,10 @@ class ServedConnection:
             return
         self.received_at = now = self._server.loop.time()
         try:
-            for data in frames:
-                frame = decode_frame(data)
-                if type(frame) is wire.Call:
-                    self._call(frame, data, now)
-                else:
-                    self._receive(frame)
+            self._protocol.receive(frames, now)
         except ProtocolError as error:
             self._server.warn(self.transport.peer, str(error))
-            self.end("what came is not understood", is_final=False)
+            self.end("the client sent an invalid frame", is_final=False)
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         """See `Receiver`."""
@@ -436,16 +452,14 @@ class ServedConnection:
 
     # Frames.
 
-    def _receive(self, frame: wire.Frame) -> None:
-        if type(frame) is wire.Hello:
+    def _control(self, frame: wire.Frame, _now: float) -> None:
+        if isinstance(frame, wire.Hello):
             self._hello(frame)
-            return
-        if self.session is None:
-            return  # reordered frames, or no liferaft client: the handshake timer decides
-        handle = _HANDLERS.get(type(frame))
-        if handle is None:
-            raise ProtocolError(f"a client does not send {type(frame).__name__}")
-        handle(self, frame)
+        elif isinstance(frame, wire.Bind):
+            self._bind(frame)
+        else:
+            assert isinstance(frame, wire.Goodbye), "the protocol has handled all other frames"
+            self._goodbye(frame)
 
     def _hello(self, frame: wire.Hello) -> None:
         if frame.protocol != wire.PROTOCOL_NAME or len(frame.session) != wire.SESSION_BYTES:
@@ -454,14 +468,14 @@ class ServedConnection:
             version = wire.PROTOCOL_VERSION
             self.end(f"this server speaks version {version} only", is_final=True)
             return
-        if self.session is not None and self.session != frame.session:
+        if self._protocol.session is not None and self._protocol.session != frame.session:
             raise ProtocolError("a second session over one connection")
-        self.session = frame.session
+        self._protocol.session = frame.session
         server = self._server
         if server.tokens is not None:
             roles = server.tokens.roles_of(frame.token)
-            self._is_admitted, self.roles = roles is not None, roles or _NOTHING
-        self.send(encode(wire.Welcome(frame.version, server.incarnation, self.frame_bytes_max)))
+            self._is_admitted, self._protocol.roles = roles is not None, roles or _NOTHING
+        self.send(encode(wire.Welcome(frame.version, server.incarnation, server.frame_bytes_max)))
 
     def _bind(self, frame: wire.Bind) -> None:
         if len(frame.object) > NAME_CHARACTERS_MAX:
@@ -472,30 +486,33 @@ class ServedConnection:
         self._server.spawn(self._admit(frame))
 
     async def _admit(self, frame: wire.Bind) -> None:
-        assert self.session is not None
+        assert self._protocol.session is not None
         asked = frame.object
         try:
             if not self._is_admitted:
                 text = "the server requires a token, and does not accept this one"
                 raise Unauthenticated(text)
-            name, dispatcher = self._server.find(asked)
+            name, dispatcher = self._server.find(asked, frame)
             difference = find_difference(frame.signatures, dispatcher)
-            if self._server.refuses(self.session, dispatcher):
+            if self._server.refuses(self._protocol.session, dispatcher):
                 self.end("the server stops", is_final=False)
                 return
             if difference is None:
                 self._server.count_client(self, name)
                 # A late copy of the `Bind` must not open a session that was forgotten meanwhile.
-                is_resumed = frame.is_resumed or asked in self._bound
-                await dispatcher.admit(self.session, is_resumed=is_resumed, send=self.send)
-                self._bound[asked] = self._bound[name] = dispatcher
+                is_resumed = frame.is_resumed or asked in self._protocol.bound
+                await dispatcher.admit(
+                    self._protocol.session, is_resumed=is_resumed, send=self.send
+                )
+                self._protocol.bind(asked, dispatcher)
+                self._protocol.bind(name, dispatcher)
                 self._handshake_timer.cancel()
                 self._server.bound(self)
                 answer: wire.Frame = wire.Bound(asked, name, dispatcher.is_durable)
             else:
                 answer = wire.Unbound(asked, "mismatch", difference)
         except Redirected as elsewhere:
-            answer = wire.Redirect(0, elsewhere.address)
+            answer = self._protocol.redirect(0, elsewhere.address)
         except SessionExpired as error:
             answer = wire.Unbound(asked, wire.EXPIRED, str(error))
         except NoSuchObject as error:
@@ -509,152 +526,23 @@ class ServedConnection:
         if self._server.is_draining:
             self.send(encode(wire.Leaving()))
 
-    def _call(self, call: wire.Call, data: bytes, now: float) -> None:
-        if self.session is None:
-            return  # as in _receive
-        deadline = left = call.time_left
-        if left is not None:
-            if not left >= 0:
-                raise ProtocolError(f"a call with {left} s left")
-            if left > TIME_LEFT_MAX:  # noqa: PLR1730 - for every call, and min is slow
-                left = TIME_LEFT_MAX
-            deadline = now + left
-        request = _Request(self.session, call, data, deadline, self)
-        dispatcher = self._bound.get(call.object) or self._referred(call.object)
-        refusal = self._refusals.answer_to(call.number, data)
-        if refusal is not None:
-            self.send(refusal)
-        elif dispatcher is None:
-            request.refuse(NoSuchObject(f"the object {call.object!r} is not bound"))
-        else:
-            if len(self.in_flight) < self._server.limits.in_flight_max:
-                self.in_flight[call.number] = None
-            else:
-                request.is_beyond_limit = True
-            dispatcher.dispatch(request)
-
-    def _referred(self, name: str) -> Dispatcher | None:
-        """Return the dispatcher of a referenced object: its name is "object#number"."""
-        return self._bound.get(name.partition("#")[0]) if "#" in name else None
-
-    def refused(self, number: int, frame: bytes, failure: bytes) -> None:
-        """Refuse a call, now and for each copy of its frame."""
-        self.send(failure)
-        self._refusals.remember(number, frame, failure)
-
-    def _notify(self, frame: wire.Notify) -> None:
-        assert self.session is not None
-        dispatcher = self._bound.get(frame.object) or self._referred(frame.object)
-        if dispatcher is not None:
-            dispatcher.notify(frame, self)
-
-    def _cancel(self, frame: wire.Cancel) -> None:
-        # The call counts as in flight until it is answered, because its method may still run.
-        assert self.session is not None
-        for dispatcher in self._dispatchers():
-            dispatcher.cancel(self.session, frame.number)
-
-    def _stream(self, frame: wire.Chunk | wire.Credit) -> None:
-        assert self.session is not None
-        if frame.number < 0:
-            self._answered(frame)
-            return
-        for dispatcher in self._dispatchers():
-            dispatcher.stream(self.session, frame)
-
-    def _ping(self, frame: wire.Ping) -> None:
-        assert self.session is not None
-        for dispatcher in self._dispatchers():
-            dispatcher.acknowledge(self.session, frame.acked_below)
-        self.send(encode(wire.Pong()))
-
-    def _answered(
-        self, frame: wire.Reply | wire.Failure | wire.Working | wire.Chunk | wire.Credit
-    ) -> None:
-        # One of the bound objects has called back, and the others ignore this.
-        assert self.session is not None
-        data = encode(frame)
-        for dispatcher in self._dispatchers():
-            dispatcher.answered(self.session, data)
+    def _callback_answered(self, frame: wire.Frame, _now: float) -> None:
+        # One of the bound objects has made the call, and the others ignore the frame.
+        assert self._protocol.session is not None
+        for dispatcher in self._protocol.session_dispatchers:
+            dispatcher.answered(self._protocol.session, frame)
 
     def _goodbye(self, frame: wire.Goodbye) -> None:
-        if frame.is_final and self.session is not None:
-            for dispatcher in self._dispatchers():
-                dispatcher.leave(self.session)
+        if frame.is_final and self._protocol.session is not None:
+            for dispatcher in self._protocol.session_dispatchers:
+                dispatcher.leave(self._protocol.session)
         self._is_ended = True
         self._handshake_timer.cancel()
         self.transport.close()
 
-    def _dispatchers(self) -> list[Dispatcher]:
-        return list(dict.fromkeys(self._bound.values()))
-
     def _handshake_late(self) -> None:
         self._server.warn(self.transport.peer, "no handshake in time")
         self.end("the handshake took too long", is_final=False)
-
-
-_HANDLERS: Final[dict[type, Callable[..., None]]] = {
-    wire.Bind: ServedConnection._bind,  # noqa: SLF001 - the class's own table
-    wire.Notify: ServedConnection._notify,  # noqa: SLF001
-    wire.Cancel: ServedConnection._cancel,  # noqa: SLF001
-    wire.Chunk: ServedConnection._stream,  # noqa: SLF001
-    wire.Credit: ServedConnection._stream,  # noqa: SLF001
-    wire.Ping: ServedConnection._ping,  # noqa: SLF001
-    wire.Reply: ServedConnection._answered,  # noqa: SLF001
-    wire.Failure: ServedConnection._answered,  # noqa: SLF001
-    wire.Working: ServedConnection._answered,  # noqa: SLF001
-    wire.Goodbye: ServedConnection._goodbye,  # noqa: SLF001
-}
-
-
-class _Request(msgspec.Struct, eq=False):
-    """One call of a connection; see `liferaft.rpc.protocol.dispatch.Request`."""
-
-    session: bytes
-    call: wire.Call
-    frame: bytes
-    deadline: float | None
-    served: ServedConnection | None
-    is_beyond_limit: bool = False
-
-    @property
-    def peer(self) -> str:
-        return "" if self.served is None else self.served.peer
-
-    @property
-    def roles(self) -> Roles:
-        return _NOTHING if self.served is None else self.served.roles
-
-    def answer(self, frame: CallFrame) -> None:
-        served = self.served
-        if served is not None:
-            self.served = None
-            size_bytes = len(frame)
-            if size_bytes > served.frame_bytes_max:
-                text = f"the result makes {size_bytes} bytes; {served.frame_bytes_max} are allowed"
-                frame = encode_failure(self.call.number, ProtocolError(text))
-            elif size_bytes > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
-                text = f"the result is nested more than {NESTING_MAX} deep"
-                frame = encode_failure(self.call.number, ProtocolError(text))
-            served.in_flight.pop(self.call.number, None)
-            served.send(frame)
-
-    def refuse(self, error: Refused) -> None:
-        served, self.served = self.served, None
-        if served is not None:
-            number = self.call.number
-            served.in_flight.pop(number, None)
-            served.refused(number, self.frame, encode_failure(number, error))
-
-    def redirect(self, address: str | None) -> None:
-        self.answer(encode(wire.Redirect(self.call.number, address)))
-
-    def push(self, frame: bytes) -> None:
-        if self.served is not None:
-            self.served.send(frame)
-
-    def working(self) -> None:
-        self.push(encode(wire.Working(self.call.number)))
 
 
 def find_difference(asked: dict[str, str], dispatcher: Dispatcher) -> str | None:

@@ -39,15 +39,17 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
 class Bind(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Select an object before calling it.
 
-    `object` may be empty if the server has only one. `signatures` maps each method that the client
-    may use to its signature as text. `is_resumed` is True if the session was bound to this object
-    before, over an earlier connection. A server that does not know the session then answers
-    `Unbound` with code "expired". If it opened a new session, it might execute a call twice.
+    If `object` is empty, the server chooses it by the name of the client's `interface` and by the
+    signatures. `signatures` maps each method that the client may use to its signature as text.
+    `is_resumed` is True if the session was bound to this object before, over an earlier connection.
+    A server that does not know the session then answers `Unbound` with code "expired". If it opened
+    a new session, it might execute a call twice.
     """
 
     object: str
     signatures: dict[str, str]
     is_resumed: bool
+    interface: str = ""
 
 
 class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -125,10 +127,12 @@ class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
     Nothing was executed here, or the session is durable, so that a repetition is safe. `address` is
     the other server's, or None if this one does not know it: then try the others after a pause.
+    `reason` then tells the user why there is no such server.
     """
 
     number: int
     address: str | None
+    reason: str = ""
 
 
 class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):

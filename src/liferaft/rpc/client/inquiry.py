@@ -1,0 +1,133 @@
+"""Finds the new leader of a cluster while the current server is silent."""
+
+import asyncio
+from typing import Final
+
+from liferaft.errors import (
+    AddressError,
+    LiferaftError,
+    ProtocolError,
+)
+from liferaft.rpc.protocol.outgoing import (
+    OutgoingCalls,
+)
+from liferaft.rpc.protocol.retransmission import RESEND_FIRST
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.transport.address import Address, parse_address
+from liferaft.transport.base import Network, Transport
+
+SILENCE_MIN: Final = 0.15
+"""Seconds of silence before the server is asked whether it is alive."""
+PINGS: Final = 2
+PING_WITHIN: Final = 0.1
+"""Seconds for each ping. All must be lost before other servers are asked. A server that is busy
+with a call sends no reply, but it answers pings."""
+ANSWER_WITHIN: Final = 1.0
+"""Seconds for each server. During an election a server delays its answer for half of this."""
+
+
+def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
+    """Return whether the server of a durable object owes a reply and has been silent.
+
+    Called when a call was not answered in the usual time.
+    """
+    if not calls.is_durable or not calls.state.is_bound or not calls.session.pending:
+        return False
+    return now - calls.received_at >= SILENCE_MIN
+
+
+class Inquirer:
+    """Asks other servers which one serves an object while the current server is silent.
+
+    A machine that fails does not close its connections, and a slow server looks the same. If
+    clients left every silent server, all of them would leave an overloaded one at once. So a client
+    leaves only if another server has the object, or knows one that has. This is possible for
+    durable objects only, whose sessions do not belong to one server. It never opens a session and
+    sends no calls.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        *,
+        object_name: str,
+        signatures: dict[str, str],
+        token: str,
+        interface_name: str = "",
+    ) -> None:
+        self._network = network
+        self._token = token
+        # As if the session was bound before, so that the server does not open it.
+        self._bind = wire.Bind(object_name, signatures, is_resumed=True, interface=interface_name)
+
+    async def find_server(self, address: Address, session: bytes) -> Address | None:
+        """Ask the server at `address` which one serves the object; None if it does not know."""
+        hello = wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session, self._token)
+        try:
+            async with asyncio.timeout(ANSWER_WITHIN):
+                transport = await self._network.connect(address)
+                try:
+                    return await _Probe(transport, address, hello, self._bind).answered()
+                finally:
+                    transport.abort()
+        except (LiferaftError, TimeoutError):
+            return None  # another server may know
+
+
+class _Probe:
+    """A handshake over one connection, up to its result; implements `Receiver`."""
+
+    def __init__(
+        self, transport: Transport, address: Address, hello: wire.Hello, bind: wire.Bind
+    ) -> None:
+        self._transport = transport
+        self._address = address
+        self._bind = bind
+        self._next: wire.Frame = hello
+        self._answer: asyncio.Future[Address | None] = asyncio.get_running_loop().create_future()
+
+    async def answered(self) -> Address | None:
+        """Repeat the question until it is answered, because frames may be lost."""
+        self._transport.start(self)
+        while not self._answer.done():
+            self._transport.send(encode(self._next))
+            await asyncio.wait([self._answer], timeout=RESEND_FIRST)
+        return self._answer.result()
+
+    def frames_received(self, frames: list[bytes]) -> None:
+        """See `Receiver`."""
+        try:
+            for data in frames:
+                self._take(decode_frame(data))
+        except (ProtocolError, AddressError):
+            self._finish(None)
+
+    def _take(self, frame: wire.Frame) -> None:
+        if isinstance(frame, wire.Welcome):
+            self._next = self._bind
+            self._transport.send(encode(self._bind))
+        elif isinstance(frame, wire.Bound):
+            self._finish(self._address)
+        elif isinstance(frame, wire.Redirect) and frame.address is not None:
+            self._finish(parse_address(frame.address))
+        else:
+            self._finish(None)
+
+    def _finish(self, answer: Address | None) -> None:
+        if not self._answer.done():
+            self._answer.set_result(answer)
+
+    def connection_closed(self, reason: LiferaftError | None) -> None:
+        """See `Receiver`."""
+        del reason
+        self._finish(None)
+
+    def bytes_received(self) -> None:
+        """See `Receiver`. Nothing to do, as the answers are small."""
+
+    def sending_paused(self) -> None:
+        """See `Receiver`. Nothing to do, as little is sent."""
+
+    def sending_resumed(self) -> None:
+        """See `Receiver`."""

@@ -1,0 +1,235 @@
+"""`RpcProtocol`: one end of a conversation. Client and server use the same class, without I/O.
+
+Both ends make calls and serve calls. `RpcProtocol.receive` decodes each frame, checks that the peer
+may send it, and passes it on:
+
+    Call, Notify, Cancel, Ping     the peer's calls: to the dispatcher of the called object
+    Reply, Failure, Working        answers to this end's calls: to `outgoing.OutgoingCalls`
+    Chunk, Credit                  either of these; the sign of the number tells whose call it is
+    Hello, Welcome, Bind, ...      handshake and end of the connection: to the owner
+
+The state that must survive a lost connection is in the sessions: unanswered calls in `outgoing`,
+and stored replies in `incoming` or, on a cluster, in the replicated state.
+"""
+
+import enum
+import math
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from liferaft.errors import NoSuchObject, ProtocolError, Refused
+from liferaft.rpc.protocol.dispatch import EVERYTHING, Dispatcher, Roles, SessionDispatcher
+from liferaft.rpc.protocol.incoming import Refusals
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.buffers import CallFrame, outline_of
+from liferaft.rpc.wire.codec import decode_frame, encode, encode_failure
+from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
+
+TIME_LEFT_MAX: Final = 1e7
+"""Seconds; limits the deadline that the peer sends, so that no timer overflows."""
+
+
+class Side(enum.Enum):
+    """The end of a connection: the client has opened it, and the server has accepted it."""
+
+    CLIENT = "client"
+    SERVER = "server"
+
+
+_SENT_ONLY_BY: Final[dict[type, Side]] = {
+    **dict.fromkeys((wire.Hello, wire.Bind, wire.Ping), Side.CLIENT),
+    **dict.fromkeys(
+        (wire.Welcome, wire.Bound, wire.Unbound, wire.Redirect, wire.Pong, wire.Leaving),
+        Side.SERVER,
+    ),
+}
+
+FrameHandler = Callable[[wire.Frame, float], None]
+"""Takes a frame and the time of its arrival in seconds; may raise `ProtocolError`."""
+
+
+class RpcProtocol:
+    """One end of a conversation between two processes.
+
+    The owner sets `session` and `roles` during the handshake, and calls `bind` for each object that
+    the peer may call. Without a session, all frames except `Hello` are ignored, because the network
+    may have reordered them.
+
+    Args:
+        side: which end this is.
+        peer: the name of the other end, for log lines.
+        send: passes a frame to the connection, or drops it if there is no connection.
+        clock: returns the time in seconds.
+        on_answer: takes the frames that belong to calls of this end.
+        on_control: takes the frames that concern the connection itself.
+        frame_bytes_max: the size limit of a reply.
+        in_flight_max: the limit for unanswered calls of the peer.
+        redirect_reason: returns the text of a `Redirect` that names no address.
+    """
+
+    def __init__(
+        self,
+        side: Side,
+        *,
+        peer: str,
+        send: Callable[[CallFrame], None],
+        clock: Callable[[], float],
+        on_answer: FrameHandler,
+        on_control: FrameHandler,
+        frame_bytes_max: int,
+        in_flight_max: float = math.inf,
+        redirect_reason: Callable[[], str] = str,
+    ) -> None:
+        self.peer: Final = peer
+        self.session: bytes | None = None
+        self.roles: Roles = EVERYTHING
+        self.frame_bytes_max = frame_bytes_max
+        self.send = send
+        self.in_flight: Final[dict[int, None]] = {}
+        self.refusals: Final = Refusals(clock)
+        self.bound: Final[dict[str, Dispatcher]] = {}
+        # Frames other than calls name no object, so each of these dispatchers gets them.
+        self.session_dispatchers: Final[list[SessionDispatcher]] = []
+        self._side = side
+        self._on_answer = on_answer
+        self._on_control = on_control
+        self._in_flight_max = in_flight_max
+        self._redirect_reason = redirect_reason
+
+    def bind(self, name: str, dispatcher: Dispatcher) -> None:
+        """Let the peer call an object under this name, and the objects that it refers to."""
+        self.bound[name] = dispatcher
+        if dispatcher not in self.session_dispatchers and isinstance(dispatcher, SessionDispatcher):
+            self.session_dispatchers.append(dispatcher)
+
+    def close(self) -> None:
+        """Drop the replies of the calls that are still running."""
+        self.send = lambda _: None
+
+    def redirect(self, number: int, address: str | None) -> wire.Redirect:
+        """Return the frame that sends the peer to another server."""
+        return wire.Redirect(number, address, self._redirect_reason() if address is None else "")
+
+    def receive(self, frames: list[bytes], now: float) -> None:
+        """Process the frames of one socket read; raises `ProtocolError` for an invalid one."""
+        for data in frames:
+            frame = decode_frame(data)
+            session = self.session
+            if session is None:
+                if type(frame) is wire.Hello:
+                    self._on_control(frame, now)
+            elif type(frame) is wire.Call:
+                self._serve(session, frame, data, now)
+            elif type(frame) is wire.Reply:
+                self._on_answer(frame, now)
+            elif type(frame) is wire.Notify:
+                self._notify(frame)
+            elif _SENT_ONLY_BY.get(type(frame)) is self._side:
+                sender = "server" if self._side is Side.CLIENT else "client"
+                raise ProtocolError(f"a {sender} does not send {type(frame).__name__}")
+            else:
+                self._route(session, frame, now)
+
+    def _route(self, session: bytes, frame: wire.Frame, now: float) -> None:
+        match frame:
+            case wire.Chunk() | wire.Credit() if (frame.number < 0) == (self._side is Side.CLIENT):
+                # The streams of the server's calls have negative numbers.
+                unsigned = msgspec.structs.replace(frame, number=abs(frame.number))
+                for dispatcher in self.session_dispatchers:
+                    dispatcher.stream(session, unsigned)
+            case wire.Failure() | wire.Working() | wire.Chunk() | wire.Credit():
+                self._on_answer(frame, now)
+            case wire.Cancel():
+                # The call stays in flight until it is answered, because its method may still run.
+                for dispatcher in self.session_dispatchers:
+                    dispatcher.cancel(session, frame.number)
+            case wire.Ping():
+                for dispatcher in self.session_dispatchers:
+                    dispatcher.acknowledge(session, frame.acked_below)
+                self.send(encode(wire.Pong()))
+            case _:
+                self._on_control(frame, now)
+
+    def _serve(self, session: bytes, call: wire.Call, data: bytes, now: float) -> None:
+        deadline = left = call.time_left
+        if left is not None:
+            if not left >= 0:  # also true for NaN
+                raise ProtocolError(f"a call with {left} s left")
+            if left > TIME_LEFT_MAX:  # noqa: PLR1730 - this runs for every call, and min is slow
+                left = TIME_LEFT_MAX
+            deadline = now + left
+        request = _Request(session, call, data, deadline, self)
+        dispatcher = self.bound.get(call.object) or self._owner_of(call.object)
+        refusal = self.refusals.answer_to(call.number, data)
+        if refusal is not None:
+            self.send(refusal)
+        elif dispatcher is None:
+            request.refuse(NoSuchObject(f"the object {call.object!r} is not bound"))
+        else:
+            if len(self.in_flight) < self._in_flight_max:
+                self.in_flight[call.number] = None
+            else:
+                request.is_beyond_limit = True
+            dispatcher.dispatch(request)
+
+    def _notify(self, frame: wire.Notify) -> None:
+        called = self.bound.get(frame.object) or self._owner_of(frame.object)
+        for dispatcher in self.session_dispatchers:
+            if dispatcher is called:
+                dispatcher.notify(frame, self)
+
+    def _owner_of(self, name: str) -> Dispatcher | None:
+        """Return the dispatcher of a referenced object, whose name is "object#number"."""
+        return self.bound.get(name.partition("#")[0])
+
+
+class _Request(msgspec.Struct, eq=False):
+    """One received call; implements `dispatch.Request`."""
+
+    session: bytes
+    call: wire.Call
+    frame: bytes
+    deadline: float | None
+    protocol: RpcProtocol
+    is_beyond_limit: bool = False
+    is_answered: bool = False
+
+    @property
+    def peer(self) -> str:
+        return self.protocol.peer
+
+    @property
+    def roles(self) -> Roles:
+        return self.protocol.roles
+
+    def answer(self, frame: CallFrame) -> None:
+        if self.is_answered:
+            return
+        self.is_answered = True
+        protocol, size_bytes = self.protocol, len(frame)
+        if size_bytes > protocol.frame_bytes_max:
+            text = f"the result makes {size_bytes} bytes; {protocol.frame_bytes_max} are allowed"
+            frame = encode_failure(self.call.number, ProtocolError(text))
+        elif size_bytes > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
+            text = f"the result is nested more than {NESTING_MAX} deep"
+            frame = encode_failure(self.call.number, ProtocolError(text))
+        protocol.in_flight.pop(self.call.number, None)
+        protocol.send(frame)
+
+    def refuse(self, error: Refused) -> None:
+        if not self.is_answered:
+            failure = encode_failure(self.call.number, error)
+            self.answer(failure)
+            self.protocol.refusals.remember(self.call.number, self.frame, failure)
+
+    def redirect(self, address: str | None) -> None:
+        self.answer(encode(self.protocol.redirect(self.call.number, address)))
+
+    def push(self, frame: bytes) -> None:
+        if not self.is_answered:
+            self.protocol.send(frame)
+
+    def working(self) -> None:
+        self.push(encode(wire.Working(self.call.number)))

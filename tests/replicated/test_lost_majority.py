@@ -1,0 +1,32 @@
+"""The errors that clients get from a cluster without a majority."""
+
+import asyncio
+
+import pytest
+
+from liferaft.errors import DeadlineExceeded, NoLeader
+from liferaft.recipes.kv import KeyValue
+from liferaft.testing.simulated import SimulatedCluster
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) -> None:
+    async def scenario() -> None:
+        store = cluster.stub(KeyValue)
+        await store.put(b"a", b"1")
+        leader = await cluster.wait_leader()
+        first, second = (each for each in cluster.nodes if each != leader)
+        await cluster.crash(first)
+        await cluster.crash(second)
+        summary = f"1 of 3 nodes answers, no majority.* cannot reach {first} .* {second} "
+
+        with pytest.raises(DeadlineExceeded, match=f"may have been executed.*{summary}"):
+            await store.put(b"a", b"2")
+        with pytest.raises(NoLeader, match=summary) as raised:
+            await store.put(b"a", b"3")
+        assert 3 == len(str(raised.value).partition("This client tried: ")[2].split("; "))
+        with pytest.raises(NoLeader, match=summary):
+            await cluster.stub(KeyValue, nodes=[leader]).get(b"a")
+
+    with SimulatedCluster(KeyValue, seed=seed) as cluster:
+        cluster.run(scenario())

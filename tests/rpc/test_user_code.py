@@ -1,0 +1,371 @@
+"""How methods, generators and callbacks run: exceptions, contexts, threads and nested calls."""
+
+import asyncio
+import contextlib
+import contextvars
+import functools
+import sqlite3
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+from typing import Any, Protocol
+
+import pytest
+
+import liferaft
+from liferaft.rpc.protocol import workers
+from liferaft.rpc.protocol.interception import Invocation, Proceed
+from liferaft.transport.memory import MemoryNetwork
+
+tenant = contextvars.ContextVar("tenant", default=0)
+
+
+class Service(Protocol):
+    @liferaft.raises(KeyError)
+    def run(self, number: int) -> int: ...
+    def rows(self) -> Iterator[int]: ...
+    def total(self, numbers: Iterator[int]) -> int: ...
+    def apply(self, function: Callable[[], int]) -> int: ...
+    def ping(self) -> int: ...
+
+
+@contextlib.contextmanager
+def serving(
+    options: dict[str, Any] | None = None, **methods: Callable[..., Any]
+) -> Iterator[Service]:
+    """Serve these methods, and check afterwards that the server still answers."""
+    defaults = {
+        "run": lambda number: number,
+        "rows": lambda: iter(()),
+        "total": sum,
+        "apply": lambda function: function(),
+        "ping": lambda: 1,
+    }
+    implementation = SimpleNamespace(**{**defaults, **methods})
+    with liferaft.serve(implementation, Service, "127.0.0.1:0", **(options or {})) as server:
+        stub = liferaft.connect(Service, server.address, timeout=30)
+        try:
+            yield stub
+            assert 1 == stub.ping()
+        finally:
+            liferaft.close(stub)
+
+
+async def passing(invocation: Invocation, proceed: Proceed) -> Any:
+    assert not invocation.metadata, "interceptors do not see the call chain"
+    return await proceed(invocation)
+
+
+INTERCEPTED = pytest.mark.parametrize(
+    "options", [{}, {"interceptors": [passing]}], ids=["plain", "intercepted"]
+)
+
+
+# Exceptions.
+
+
+class Abort(BaseException):
+    pass
+
+
+EXITS = pytest.mark.parametrize(
+    "kind", [SystemExit, KeyboardInterrupt, GeneratorExit, Abort, asyncio.CancelledError]
+)
+
+
+def raisers(kind: type[BaseException]) -> list[Callable[..., Any]]:
+    def blocking(*_: object) -> int:
+        raise kind
+
+    async def awaited(*_: object) -> int:
+        raise kind
+
+    return [blocking, awaited]
+
+
+def logged(caplog: pytest.LogCaptureFixture) -> list[object]:
+    return [record.exc_info[0] for record in caplog.records if record.exc_info]
+
+
+@EXITS
+@INTERCEPTED
+def test_any_exception_of_a_method_ends_only_its_call(
+    kind: type[BaseException], options: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    for run in raisers(kind):
+        with serving(options, run=run) as stub, pytest.raises(liferaft.RemoteError) as raised:
+            stub.run(1)
+        assert raised.value.remote_type.endswith(kind.__name__)
+    assert [kind, kind] == logged(caplog)
+
+
+@EXITS
+def test_any_exception_of_a_callback_ends_only_its_call(
+    kind: type[BaseException], caplog: pytest.LogCaptureFixture
+) -> None:
+    for callback in raisers(kind):
+        with serving() as stub, pytest.raises(liferaft.RemoteError, match=kind.__name__):
+            stub.apply(callback)
+    assert 2 == logged(caplog).count(kind)
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, Abort])
+def test_any_exception_of_a_generator_ends_only_its_call(
+    kind: type[BaseException], caplog: pytest.LogCaptureFixture
+) -> None:
+    def rows() -> Iterator[int]:
+        yield 1
+        raise kind
+
+    with serving(rows=rows) as stub:
+        items = stub.rows()
+        assert 1 == next(items)
+        with pytest.raises(liferaft.RemoteError, match=kind.__name__):
+            next(items)
+        with pytest.raises(kind):
+            stub.total(rows())
+    assert [kind, kind] == logged(caplog)
+
+
+def test_system_exit_in_an_interceptor_ends_only_its_call() -> None:
+    async def leaving(invocation: Invocation, proceed: Proceed) -> Any:
+        if invocation.method != "ping":
+            raise SystemExit
+        return await proceed(invocation)
+
+    with serving({"interceptors": [leaving]}) as stub:
+        with pytest.raises(liferaft.RemoteError, match="SystemExit"):
+            stub.run(1)
+        other = liferaft.connect(Service, repr(stub).split()[-1][:-1], interceptors=[leaving])
+        with pytest.raises(SystemExit):
+            other.run(1)
+        with pytest.raises(liferaft.UsageError, match="SystemExit"):
+            list(other.rows())
+        liferaft.close(other)
+
+
+def test_system_exit_in_a_task_of_a_method_does_not_end_the_background_loop() -> None:
+    async def run(_: int) -> Any:
+        return await asyncio.create_task(raisers(SystemExit)[1]())
+
+    with serving(run=run) as stub, pytest.raises(liferaft.RemoteError, match="SystemExit"):
+        stub.run(1)
+
+
+@INTERCEPTED
+def test_stop_iteration_of_a_method_reaches_the_client(options: dict[str, Any]) -> None:
+    with (
+        serving(options, run=raisers(StopIteration)[0]) as stub,
+        pytest.raises(liferaft.RemoteError, match="StopIteration"),
+    ):
+        stub.run(1)
+
+
+def test_a_declared_exception_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+    with serving(run=raisers(KeyError)[0]) as stub, pytest.raises(KeyError):
+        stub.run(1)
+    assert [] == logged(caplog)
+
+
+# Contexts and threads.
+
+
+@INTERCEPTED
+def test_generators_keep_their_thread_and_context(options: dict[str, Any]) -> None:
+    closed = threading.Semaphore(0)
+
+    def rows() -> Iterator[int]:
+        token = tenant.set(7)
+        database = sqlite3.connect(":memory:")
+
+        def read() -> Iterator[int]:
+            try:
+                while True:
+                    yield database.execute("select ?", [tenant.get()]).fetchone()[0]
+            finally:
+                database.close()
+                tenant.reset(token)
+                closed.release()
+
+        return read()
+
+    with serving({"threads": 2, **options}, rows=rows) as stub:
+        streams = [stub.rows() for _ in range(4)]
+        assert {7} == {next(each) for _ in range(200) for each in streams}
+        streams.clear()
+        assert all(closed.acquire(timeout=30) for _ in range(4))
+
+
+def test_with_one_thread_methods_and_generators_share_it() -> None:
+    def rows() -> Iterator[int]:
+        yield threading.get_native_id()
+
+    with serving({"threads": 1}, rows=rows, run=lambda _: threading.get_native_id()) as stub:
+        assert [stub.run(0)] == list(stub.rows())
+
+
+def test_an_interceptor_and_its_method_share_their_context_variables() -> None:
+    async def around(invocation: Invocation, proceed: Proceed) -> Any:
+        tenant.set(1)
+        await proceed(invocation)
+        return tenant.get()
+
+    with serving({"interceptors": [around]}, run=lambda by: tenant.set(tenant.get() + by)) as stub:
+        assert 6 == stub.run(5)
+
+
+def as_tenant(number: int, function: Callable[..., int], *arguments: object) -> int:
+    context = contextvars.Context()
+    context.run(tenant.set, number)
+    return context.run(function, *arguments)
+
+
+def test_an_argument_iterator_has_the_context_of_its_call() -> None:
+    with serving() as stub:
+        assert 300 == as_tenant(3, stub.total, (tenant.get() for _ in range(100)))
+
+
+def test_one_callback_has_the_context_of_each_call_that_passed_it() -> None:
+    both_running = threading.Barrier(2)
+    callback = functools.partial(tenant.get)
+
+    def apply(function: Callable[[], int]) -> int:
+        both_running.wait(30)
+        return function()
+
+    with serving(apply=apply) as stub, ThreadPoolExecutor(2) as pool:
+        assert [1, 2] == list(pool.map(lambda n: as_tenant(n, stub.apply, callback), [1, 2]))
+
+
+Callback = Callable[[], Awaitable[int]]
+
+
+class Subscription:
+    async def subscribe(self, callback: Callback) -> None:
+        self._callback = callback
+
+    async def publish(self) -> int:
+        return await self._callback()
+
+
+@pytest.mark.looptime(noop_cycles=0)
+async def test_a_stored_callback_keeps_the_context_but_not_the_deadline() -> None:
+    async def callback() -> int:
+        return -1 if liferaft.cancelled() else tenant.get()
+
+    network = MemoryNetwork()
+    async with await liferaft.aserve(Subscription(), Subscription, "memory:a", network=network):
+        stub = await liferaft.aconnect(Subscription, "memory:a", network=network)
+        token = tenant.set(4)
+        with liferaft.deadline(1):
+            await stub.subscribe(callback)
+        tenant.reset(token)
+        await asyncio.sleep(2)
+        assert 4 == await stub.publish()
+        await liferaft.aclose(stub)
+
+
+# Awaitables.
+
+
+async def add_tenant(number: int) -> int:
+    await asyncio.sleep(0)
+    return number + tenant.get()
+
+
+def hidden(number: int) -> Awaitable[int]:
+    tenant.set(1)
+    return add_tenant(number - 1)
+
+
+@pytest.mark.parametrize("options", [{}, {"threads": 0}, {"interceptors": [passing]}])
+def test_an_awaitable_result_is_awaited(options: dict[str, Any]) -> None:
+    blocking = functools.wraps(add_tenant)(lambda number: asyncio.run(add_tenant(number)))
+    methods: list[Any] = [hidden, functools.partial(add_tenant), functools.lru_cache(add_tenant)]
+    for run in methods if "threads" in options else [*methods, blocking]:
+        with serving(options, run=run) as stub:
+            assert 5 == stub.run(5)
+
+
+async def test_the_decorator_of_an_async_method_may_use_the_loop() -> None:
+    class Runner(Protocol):
+        async def run(self, number: int) -> int: ...
+
+    run = functools.wraps(add_tenant)(lambda number: asyncio.create_task(add_tenant(number)))
+    async with await liferaft.aserve(SimpleNamespace(run=run), Runner, "127.0.0.1:0") as server:
+        stub = await liferaft.aconnect(Runner, server.address)
+        assert 5 == await stub.run(5)
+        await liferaft.aclose(stub)
+
+
+# Nested calls.
+
+
+@contextlib.contextmanager
+def recursive(options: dict[str, Any]) -> Iterator[Service]:
+    def run(depth: int) -> int:
+        return depth and 1 + stub.run(depth - 1)
+
+    with serving(options, run=run) as stub:
+        yield stub
+
+
+@INTERCEPTED
+def test_nested_calls_get_additional_threads(options: dict[str, Any]) -> None:
+    with recursive(options) as stub, ThreadPoolExecutor(10) as pool:
+        assert 60 == stub.run(60)
+        assert [3] * 10 == list(pool.map(stub.run, [3] * 10))
+
+
+def test_calls_that_return_through_callbacks_get_additional_threads() -> None:
+    def down(depth: int) -> int:
+        return depth and 1 + stub.apply(lambda: down(depth - 1))
+
+    with serving() as stub:
+        assert 20 == down(20)
+
+
+def test_an_endless_recursion_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workers, "NESTED_MAX", 2)
+    with recursive({"threads": 1}) as stub:
+        with pytest.raises(liferaft.RemoteError, match="recursion without an end"):
+            stub.run(-1)
+        assert 1 == stub.run(1)
+
+
+def test_a_nested_call_of_a_serial_object_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workers, "DEADLOCK_AFTER", 0)
+    with (
+        recursive({"is_serial": True}) as stub,
+        pytest.raises(liferaft.RemoteError, match=r"deadlock: .*is_serial"),
+    ):
+        stub.run(1)
+
+
+def test_calls_to_another_server_get_no_additional_threads() -> None:
+    with (
+        serving({"threads": 1}, run=lambda _: threading.get_native_id()) as inner,
+        serving(run=inner.run) as outer,
+        ThreadPoolExecutor(8) as pool,
+    ):
+        assert 1 == len(set(pool.map(outer.run, range(50))))
+
+
+def test_a_method_can_stop_its_own_server() -> None:
+    stopped = threading.Event()
+
+    class Stopper:
+        @liferaft.oneway
+        def stop(self) -> None:
+            server.stop()
+            stopped.set()
+
+    before = set(threading.enumerate())
+    server = liferaft.serve(Stopper(), Stopper, "127.0.0.1:0")
+    stub = liferaft.connect(Stopper, server.address)
+    stub.stop()
+    assert stopped.wait(30)
+    liferaft.close(stub)
+    for thread in set(threading.enumerate()) - before:
+        thread.join()

@@ -1,0 +1,69 @@
+"""Host names with several IP addresses."""
+
+import asyncio
+import socket
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from liferaft.errors import Unreachable
+from liferaft.transport.address import parse_address
+from liferaft.transport.names import NameConnector
+from liferaft.transport.system import SystemNetwork
+
+NAME = parse_address("shop.test:1")
+
+
+@pytest.fixture
+def records(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The addresses of every name."""
+    ips: list[str] = []
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (ip, 1)) for ip in ips]
+    )
+    return ips
+
+
+async def connect(ip: str) -> Any:
+    if ip == "refusing":
+        raise Unreachable("refused")
+    if ip == "silent":
+        await asyncio.Event().wait()
+    return Mock(peer=ip)
+
+
+async def test_refusing_and_silent_addresses_are_passed_over(records: list[str]) -> None:
+    records += ["refusing", "silent", "working"]
+
+    assert "working" == (await NameConnector().connect(NAME, connect)).peer
+
+
+async def test_each_connection_resolves_again_and_takes_another_address(records: list[str]) -> None:
+    connector, used = NameConnector(), ""
+    for answer in ("abc", "acb", "cab", "bca", "d"):
+        records[:] = answer
+        used += (await connector.connect(NAME, connect)).peer
+
+    assert "acbad" == used
+
+
+async def test_the_second_of_two_successful_attempts_is_closed(records: list[str]) -> None:
+    records += "ab"
+    both, closed = asyncio.Barrier(2), asyncio.Event()
+
+    async def together(_: str) -> Any:
+        await both.wait()
+        return Mock(abort=Mock(side_effect=closed.set))
+
+    kept: Any = await NameConnector().connect(NAME, together)
+    await asyncio.wait_for(closed.wait(), 30)
+
+    assert not kept.abort.called
+
+
+async def test_the_error_names_each_address(records: list[str]) -> None:
+    records += ["127.0.0.1", "127.0.0.2"]
+
+    with pytest.raises(Unreachable, match=r"\(127.0.0.1\): connection refused; .*\(127.0.0.2\)"):
+        await SystemNetwork().connect(NAME)
