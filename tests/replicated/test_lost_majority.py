@@ -1,7 +1,5 @@
 """The errors that clients get from a cluster without a majority."""
 
-import asyncio
-
 import pytest
 
 from liferaft.errors import DeadlineExceeded, NoLeader
@@ -16,8 +14,8 @@ def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) ->
         await store.put(b"a", b"1")
         leader = await cluster.wait_leader()
         first, second = (each for each in cluster.nodes if each != leader)
-        await cluster.crash(first)
-        await cluster.crash(second)
+        cluster.crash(first)
+        cluster.crash(second)
         summary = f"1 of 3 nodes answers, no majority.* cannot reach {first} .* {second} "
 
         with pytest.raises(DeadlineExceeded, match=f"may have been executed.*{summary}"):

@@ -1,22 +1,22 @@
 """A forked child has none of the parent's sockets, and its stubs connect again."""
 
+import asyncio
+import contextlib
+import os
 import socket
 import stat
-import contextlib
-from pathlib import Path
-from liferaft.transport import descriptors
-from liferaft.rpc.protocol import deadline
-import asyncio
-import os
 import traceback
 from collections.abc import Callable
+from pathlib import Path
 from typing import Protocol
 
 import pytest
 
 import liferaft
 from liferaft.errors import StubClosed
+from liferaft.rpc.protocol import deadline
 from liferaft.rpc.protocol.bridge import Bridge
+from liferaft.transport import descriptors
 
 pytestmark = pytest.mark.processes
 

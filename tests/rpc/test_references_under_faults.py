@@ -241,7 +241,9 @@ class HubCaller:
 
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.usefixtures("one_chance")
-async def test_every_call_gets_its_own_reply_and_no_reference_leaks(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_every_call_gets_its_own_reply_and_no_reference_leaks(
+    seed: int, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level("CRITICAL")  # a captured traceback would keep the references of its call
     scene = Scene(seed)
     await scene.run()

@@ -11,9 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any, Protocol
 
+import httpx
 import pytest
 
 import liferaft
+from liferaft.http import Gateway
 from liferaft.rpc.protocol import workers
 from liferaft.rpc.protocol.interception import Invocation, Proceed
 from liferaft.transport.memory import MemoryNetwork
@@ -297,6 +299,23 @@ async def test_the_decorator_of_an_async_method_may_use_the_loop() -> None:
         stub = await liferaft.aconnect(Runner, server.address)
         assert 5 == await stub.run(5)
         await liferaft.aclose(stub)
+
+
+async def test_the_http_gateway_runs_methods_in_the_same_way() -> None:
+    def rows() -> Iterator[int]:
+        tenant.set(threading.get_ident())
+        for _ in range(20):
+            yield tenant.get() - threading.get_ident()
+
+    ping = raisers(SystemExit)[0]
+    gateway = Gateway()
+    gateway.host(SimpleNamespace(run=hidden, rows=rows, ping=ping, total=sum, apply=ping), Service)
+    transport = httpx.ASGITransport(gateway)
+    async with httpx.AsyncClient(transport=transport, base_url="http://a/Service") as client:
+        assert 500 == (await client.post("/ping")).status_code
+        assert 5 == (await client.post("/run", json={"number": 5})).json()
+        assert "0\n" * 20 == (await client.post("/rows")).text
+    gateway.close()
 
 
 # Nested calls.

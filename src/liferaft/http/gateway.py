@@ -9,7 +9,6 @@ import contextlib
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +20,7 @@ from liferaft.http.problems import CONTENT_TYPE, Problem, problem, problem_of, r
 from liferaft.http.route import Route
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.protocol.stub import is_stub
+from liferaft.rpc.protocol.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import names_array
 
@@ -73,7 +73,7 @@ class Gateway:
         self._version = version
         self._timeout = timeout
         self._body_bytes_max = body_bytes_max
-        self._threads = ThreadPoolExecutor(threads, "liferaft-http")
+        self._threads = ThreadPool(threads, "liferaft-http")
         self._routes: dict[str, Route] = {}
 
     def host(
@@ -119,7 +119,8 @@ class Gateway:
 
     def close(self) -> None:
         """Wait for running methods and end the threads. The ASGI lifespan calls this as well."""
-        self._threads.shutdown(wait=True)
+        self._threads.close()
+        self._threads.join()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one ASGI connection."""
@@ -197,8 +198,10 @@ class Gateway:
                     result = await route.call(arguments)
                     first = await anext(result, _END) if route.is_streaming else _END
             body = b"" if route.is_streaming else msgspec.json.encode(result)
-        except Exception as error:
-            raise _error_response(error, route) from error
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException as error:
+            raise _error_response(_as_exception(error), route) from error
         if route.is_streaming:
             await _send_lines(send, first, result, route)
         else:
@@ -253,6 +256,15 @@ def _check_content_type(route: Route, headers: dict[bytes, bytes], body: bytes) 
         raise _ErrorResponse(problem(415, f"use the content type {wanted}"))
 
 
+def _as_exception(error: BaseException) -> Exception:
+    """Replace `SystemExit` and the like, which would end the event loop of the ASGI server."""
+    if isinstance(error, Exception):
+        return error
+    replacement = RuntimeError(f"the method raised {error!r}")
+    replacement.__cause__ = error
+    return replacement
+
+
 def _error_response(error: Exception, route: Route) -> _ErrorResponse:
     details = problem_of(error, route.method)
     if details.status == 500:
@@ -290,9 +302,11 @@ async def _send_lines(send: Send, first: Any, items: AsyncIterator[Any], route: 
             await send({"type": "http.response.body", "body": line, "more_body": True})
             item = await anext(items, _END)
         await send({"type": "http.response.body", "body": b""})
-    except Exception:
-        logger.exception("%s failed while it sent a stream", route.path)
+    except (asyncio.CancelledError, GeneratorExit):
         raise
+    except BaseException as error:
+        logger.exception("%s failed while it sent a stream", route.path)
+        raise _as_exception(error) from error.__cause__
     finally:
         close = getattr(items, "aclose", None)
         if close is not None:

@@ -3,16 +3,16 @@
 It does not depend on ASGI. The object may be a local one or a stub.
 """
 
-import asyncio
-import contextvars
-import inspect
-from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+import contextlib
+import functools
+from collections.abc import AsyncIterator, Callable
+from typing import Any
 
 import msgspec
 
 from liferaft.errors import InvalidArgument
+from liferaft.rpc.protocol.threads import CallThread, ThreadIterator, ThreadPool
+from liferaft.rpc.protocol.workers import awaited, runs_on_loop
 from liferaft.rpc.schema.interface import MethodSignature
 
 
@@ -26,7 +26,7 @@ class Route:
         function: Callable[..., Any],
         *,
         is_stub: bool,
-        threads: ThreadPoolExecutor,
+        threads: ThreadPool,
     ) -> None:
         self.path = f"/{object_name}/{method.name}"
         self.object_name = object_name
@@ -36,7 +36,7 @@ class Route:
         self.arguments_type = _arguments_type(object_name, method)
         self._function = function
         self._threads = threads
-        is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+        is_async = runs_on_loop(function, is_declared_async=method.is_async)
         self._is_blocking = not is_async and not (is_stub and method.is_async)
         self._decoder = msgspec.json.Decoder(self.arguments_type)
 
@@ -61,29 +61,19 @@ class Route:
     async def call(self, arguments: tuple[Any, ...]) -> Any:
         """Call the method and return its result; a stream is returned as an async iterator."""
         call = self.method.prepare(self._function, arguments)
-        if self._is_blocking:
-            result = await self._in_thread(call)
-        else:
-            result = call()
-            if inspect.isawaitable(result):
-                result = await result
-        if self.is_streaming and not hasattr(result, "__aiter__"):
-            return self._iterate_in_threads(iter(result))
-        return result
-
-    async def _in_thread(self, call: Callable[[], Any]) -> Any:
-        # The context contains the deadline.
-        run = contextvars.copy_context().run
-        return await asyncio.get_running_loop().run_in_executor(self._threads, run, call)
-
-    async def _iterate_in_threads(self, items: Iterator[Any]) -> AsyncIterator[Any]:
-        try:
-            while (item := await self._in_thread(lambda: next(items, _END))) is not _END:
-                yield item
-        finally:
-            close = getattr(items, "close", None)
-            if close is not None:
-                await asyncio.shield(self._in_thread(close))
+        # A stream keeps its thread for as long as the client reads, so it gets a new one.
+        thread = (
+            CallThread.new("liferaft-http")
+            if self.is_streaming
+            else CallThread(self._threads.submit)
+        )
+        with contextlib.ExitStack() as stack:
+            stack.callback(thread.close)
+            result = await awaited(await thread.run(call) if self._is_blocking else call())
+            if self.is_streaming and not hasattr(result, "__aiter__"):
+                result = ThreadIterator(await thread.run(functools.partial(iter, result)), thread)
+                stack.pop_all()
+            return result
 
     def _items(self, body: bytes) -> Any:
         """Return the items of a body that has one item on each line."""
@@ -100,9 +90,6 @@ class Route:
 async def _async_items(items: list[Any]) -> AsyncIterator[Any]:
     for item in items:
         yield item
-
-
-_END: Final = object()
 
 
 def item_type(hint: Any) -> Any:

@@ -15,7 +15,6 @@ from typing import Any, Final
 from liferaft.errors import Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
-from liferaft.transport.tcp import reason_of
 
 ATTEMPT_DELAY: Final = 0.25
 """Seconds after which the next address is tried in addition. Source: RFC 8305, section 5."""
@@ -42,7 +41,11 @@ class NameConnector:
         """Return a connection; raises `Unreachable` with the reason for each IP address."""
         if _is_ip(address.host):
             return await connect(address.host)
-        ips = await _resolve(address)
+        try:
+            ips = await resolve(address)
+        except (OSError, UnicodeError) as error:
+            reason = "unknown host name" if isinstance(error, socket.gaierror) else error
+            raise Unreachable(f"cannot connect to {address}: {reason}") from error
         tried = dict.fromkeys(ip for ip in self._tried.pop(address, ()) if ip in ips)
         self._tried[address] = tried
         if len(self._tried) > NAMES_MAX:
@@ -63,7 +66,10 @@ def _is_ip(host: str) -> bool:
     return True
 
 
-async def _resolve(address: Address) -> list[str]:
+async def resolve(address: Address) -> list[str]:
+    """Return the IP addresses of a host; raises what `socket.getaddrinfo` does."""
+    if _is_ip(address.host):
+        return [address.host]
     future: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
     future.set_running_or_notify_cancel()
 
@@ -71,7 +77,7 @@ async def _resolve(address: Address) -> list[str]:
         try:
             found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
-            future.set_exception(Unreachable(f"cannot connect to {address}: {reason_of(error)}"))
+            future.set_exception(error)
         else:
             future.set_result(list(dict.fromkeys(str(each[4][0]) for each in found)))
 

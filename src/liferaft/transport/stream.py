@@ -503,16 +503,19 @@ class StreamTransport(asyncio.Protocol):
 
 
 class StreamListener:
-    """A `Listener` on the sockets of an asyncio server."""
+    """A `Listener` on the sockets of asyncio servers."""
 
-    def __init__(self, server: asyncio.Server, address: Address) -> None:
+    def __init__(self, servers: list[asyncio.Server], address: Address) -> None:
         self.address = address
-        self._server = server
-        self._sockets_closed = [close_on_fork(each.fileno()) for each in server.sockets]
+        self._servers = servers
+        self._sockets_closed = [
+            close_on_fork(each.fileno()) for server in servers for each in server.sockets
+        ]
 
     async def close(self) -> None:
         """Stop accepting and free the address. Accepted connections stay open."""
-        await stop_accepting(self._server)
+        for server in self._servers:
+            await stop_accepting(server)
         for closed in self._sockets_closed:
             closed()
 

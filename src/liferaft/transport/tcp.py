@@ -1,19 +1,22 @@
 """Connections over TCP, with or without TLS.
 
-Nagle's algorithm would delay small frames. asyncio and uvloop switch it off for each connection,
+Nagle's algorithm would delay small frames. It is switched off for each connection,
 and `test_tcp.py` checks that.
 """
 
 import asyncio
+import contextlib
 import errno
 import os
 import socket
 import ssl
 from collections.abc import Callable
+from typing import Any
 
 from liferaft.errors import AddressError, Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
+from liferaft.transport.names import resolve
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport
 from liferaft.transport.tls import HANDSHAKE_TIMEOUT, Credentials
 
@@ -96,25 +99,45 @@ async def listen_tcp(
         )
 
     loop = asyncio.get_running_loop()
+    options: dict[str, Any] = {"backlog": BACKLOG}
+    if credentials is not None:
+        options.update(ssl=credentials.context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT)
     try:
-        host = await _host_to_bind(loop, address)
-        if credentials is None:
-            server = await loop.create_server(make_transport, host, address.port, backlog=BACKLOG)
-        else:
-            server = await loop.create_server(
-                make_transport,
-                host,
-                address.port,
-                backlog=BACKLOG,
-                ssl=credentials.context,
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
-            )
-        for listening in server.sockets:
-            _limit_kernel_buffer(listening)
+        sockets = _bind(await resolve(address), address.port)
     except (OSError, UnicodeError) as error:
         raise AddressError(_advice(address, error)) from error
-    bound_port: int = server.sockets[0].getsockname()[1]
-    return StreamListener(server, Address(kind="tcp", host=address.host, port=bound_port))
+    bound = Address(kind="tcp", host=address.host, port=sockets[0].getsockname()[1])
+    servers = [await loop.create_server(make_transport, sock=each, **options) for each in sockets]
+    return StreamListener(servers, bound)
+
+
+def _bind(ips: list[str], port: int) -> list[socket.socket]:
+    """Return a listening socket for each address that this machine has; raises `OSError`.
+
+    The event loop could do this, but uvloop would start the thread pool of libuv for it. A forked
+    child then crashes when it exits, because libuv joins threads that the child does not have.
+    """
+    sockets: list[socket.socket] = []
+    with contextlib.ExitStack() as on_error:
+        # IPv4 first: most programs try 127.0.0.1 first for localhost.
+        for ip in sorted(ips, key=lambda ip: ":" in ip):
+            family, *_, target = socket.getaddrinfo(ip, port, flags=socket.AI_NUMERICHOST)[0]
+            try:
+                listening = socket.create_server(target, family=family, backlog=BACKLOG)
+            except OSError as error:
+                if error.errno in {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT}:
+                    continue
+                raise
+            sockets.append(on_error.enter_context(listening))
+            _limit_kernel_buffer(listening)
+            # Accepted sockets inherit this. asyncio sets it only for sockets that it has created.
+            listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if not port:
+                break  # each further address would get another port
+        on_error.pop_all()
+    if not sockets:
+        raise OSError(errno.EADDRNOTAVAIL, os_reason(errno.EADDRNOTAVAIL))
+    return sockets
 
 
 def _limit_kernel_buffer(listening: socket.socket) -> None:
@@ -133,21 +156,6 @@ def is_connected_to_itself(stream: asyncio.BaseTransport) -> bool:
     """
     own: object = stream.get_extra_info("sockname")
     return own is not None and own == stream.get_extra_info("peername")
-
-
-async def _host_to_bind(loop: asyncio.AbstractEventLoop, address: Address) -> str:
-    """Return the host to listen on; a single address if the operating system chooses the port.
-
-    A name such as localhost has several addresses, and each of them would get a different port.
-    """
-    if address.port:
-        return address.host
-    found = await loop.getaddrinfo(
-        address.host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )
-    # IPv4 first: most programs try 127.0.0.1 first for localhost.
-    by_family = sorted(found, key=lambda info: info[0] != socket.AF_INET)
-    return str(by_family[0][4][0])
 
 
 def _describe_accepted(stream: asyncio.Transport) -> str:
@@ -189,8 +197,7 @@ def _advice(address: Address, error: Exception) -> str:
         return f"cannot listen on {address}: unknown host name {address.host}. Check its spelling"
     if number == errno.EADDRINUSE:
         return f"{address} is in use by another process: stop it or choose another port"
-    # Python 3.13 and later raise this error without a number, and only this one.
-    if number == errno.EADDRNOTAVAIL or (isinstance(error, OSError) and number is None):
+    if number == errno.EADDRNOTAVAIL:
         return f"{address.host} is not an address of this machine: choose one that is"
     if number in {errno.EACCES, errno.EPERM}:
         return f"this process has no permission to use {address}: choose a port above 1023"

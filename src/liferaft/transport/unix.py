@@ -26,7 +26,7 @@ class UnixListener:
     """A `Listener` on a Unix socket."""
 
     def __init__(self, server: asyncio.Server, address: Address) -> None:
-        self._listener = StreamListener(server, address)
+        self._listener = StreamListener([server], address)
         self._address = address
         self._file = _identity(address.host)
 

@@ -1,7 +1,6 @@
 """Streams of blocking methods over TCP: threads, early ends and bounded memory."""
 
 import itertools
-import asyncio
 import subprocess
 import sys
 import threading

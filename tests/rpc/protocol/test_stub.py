@@ -71,7 +71,12 @@ def test_a_stub_that_outlives_its_loop_says_so_and_can_be_closed() -> None:
 async def test_another_running_loop_is_refused() -> None:
     async with await liferaft.aserve(Shop(), Shop, "127.0.0.1:0") as server:
         shop = await liferaft.aconnect(Shop, server.address)
-        for work in (shop.ping(), (await shop.cell()).ping(), anext(shop.count(60)), server.astop()):
+        for work in (
+            shop.ping(),
+            (await shop.cell()).ping(),
+            anext(shop.count(60)),
+            server.astop(),
+        ):
             with pytest.raises(liferaft.ConfigurationError, match="event loop"):
                 await asyncio.to_thread(run, work)
         assert 1 == await shop.ping()
@@ -115,7 +120,9 @@ def test_a_stub_can_be_copied_but_not_pickled() -> None:
         shop = liferaft.connect(BlockingShop, server.address)
         assert shop is copy.copy(shop) is copy.deepcopy(shop)
         for value in (shop, shop.ping):
-            with pytest.raises(liferaft.InvalidArgument, match=r"cannot pickle .* pass the address"):
+            with pytest.raises(
+                liferaft.InvalidArgument, match=r"cannot pickle .* pass the address"
+            ):
                 pickle.dumps(value)
         liferaft.close(shop)
 

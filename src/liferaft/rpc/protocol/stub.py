@@ -8,6 +8,7 @@ to that loop and wait. A stub knows no frames or sessions.
 import asyncio
 import contextlib
 import functools
+import inspect
 import os
 import threading
 import weakref
@@ -325,11 +326,18 @@ def _make_class(
         function.__name__ = method.name
         function.__qualname__ = f"{interface.name}.{method.name}"
         function.__doc__ = method.function.__doc__
-        function.__signature__ = method.full_signature  # type: ignore[attr-defined] # inspect reads it
+        function.__signature__ = _signature_with_self(method)  # type: ignore[attr-defined] # inspect reads it
         namespace[method.name] = function
         if interface.is_function:
             namespace["__call__"] = function
     return type(f"{interface.name}Stub", (), namespace)
+
+
+def _signature_with_self(method: MethodSignature) -> inspect.Signature:
+    """Return the signature with evaluated annotations; a framework could not evaluate strings."""
+    name = "_self" if "self" in method.signature.parameters else "self"
+    own = inspect.Parameter(name, inspect.Parameter.POSITIONAL_ONLY)
+    return method.signature.replace(parameters=[own, *method.signature.parameters.values()])
 
 
 def _declared_method(method: MethodSignature) -> Callable[..., Any]:

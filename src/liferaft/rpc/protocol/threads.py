@@ -63,9 +63,11 @@ class ThreadPool:
             self._queue.put(None)
 
     def join(self) -> None:
-        """Wait until the threads of a closed pool have ended."""
+        """Wait until the threads of a closed pool have ended. It can then be used again."""
         for thread in self._threads:
             thread.join()
+        self._threads.clear()
+        self._queue = queue.SimpleQueue()
 
     def _work(self) -> None:
         while (work := self._queue.get()) is not None:
@@ -137,18 +139,25 @@ class ThreadIterator(AsyncIterator[Any]):
     def __init__(self, items: Iterator[Any], thread: CallThread) -> None:
         self._items = items
         self._thread = thread
+        self._is_closed = False
 
     async def __anext__(self) -> Any:
         """Return the next item."""
-        item = await asyncio.wrap_future(self._thread.submit(lambda: next(self._items, _END)))
+        try:
+            item = await asyncio.wrap_future(self._thread.submit(lambda: next(self._items, _END)))
+        except BaseException:
+            await self.aclose()  # an exception ends the iterator, as it ends an async generator
+            raise
         if item is _END:
             raise StopAsyncIteration
         return item
 
     async def aclose(self) -> None:
         """Close the iterator and the thread. Does not wait, because the iterator may block."""
-        self._thread.submit(functools.partial(close_iterator, self._items))
-        self._thread.close()
+        if not self._is_closed:
+            self._is_closed = True
+            self._thread.submit(functools.partial(close_iterator, self._items))
+            self._thread.close()
 
 
 def close_iterator(items: Iterator[Any]) -> None:

@@ -155,7 +155,6 @@ class MethodSignature:
         self.name = name
         self.text = text
         self.signature = signature
-        self.full_signature = inspect.signature(function)
         self.arguments = arguments
         # Whether an argument, or the result, may be a large buffer: see buffers.py.
         self.has_buffers = has_buffers
