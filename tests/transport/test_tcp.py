@@ -115,7 +115,7 @@ async def test_errors_of_the_operating_system_have_a_readable_message(
     async def refuse(*args: object, **kwargs: object) -> None:
         raise OSError(number, "text of the operating system")
 
-    monkeypatch.setattr("liferaft.transport.tcp._host_to_bind", refuse)
+    monkeypatch.setattr("liferaft.transport.tcp.resolve", refuse)
     with pytest.raises(AddressError, match=sentence):
         await SystemNetwork().listen(parse_address("127.0.0.1:80"), Acceptor())
 

@@ -51,9 +51,10 @@ class RemoteObject:
         """
         method = self.method(name)
         try:
-            outcome = getattr(self.stub, name)(*positional, **named)
+            method.flatten(tuple(positional), named)
         except TypeError as error:
             raise InvalidArgument(str(error)) from error
+        outcome = getattr(self.stub, name)(*positional, **named)
         if method.result_items is None:
             yield await outcome
             return
