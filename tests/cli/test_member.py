@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.processes import free_addresses
 from tests.cli.harness import DEADLINE, Cluster, leader_of
@@ -146,6 +147,15 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     assert "a majority of its members (n1, n2, n3) must run and reach each other" in (
         leaderless.stderr
     )
+
+
+def test_a_command_waits_for_the_election_after_the_leader_was_killed(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster.kill(leader_of(cluster.kinds()))
+
+    assert ExitStatus.OK == main.run(["member", "list", cluster.contacts])
+    assert " leader " in capsys.readouterr().out
 
 
 def test_the_member_list_of_a_cluster_that_does_not_answer(tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from cyclopts import Parameter
-from msgspec.structs import replace
 
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
@@ -19,6 +18,9 @@ from liferaft.rpc.server.access import read_token
 from liferaft.transport.tls import Tls
 
 ResultT = TypeVar("ResultT")
+
+POLL_INTERVAL: Final = 0.1
+"""Seconds between two requests to a node that is not the leader."""
 
 TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
 """The environment variable with the token, used without `--token-file`."""
@@ -79,7 +81,7 @@ async def ask_leader(
 ) -> ResultT:
     """Call `work` with a connection to the leader, and return its result.
 
-    Raises `NoLeader` if none of the nodes at `addresses` knows the leader.
+    Raises `NoLeader` if the nodes at `addresses` have no leader within the timeout.
     """
     connection = connection or ConnectionOptions()
     admin = await _connect(await _leader_address(addresses, connection), connection)
@@ -90,44 +92,64 @@ async def ask_leader(
 
 
 async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
-    """Ask all nodes at the same time, and return the first answer that names the leader."""
-    asked = [each.strip() for each in addresses.split(",")]
-    requests = [asyncio.create_task(_status(each, connection)) for each in asked]
-    answers: list[NodeStatus] = []
+    """Ask all nodes at the same time, until one of them is the leader or the timeout has passed.
+
+    A follower's answer only adds an address to ask, because the leader that it names may be dead.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + connection.timeout
+    statuses: dict[str, NodeStatus] = {}
     errors: list[str] = []
+
+    async def ask(address: str, pause: float) -> NodeStatus:
+        await asyncio.sleep(pause)
+        return await _status(address, connection)
+
+    asked = {each.strip() for each in addresses.split(",")}
+    requests = {asyncio.create_task(ask(each, 0)): each for each in sorted(asked)}
     try:
-        for answered in asyncio.as_completed(requests):
-            try:
-                status = await answered
-            except (ConnectionLost, DeadlineExceeded) as error:
-                errors.append(str(error))
-                continue
-            if status.leader_address:
-                return status.leader_address
-            answers.append(status)
+        while requests:
+            done, _ = await asyncio.wait(requests, return_when=asyncio.FIRST_COMPLETED)
+            for request in done:
+                address = requests.pop(request)
+                try:
+                    status = request.result()
+                except (ConnectionLost, DeadlineExceeded) as error:
+                    errors.append(str(error))
+                    continue
+                if status.role == "leader":
+                    return address
+                statuses[status.node_id] = status
+                if loop.time() < deadline:
+                    requests[asyncio.create_task(ask(address, POLL_INTERVAL))] = address
+                if (named := status.leader_address) and named not in asked:
+                    asked.add(named)
+                    requests[asyncio.create_task(ask(named, 0))] = named
     finally:
         for task in requests:
             task.cancel()
         await asyncio.gather(*requests, return_exceptions=True)
+    raise _no_leader(addresses, list(statuses.values()), errors)
+
+
+def _no_leader(addresses: str, answers: list[NodeStatus], errors: list[str]) -> NoLeader:
     if not answers:
-        raise NoLeader(f"no node answers at {addresses}: {'; '.join(errors)}")
+        return NoLeader(f"no node answers at {addresses}: {'; '.join(errors)}")
     names = ", ".join(sorted(each.node_id for each in answers))
     members = ", ".join(max(answers, key=lambda each: each.last_index).members)
     others = f". The others did not answer: {'; '.join(errors)}" if errors else ""
-    raise NoLeader(
+    return NoLeader(
         f"the cluster has no leader at present: {names} answered, and a majority of its members"
         f" ({members or 'none known'}) must run and reach each other{others}"
     )
 
 
 async def _status(address: str, connection: ConnectionOptions) -> NodeStatus:
-    """Return the status of a node. If it is the leader, its address is the leader's address."""
     admin = await _connect(address, connection)
     try:
-        status = await admin.status()
+        return await admin.status()
     finally:
         await aclose(admin)
-    return replace(status, leader_address=address) if status.role == "leader" else status
 
 
 async def _connect(address: str, connection: ConnectionOptions) -> NodeAdmin:

@@ -1,0 +1,54 @@
+"""A feature whose optional package is missing names the extra that installs it."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from liferaft import ConfigurationError, interceptors
+from liferaft.cli import main
+
+
+def uninstall(package: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in (package, *sys.modules):
+        if name.partition(".")[0] == package:
+            monkeypatch.setitem(sys.modules, name, None)
+
+
+@pytest.mark.parametrize(
+    ("words", "package", "importer", "extra"),
+    [
+        ("demo", "rich", "cli.demo", "cli"),
+        ("http 127.0.0.1:1", "uvicorn", "cli.http", "http"),
+        ("certs authority certs", "cryptography", "ops.certificates", "tls"),
+    ],
+)
+def test_a_command(
+    words: str,
+    package: str,
+    importer: str,
+    extra: str,
+    *,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delitem(sys.modules, f"liferaft.{importer}", raising=False)
+    uninstall(package, monkeypatch)
+
+    assert 2 == main.run(words.split())
+    assert capsys.readouterr().err.endswith(f"pip install 'liferaft[{extra}]'\n")
+
+
+@pytest.mark.parametrize(
+    ("name", "package", "extra"),
+    [("trace", "opentelemetry", "otel"), ("measure", "prometheus_client", "prometheus")],
+)
+def test_an_interceptor(
+    name: str, package: str, extra: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uninstall(package, monkeypatch)
+
+    with pytest.raises(ConfigurationError, match=rf"pip install 'liferaft\[{extra}\]'"):
+        getattr(interceptors, name)("client")
