@@ -5,7 +5,7 @@ BIN    := .venv/bin
 # Unset it, or each of the many test processes would compile all modules again.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: setup demo test verify fix lint types layers unit lock clean
+.PHONY: setup demo test verify fix lint types layers unit docs wheel-test lock clean
 .PHONY: soak chaos hostile core-sim exhaustive bench
 
 setup: .venv/.ready
@@ -41,6 +41,17 @@ unit: .venv/.ready
 fix: .venv/.ready
 	@$(BIN)/ruff check --fix .
 	@$(BIN)/ruff format .
+
+docs: .venv/.ready
+	@$(BIN)/python -m tools.cli_reference
+
+# The code blocks of the README and of docs/, with the wheel installed into an empty environment.
+wheel-test: .venv/.ready
+	@$(PYTHON) -m venv --clear .venv/wheel
+	@.venv/wheel/bin/pip install -q -c constraints.txt '.[cli]'
+	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py -k README
+	@.venv/wheel/bin/pip install -q -c constraints.txt '.[all]' numpy pytest
+	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py
 
 # Tools for maintainers. `.venv/bin/python -m tools.chaos --help` shows the options of a tool.
 

@@ -155,7 +155,12 @@ def test_a_command_waits_for_the_election_after_the_leader_was_killed(
     cluster.kill(leader_of(cluster.kinds()))
 
     assert ExitStatus.OK == main.run(["member", "list", cluster.contacts])
-    assert " leader " in capsys.readouterr().out
+    deadline = time.monotonic() + DEADLINE
+    while "unreachable" not in (table := capsys.readouterr().out):
+        assert time.monotonic() < deadline, table
+        main.run(["member", "list", cluster.contacts])
+
+    assert re.search(r"unreachable for at least \d+ s, last reached before 20", table)
 
 
 def test_the_member_list_of_a_cluster_that_does_not_answer(tmp_path: Path) -> None:

@@ -11,10 +11,7 @@ from liferaft.check.reading import read_history
 
 PAGE = (Path(__file__).parents[2] / "docs" / "guides" / "check.md").read_text(encoding="utf-8")
 RECORDING, MODEL = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
-HISTORIES = [
-    re.sub(r"^ {4}", "", block, flags=re.MULTILINE)
-    for block in re.findall(r"((?:^ {4}(?:\{|INFO).*\n)+)", PAGE, flags=re.MULTILINE)
-]
+HISTORIES = re.findall(r"```text\n(.*?)```", PAGE, flags=re.DOTALL)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,160 @@
+"""Executes the code blocks of a page of the documentation, in order, in an empty directory.
+
+- A `python` or `js` block whose first line is a comment with a file name is written to that file.
+  A later block must use the file.
+- Any other `python` block is a program. The next block is a `text` block with its output.
+- A `console` block has commands after `$ `, each followed by its output. They run in one shell. A
+  command that ends with `&` keeps running, and `# exit status N` announces a failure.
+
+In an output, `...` matches any text. A line `<!-- test: NOTE -->` before a block changes the rules:
+
+- `own terminal`: the command keeps running, like one with `&`.
+- `numbers vary`: any number matches any other. `any order`: the lines may be mixed.
+- The name of a test function or `make TARGET`: the block is checked there, and skipped here.
+"""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from liferaft.ops.processes import free_addresses
+
+ROOT = Path(__file__).parents[2]
+PAGES = {
+    str(page.relative_to(ROOT)): page.read_text(encoding="utf-8")
+    for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md")))
+}
+BIN = os.environ.get("LIFERAFT_DOCS_BIN", str(Path(sys.executable).parent))
+"""The directory with `python` and `liferaft`. `make wheel-test` names that of a new environment."""
+
+BLOCK = re.compile(r"^(?:<!-- test: ([^\n]*) -->\n)?```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+TIMEOUT = 60.0
+
+
+class Block(NamedTuple):
+    note: str
+    language: str
+    text: str
+
+    @property
+    def is_checked_elsewhere(self) -> bool:
+        return self.note.startswith(("test_", "make "))
+
+
+def blocks_of(page: str) -> list[Block]:
+    return [Block(*found) for found in BLOCK.findall(page)]
+
+
+def matches(shown: str, printed: str, note: str = "") -> bool:
+    if note == "any order":
+        # Two threads can also print their texts before their newlines.
+        return sorted(shown) == sorted(printed)
+    # Other ports change the width of columns.
+    shown, printed = (" ".join(text.split()) for text in (shown, printed))
+    if note == "numbers vary":
+        shown, printed = (re.sub(r"-?\d+", "0", text) for text in (shown, printed))
+    pattern = ".*".join(re.escape(part.strip()) for part in shown.split("..."))
+    return re.fullmatch(pattern, printed) is not None
+
+
+def wait_until(condition: Callable[[], bool]) -> bool:
+    """Poll the output or the state of another process; return False after `TIMEOUT`."""
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.02)
+    return True
+
+
+class Shell:
+    """The terminal of a reader. `outputs` has the file with the output of each command."""
+
+    def __init__(self, bash: subprocess.Popen[str], directory: Path) -> None:
+        self.outputs: dict[str, Path] = {}
+        self._bash = bash
+        self._directory = directory
+        self._count = 0
+
+    def follow(self, page: str) -> None:
+        ports = sorted(set(re.findall(r"127\.0\.0\.1:(\d{4})\b", page)))
+        for port, address in zip(ports, free_addresses(len(ports)) if ports else (), strict=True):
+            page = re.sub(rf"\b{port}\b", address.rpartition(":")[2], page)
+        blocks = [block for block in blocks_of(page) if not block.is_checked_elsewhere]
+        while blocks:
+            note, language, text = blocks.pop(0)
+            if language == "console":
+                before, *parts = re.split(r"^\$ ((?:.*\\\n)*.*)\n", text, flags=re.MULTILINE)
+                assert not before, f"output without a command: {before}"
+                for command, shown in zip(parts[::2], parts[1::2], strict=True):
+                    self.check(command, shown, note)
+            elif name := re.match(r"(?:#|//) ((\w+)\.\w+)\n", text):
+                assert any(name[2] in later.text for later in blocks), f"{name[1]} is not used"
+                (self._directory / name[1]).write_text(text, encoding="utf-8")
+            else:
+                languages = [language, *(block.language for block in blocks[:1])]
+                assert ["python", "text"] == languages, f"no test executes this block:\n{text}"
+                (self._directory / "program.py").write_text(text, encoding="utf-8")
+                self.check("python program.py", blocks.pop(0).text, note)
+
+    def check(self, command: str, shown: str, note: str = "") -> None:
+        self._count += 1
+        output = self.outputs[command] = self._directory / f".output-{self._count}"
+        output.touch()
+        expected = re.search(r"# exit status (\d+)$", command)
+
+        def has_started() -> bool:
+            return matches(f"{shown}...", output.read_text(), note)
+
+        def succeeds() -> bool:
+            # A subshell keeps the shell's notices about killed jobs out of the output.
+            is_builtin = re.match(r"kill |\w+=", command)
+            status = self._execute(
+                command if is_builtin else f"({command}\n) </dev/null >{output} 2>&1"
+            )
+            is_expected = status == (int(expected[1]) if expected else 0)
+            return is_expected and matches(shown, output.read_text(), note)
+
+        if command.endswith("&") or note == "own terminal":
+            self._execute(f"<>.keyboard >{output} {command.removesuffix('&')} &")
+            is_ok = wait_until(has_started)
+        elif command.startswith(("liferaft member list", "liferaft transfer")):
+            # The page shows the state after the nodes have caught up.
+            is_ok = wait_until(succeeds)
+        else:
+            is_ok = succeeds()
+        assert is_ok, f"$ {command}\n{output.read_text()}\nThe page shows:\n{shown}"
+
+    def _execute(self, line: str) -> int:
+        assert self._bash.stdout is not None
+        print(f"{line}\necho $?", file=self._bash.stdin, flush=True)
+        return int(self._bash.stdout.readline())
+
+
+@contextlib.contextmanager
+def open_shell(directory: Path) -> Iterator[Shell]:
+    """Start a shell; at the end, kill it with all its background commands."""
+    os.mkfifo(directory / ".keyboard")  # an input that never ends
+    path = f"{BIN}{os.pathsep}{os.environ['PATH']}"
+    environment = os.environ | {"PATH": path, "PYTHONUNBUFFERED": "1", "no_proxy": "127.0.0.1"}
+    environment["REPOSITORY"] = str(ROOT)
+    with subprocess.Popen(
+        ["bash"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        cwd=directory,
+        env=environment,
+        start_new_session=True,
+    ) as bash:
+        try:
+            yield Shell(bash, directory)
+        finally:
+            os.killpg(bash.pid, signal.SIGKILL)

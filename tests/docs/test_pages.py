@@ -1,0 +1,82 @@
+"""Each code block of the README and the documentation works as shown; `pages` has the rules."""
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from liferaft.rpc.wire.codec import decode_frame
+from tests.docs.pages import BLOCK, PAGES, ROOT, blocks_of, open_shell, wait_until
+from tests.javascript.test_javascript import node
+from tools.chaos.__main__ import APP as CHAOS
+
+TUTORIAL = "docs/tutorial/cluster.md"
+EXECUTABLE = [name for name, page in PAGES.items() if blocks_of(page) and name != TUTORIAL]
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("name", EXECUTABLE)
+def test_the_code_of_a_page_prints_what_the_page_shows(name: str, tmp_path: Path) -> None:
+    with open_shell(tmp_path) as shell:
+        shell.follow(re.sub(r"\$ node ", lambda _: f"$ {node()} ", PAGES[name]))
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_the_client_of_the_tutorial_gets_each_ticket_once_when_the_leader_is_killed(
+    tmp_path: Path,
+) -> None:
+    with open_shell(tmp_path) as shell:
+        shell.follow(PAGES[TUTORIAL])
+        output = shell.outputs["python buyer.py"]
+        count = output.read_text().count("\n") + 1
+
+        assert wait_until(lambda: output.read_text().count("\n") >= count)
+    lines = output.read_text().splitlines()[:count]
+
+    assert [f"bought ticket {number + 1}" for number in range(count)] == lines
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        "```console\n$ echo 5\n10\n```",
+        "```console\n$ false\n```",
+        "```sh\ntrue\n```",
+        "```python\n# unused.py\n```",
+    ],
+)
+def test_a_wrong_or_untested_block_is_detected(page: str, tmp_path: Path) -> None:
+    with open_shell(tmp_path) as shell, pytest.raises(AssertionError):
+        shell.follow(page)
+
+
+def test_no_block_escapes_the_tests() -> None:
+    sources = [ROOT / "Makefile", *ROOT.glob("tests/docs/test_*.py")]
+    text = "".join(source.read_text(encoding="utf-8") for source in sources)
+    checks = re.findall(r"def (test_\w+)", text)
+    checks += [f"make {target}" for target in re.findall(r"\n([\w-]+):", text)]
+    for name, page in PAGES.items():
+        notes = {block.note for block in blocks_of(page) if block.is_checked_elsewhere}
+
+        assert notes <= set(checks), name
+        assert not re.search(r"\n\n {4}|```", BLOCK.sub("", page)), f"{name} has an indented block"
+
+
+def test_the_frames_of_the_wire_example_are_valid() -> None:
+    (block,) = blocks_of(PAGES["docs/reference/wire.md"])
+    for line in block.text.splitlines():
+        _, length, frame, kind, *_ = line.split()
+        data = bytes.fromhex(frame)
+
+        assert (int(length, 16), kind) == (len(data), type(decode_frame(data)).__name__)
+
+
+def test_the_commands_of_the_chaos_tool_are_valid() -> None:
+    """They run for up to an hour, and some need root. tests/tools/chaos runs shorter ones."""
+    (block,) = blocks_of(PAGES["docs/explanation/chaos.md"])
+    for line in block.text.splitlines():
+        words = shlex.split(line.removeprefix("$ python -m tools.chaos"), comments=True)
+        CHAOS.parse_args(words, exit_on_error=False)

@@ -1,0 +1,77 @@
+"""Writes the commands in docs/reference/cli.md from their `--help`: `make docs`."""
+
+import inspect
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from cyclopts import App, Argument
+
+from liferaft.cli.connection import ConnectionOptions
+from liferaft.cli.exits import one_line
+from liferaft.cli.main import COMMANDS, create_app
+
+PAGE: Final = Path(__file__).parents[1] / "docs" / "reference" / "cli.md"
+MARK: Final = (
+    "<!-- `make docs` writes the rest of this page from the docstrings of the commands. -->\n"
+)
+
+
+def page() -> str:
+    """Return the page with its handwritten beginning and the present commands."""
+    parts = [PAGE.read_text(encoding="utf-8").partition(MARK)[0] + MARK.rstrip()]
+    rows = [f"| [`{name}`](#liferaft-{name}) | {text} |" for name, (_, text) in COMMANDS.items()]
+    parts += ["## Commands", "\n".join(["| Command | Purpose |", "|---|---|", *rows])]
+    shared = [each for each in _arguments(create_app("call")["call"]) if _is_shared(each)]
+    parts += ["## Connection options", _table(shared)]
+    for name in COMMANDS:
+        parts += _sections(f"liferaft {name}", create_app(name)[name], "##")
+    return "\n\n".join(parts) + "\n"
+
+
+def _sections(command: str, app: App, heading: str) -> Iterator[str]:
+    yield f"{heading} {command}"
+    if app.default_command is None:
+        yield app.help
+        for name in app:
+            if not name.startswith("-"):
+                yield from _sections(f"{command} {name}", app[name], f"{heading}#")
+        return
+    yield (inspect.getdoc(app.default_command) or "").partition("\n\nParameters\n")[0]
+    arguments = _arguments(app)
+    own = [each for each in arguments if not _is_shared(each)]
+    if own:
+        yield _table(own)
+    if len(own) < len(arguments):
+        yield "The command also takes the [connection options](#connection-options)."
+
+
+def _arguments(app: App) -> list[Argument]:
+    return [each for each in app.assemble_argument_collection(parse_docstring=True) if each.show]
+
+
+def _is_shared(argument: Argument) -> bool:
+    return bool(argument.keys) and hasattr(ConnectionOptions, argument.keys[0])
+
+
+def _table(arguments: list[Argument]) -> str:
+    rows = ["| Argument | Default | Meaning |", "|---|---|---|"]
+    for each in arguments:
+        if not each.parameter.help:
+            raise ValueError(f"{each.name} has no help: describe it in its command's docstring")
+        value = each.field_info.default
+        if each.required:
+            default = "required"
+        elif each.is_flag() or value in (None, "", inspect.Parameter.empty):
+            default = ""
+        else:
+            default = ", ".join(value) if isinstance(value, tuple) else str(value)
+        name = each.name
+        if name.startswith("-") and not each.is_flag():
+            name += " " + "\\|".join(each.get_choices() or ["VALUE"])
+        rows.append(f"| `{name}` | {default} | {one_line(each.parameter.help)} |")
+    return "\n".join(rows)
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page(), encoding="utf-8")
