@@ -171,7 +171,11 @@ def _interface_of(cls: type) -> Interface:
         for name, method in declared.methods.items()
         if name not in CUSTOM_STATE_METHODS
     }
-    return Interface(declared.name, declared.cls, methods)
+    interface = Interface(declared.name, declared.cls, methods)
+    # A client may use the class itself as its interface, so the handshake must accept all of its
+    # signatures. Calls are looked up in `methods`.
+    interface.signatures = declared.signatures
+    return interface
 
 
 def _reply_of(session: Session, number: int) -> bytes | None:
