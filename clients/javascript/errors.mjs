@@ -23,13 +23,15 @@ export class ReadOnly extends Refused {}
 export class Unauthenticated extends Refused {}
 export class PermissionDenied extends Refused {}
 
-/** An exception that the interface declares: its class's name, its args, its annotated attributes. */
+/** An exception that the interface declares. `attributes` has the annotated attributes in order, `details` the others and the notes. */
 export class DeclaredError extends LiferaftError {
-  constructor(type, message, args, attributes) {
+  constructor(type, message, args, attributes, traceback, details) {
     super(message);
     this.type = type;
     this.args = args;
     this.attributes = attributes;
+    this.traceback = traceback;
+    this.details = details ?? {};
   }
 }
 
@@ -55,10 +57,10 @@ export function isRefusal(kind, name) {
   return kind === "liferaft" && ["Overloaded", "NoLeader", "Refused"].includes(name);
 }
 
-export function errorOf([, , kind, type, message, traceback, fields]) {
+export function errorOf([, , kind, type, message, traceback, fields, details]) {
   if (kind === "declared") {
     const [args, ...attributes] = fields;
-    return new DeclaredError(type, message, args, attributes);
+    return new DeclaredError(type, message, args, attributes, traceback, details);
   }
   if ((kind === "liferaft" || kind === "raised") && type in OURS) return ourError(type, message);
   return new RemoteError(type, message, traceback);

@@ -117,6 +117,16 @@ const TIMESTAMP = -1;
 const ARRAY = 1;
 const PADDING_MAX = 15;
 
+const TYPE_NAME = 2;
+const ZONED_TIME = 3;
+
+/** The Python type of the value that follows it, such as "tuple". JavaScript needs only the value. */
+class TypeName {
+  constructor(name) {
+    this.name = name;
+  }
+}
+
 class Reader {
   constructor(bytes) {
     this.bytes = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
@@ -176,6 +186,8 @@ class Reader {
   extension(length) {
     const type = this.take(1).readInt8(0);
     if (type === ARRAY) return ndArray(this.take(length));
+    if (type === TYPE_NAME) return new TypeName(fatal.decode(this.take(length)));
+    if (type === ZONED_TIME) return fatal.decode(this.take(length)).split("[")[0];
     if (type === TIMESTAMP && [4, 8, 12].includes(length)) return this.timestamp(length);
     throw new TypeError(`an extension of type ${type} with ${length} bytes is not supported`);
   }
@@ -190,7 +202,8 @@ class Reader {
 
   array(length, depth) {
     if (length > this.bytes.length - this.at) throw new RangeError("the array is cut short");
-    return Array.from({ length }, () => this.value(depth + 1));
+    const items = Array.from({ length }, () => this.value(depth + 1));
+    return length === 2 && items[0] instanceof TypeName ? items[1] : items;
   }
 
   map(length, depth) {

@@ -70,6 +70,7 @@ if TYPE_CHECKING:
     from liferaft.rpc.server.access import Tokens, new_token
     from liferaft.rpc.server.callee_stub import CalleeStub
     from liferaft.rpc.server.server import Limits
+    from liferaft.rpc.wire.custom import codec
     from liferaft.transport.tls import Tls
 
 __all__ = [
@@ -117,6 +118,7 @@ __all__ = [
     "aserve",
     "cancelled",
     "close",
+    "codec",
     "connect",
     "deadline",
     "describe",
@@ -147,6 +149,7 @@ _MODULES: Final = {
     "query": "liferaft.replicated.machine",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
     "CallerStubCreator": "liferaft.rpc.protocol.stub",
+    "codec": "liferaft.rpc.wire.custom",
     "Limits": "liferaft.rpc.server.server",
     "Memory": "liferaft.rpc.protocol.incoming",
     "Tls": "liferaft.transport.tls",

@@ -217,9 +217,9 @@ CLIENTS = (
     ),
     Guard(
         46,
-        "replicated.machine:_without_traceback",
-        "return error.with_traceback(None)",
-        "return error",
+        "replicated.machine:ReplicatedObject.execute",
+        "has_traceback=is_query",
+        "has_traceback=True",
         "tests/replicated/test_machine.py::test_an_undeclared_exception_carries_no_path_of_this_machine",
     ),
     Guard(

@@ -5,7 +5,6 @@ import sys
 from collections.abc import AsyncIterator, Sequence
 from typing import Annotated, Any
 
-import msgspec
 from cyclopts import Parameter
 
 from liferaft.cli.connection import ConnectionOptions
@@ -15,6 +14,7 @@ from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, 
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.protocol.reads import parse_reads
 from liferaft.rpc.schema.interface import MethodSignature, StreamType
+from liferaft.rpc.wire.values import JsonCodec
 
 
 def call(
@@ -65,8 +65,9 @@ async def _call(server: RemoteServer, path: str, arguments: Sequence[str]) -> No
 
 
 async def _print(results: AsyncIterator[Any]) -> None:
+    encode = JsonCodec(Any).encode
     async for result in results:
-        print(msgspec.json.encode(result).decode(), flush=True)
+        print(encode(result).decode(), flush=True)
 
 
 def read_arguments(

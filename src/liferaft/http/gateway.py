@@ -197,7 +197,7 @@ class Gateway:
                 async with asyncio.timeout(seconds + GRACE):
                     result = await route.call(arguments)
                     first = await anext(result, _END) if route.is_streaming else _END
-            body = b"" if route.is_streaming else msgspec.json.encode(result)
+            body = b"" if route.is_streaming else route.encode(result)
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException as error:
@@ -298,7 +298,7 @@ async def _send_lines(send: Send, first: Any, items: AsyncIterator[Any], route: 
     try:
         item = first
         while item is not _END:
-            line = msgspec.json.encode(item) + b"\n"
+            line = route.encode(item) + b"\n"
             await send({"type": "http.response.body", "body": line, "more_body": True})
             item = await anext(items, _END)
         await send({"type": "http.response.body", "body": b""})

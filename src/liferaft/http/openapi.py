@@ -7,7 +7,8 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.http.problems import CONTENT_TYPE, TITLES, Problem
-from liferaft.http.route import Route, item_type
+from liferaft.http.route import Route
+from liferaft.rpc.wire.values import PublicTypes
 
 LINES: Final = "application/x-ndjson"
 TIMEOUT_HEADER: Final = "Liferaft-Timeout"
@@ -20,8 +21,9 @@ def describe(
 ) -> dict[str, Any]:
     """Return the OpenAPI document of the routes."""
     types: list[Any] = [Problem]
+    public = PublicTypes()
     for route in routes:
-        types += [_body_type(route), _result_type(route)]
+        types += [public.of(route.body_type), public.of(route.result_type)]
     schemas, components = msgspec.json.schema_components(types, ref_template=_REF)
     problem, *rest = schemas
     document: dict[str, Any] = {
@@ -39,19 +41,6 @@ def describe(
     if root_path:
         document["servers"] = [{"url": root_path}]
     return document
-
-
-def _body_type(route: Route) -> Any:
-    if not route.takes_lines:
-        return route.arguments_type
-    (position,) = route.method.argument_items
-    parameter = list(route.method.signature.parameters.values())[position - 1]
-    return item_type(parameter.annotation)
-
-
-def _result_type(route: Route) -> Any:
-    result = route.method.signature.return_annotation
-    return item_type(result) if route.is_streaming else result
 
 
 def _operation(route: Route, body: Any, result: Any) -> dict[str, Any]:

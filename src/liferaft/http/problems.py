@@ -25,6 +25,8 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.wire.exceptions import declared_codec
+from liferaft.rpc.wire.values import public_value
 
 CONTENT_TYPE: Final = "application/problem+json"
 RETRY_AFTER_SECONDS: Final = 1
@@ -78,10 +80,8 @@ def problem(status: int, detail: str = "") -> Problem:
 
 def problem_of(error: BaseException, method: MethodSignature) -> Problem:
     """Return the error response for an exception of a call."""
-    for ancestor in type(error).__mro__:
-        for codec in method.declared:
-            if codec.cls is ancestor:
-                return _declared(error, codec.name, codec.fields)
+    if (codec := declared_codec(error, method.declared)) is not None:
+        return _declared(error, codec.name, codec.fields)
     if isinstance(error, DeadlineExceeded) or type(error) is TimeoutError:
         return problem(504)
     for kind, status in _STATUSES:
@@ -99,7 +99,7 @@ def retry_after(error: BaseException) -> int | None:
 
 
 def _declared(error: BaseException, name: str, fields: Mapping[str, Any]) -> Problem:
-    found = {field: getattr(error, field, None) for field in fields}
+    found = {field: public_value(getattr(error, field, None), fields[field]) for field in fields}
     try:
         plain: dict[str, Any] = msgspec.to_builtins(found)
     except (TypeError, ValueError):

@@ -13,7 +13,9 @@ import msgspec
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.protocol.threads import CallThread, ThreadIterator, ThreadPool
 from liferaft.rpc.protocol.workers import awaited, runs_on_loop
-from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.schema.interface import MethodSignature, StreamType
+from liferaft.rpc.wire.converters import Mismatch
+from liferaft.rpc.wire.values import JsonCodec
 
 
 class Route:
@@ -33,20 +35,23 @@ class Route:
         self.method = method
         self.is_streaming = method.result_items is not None
         self.takes_lines = bool(method.argument_items)
-        self.arguments_type = _arguments_type(object_name, method)
+        # For a stream, these are the types of one line.
+        self.body_type = _body_type(object_name, method)
+        self.result_type = _item_type(method.signature.return_annotation)
         self._function = function
         self._threads = threads
         is_async = runs_on_loop(function, is_declared_async=method.is_async)
         self._is_blocking = not is_async and not (is_stub and method.is_async)
-        self._decoder = msgspec.json.Decoder(self.arguments_type)
+        self._body = JsonCodec(self.body_type)
+        self.encode = JsonCodec(self.result_type).encode
 
     def decode(self, body: bytes) -> tuple[Any, ...]:
         """Parse the request body; raises `InvalidArgument` with the name of the member."""
         if self.takes_lines:
             return (self._items(body),)
         try:
-            given = self._decoder.decode(body or b"{}")
-        except msgspec.ValidationError as error:
+            given = self._body.decode(body or b"{}")
+        except (msgspec.ValidationError, Mismatch) as error:
             raise InvalidArgument(f"{self.method.name}: {error}") from error
         except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
             raise InvalidArgument(f"{self.method.name}: the body is not JSON: {error}") from error
@@ -79,10 +84,9 @@ class Route:
         """Return the items of a body that has one item on each line."""
         (position,) = self.method.argument_items
         parameter = list(self.method.signature.parameters.values())[position - 1]
-        hint = item_type(parameter.annotation)
         try:
-            items = [msgspec.json.decode(line, type=hint) for line in body.splitlines() if line]
-        except msgspec.DecodeError as error:
+            items = [self._body.decode(line) for line in body.splitlines() if line]
+        except (msgspec.DecodeError, Mismatch) as error:
             raise InvalidArgument(f"{self.method.name}({parameter.name}): {error}") from error
         return iter(items) if self._is_blocking else _async_items(items)
 
@@ -92,15 +96,17 @@ async def _async_items(items: list[Any]) -> AsyncIterator[Any]:
         yield item
 
 
-def item_type(hint: Any) -> Any:
-    """Return the type of the items of a stream annotation."""
-    return hint.__args__[0]
+def _item_type(hint: Any) -> Any:
+    """Return the type of the items of a stream, or the annotation itself if it is not a stream."""
+    stream = StreamType.of(hint)
+    return hint if stream is None else stream.item
 
 
-def _arguments_type(object_name: str, method: MethodSignature) -> Any:
-    """Return a Struct with a field for each parameter. Parameters with defaults are optional."""
+def _body_type(object_name: str, method: MethodSignature) -> Any:
+    """Return a Struct with a field for each parameter, or the item type of a stream parameter."""
     if method.argument_items:
-        return dict[str, Any]
+        (parameter,) = method.signature.parameters.values()
+        return _item_type(parameter.annotation)
     fields: list[Any] = [
         (parameter.name, parameter.annotation)
         if parameter.default is parameter.empty

@@ -7,6 +7,7 @@ like any other, and is the same on all replicas.
 Invariant: two machines that applied the same entries have the same state, sessions included.
 """
 
+import inspect
 import logging
 import math
 import time
@@ -46,9 +47,11 @@ from liferaft.replicated.state.digest import (
 from liferaft.replicated.state.encoding import state_of
 from liferaft.rpc.protocol.reads import VIEW_MARK
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.members import layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import encode, encode_expired, encode_failure, encode_raised
 from liferaft.rpc.wire.frames import Call, Reply
+from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.frames import joined
 
@@ -102,7 +105,7 @@ class ReplicatedObject:
         self.queries: Final = frozenset(
             method
             for method in self.interface.methods
-            if getattr(getattr(type(instance), method), _QUERY_MARK, False)
+            if any(hasattr(layer, _QUERY_MARK) for layer in _layers(instance, method))
         )
         for signature in self.interface.methods.values():
             is_unsupported = (
@@ -113,6 +116,11 @@ class ReplicatedObject:
                     f"{type(instance).__qualname__}.{signature.name} cannot be replicated: "
                     "a command is a plain method that takes and returns values, and is done when it"
                     " returns"
+                )
+            if any(hasattr(layer, "cache_info") for layer in _layers(instance, signature.name)):
+                raise InterfaceError(
+                    f"{type(instance).__qualname__}.{signature.name} cannot be replicated: its"
+                    " cache is not part of the state, so the nodes would differ; remove the cache"
                 )
         encoded_state(name, instance)
         # The time of the last log line for each exception of a method, and the number of exceptions
@@ -131,9 +139,13 @@ class ReplicatedObject:
         try:
             arguments = signature.arguments.decode(call.arguments)
             result = signature.prepare(getattr(self.instance, call.method), arguments)()
-            if call.method in self.queries:
-                return encode_reply(call.number, result)
-            return encode(Reply(call.number, msgspec.Raw(encode(result))))
+            try:
+                result = signature.result.pack(result)
+                if call.method in self.queries:
+                    return encode_reply(call.number, result)
+                return encode(Reply(call.number, result))
+            except ENCODING_ERRORS as error:
+                raise signature.result.error(error) from error
         except MemoryError:
             raise  # this depends on the process, and not on the command
         except BaseException as error:  # noqa: BLE001 - an exception is the command's result
@@ -142,7 +154,10 @@ class ReplicatedObject:
             )
             if not is_expected:
                 self._log_exception(call, error)
-            return encode_raised(call.number, _without_traceback(error), signature.declared)
+            # The reply to a command is replicated state, and a traceback has file paths, which may
+            # differ between the nodes.
+            is_query = call.method in self.queries
+            return encode_raised(call.number, error, signature.declared, has_traceback=is_query)
 
     def _log_exception(self, call: Call, error: BaseException) -> None:
         """Log an exception that the interface does not declare, with its traceback.
@@ -161,6 +176,11 @@ class ReplicatedObject:
         _log.error("%s raised %s%s", name, raised, more, exc_info=error)
         if _log.isEnabledFor(logging.DEBUG):
             _log.debug("the arguments of %s were %r", name, msgspec.msgpack.decode(call.arguments))
+
+
+def _layers(instance: object, method: str) -> list[Any]:
+    """Return a method as its class defines it, and the functions that it wraps."""
+    return layers_of(inspect.getattr_static(type(instance), method))
 
 
 def _interface_of(cls: type) -> Interface:
@@ -190,12 +210,6 @@ def _reply_of(session: Session, number: int) -> bytes | None:
 def _missing(call: Call) -> bytes:
     """Return the reply to a call of an unknown object."""
     return encode_failure(call.number, NoSuchObject(f"there is no object {call.object!r}"))
-
-
-def _without_traceback(error: BaseException) -> BaseException:
-    """Remove the traceback: it has file paths, which may differ between the nodes."""
-    error.__cause__ = error.__context__ = None
-    return error.with_traceback(None)
 
 
 class Prepared:

@@ -199,10 +199,6 @@ class UnknownInside:
         raise NotImplementedError
 
 
-class Ambiguous:
-    def add(self, item: Item | Tree) -> None: ...
-
-
 class StreamOfPlain:
     def items(self) -> Iterator[Plain]:
         raise NotImplementedError
@@ -265,11 +261,10 @@ FAULTS = [
     (WithStatic, r"WithStatic\.add is a staticmethod"),
     (WithClassMethod, r"WithClassMethod\.add is a classmethod"),
     (Unresolvable, r"Unresolvable\.add: an annotation cannot be resolved: name 'Missing'"),
-    (UnknownType, r"UnknownType\.add\(item\): a Plain cannot be sent"),
-    (UnknownInside, r"UnknownInside\.items -> return: a Plain cannot be sent"),
-    (Ambiguous, r"Ambiguous\.add\(item\): Type unions may not contain more than one dict-like"),
-    (StreamOfPlain, r"StreamOfPlain\.items -> return: a Plain cannot be sent"),
-    (StreamInside, r"StreamInside\.items -> return: a Iterator cannot be sent"),
+    (UnknownType, r"UnknownType\.add\(item\): the type Plain cannot be sent"),
+    (UnknownInside, r"UnknownInside\.items -> return: the type Plain cannot be sent"),
+    (StreamOfPlain, r"StreamOfPlain\.items -> return: the type Plain cannot be sent"),
+    (StreamInside, r"StreamInside\.items -> return: the type Iterator cannot be sent"),
     (Generates, r"Generates\.items is a generator"),
     (BlocksForAwaited, r"items -> return: this method is awaited: annotate it AsyncIterator"),
     (AwaitsForBlocking, r"add\(items\): this method blocks: annotate it Iterator"),
@@ -352,7 +347,7 @@ def test_the_error_for_an_invalid_nested_value_gives_its_path() -> None:
 
     arguments = Interface.of(Deep).methods["add"].arguments
     with pytest.raises(InvalidArgument, match=r"Deep\.add\(items\): Expected `int`.*`\[1\]\.id`"):
-        arguments.decode(arguments.encode(([Item(1, "a"), {"id": "x", "text": "b"}],)))
+        arguments.decode(msgspec.msgpack.encode(([Item(1, "a"), {"id": "x", "text": "b"}],)))
 
 
 def test_too_few_values_are_refused() -> None:

@@ -25,7 +25,8 @@ from liferaft.rpc.wire.buffers import (
     set_aside,
     set_bytes_aside,
 )
-from liferaft.rpc.wire.codec import decode_frame, encode, make_decoder
+from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.rpc.wire.converters import make_decoder
 from liferaft.rpc.wire.frames import Call, Notify, Reply
 from liferaft.transport.frames import Gathered, Sendable, joined
 from liferaft.transport.leaky import Leak, LeakyNetwork

@@ -23,12 +23,12 @@ from liferaft.errors import (
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import (
     ArgumentsCodec,
-    ExceptionCodec,
     decode_failure,
     decode_frame,
     encode,
     encode_failure,
 )
+from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.rpc.wire.nesting import NESTING_MAX
 
 RAW = msgspec.Raw(b"\xc0")
@@ -40,7 +40,7 @@ GOLDEN: list[tuple[wire.Frame, str]] = [
     (wire.Unbound("o", "expired", "m"), "9405a16fa765787069726564a16d"),
     (wire.Call(7, 3, "o", "m", 1.5, RAW), "98060703a16fa16dcb3ff8000000000000c0c0"),
     (wire.Reply(7, RAW), "930707c0"),
-    (wire.Failure(7, "remote", "T", "m", "t", RAW), "970807a672656d6f7465a154a16da174c0"),
+    (wire.Failure(7, "remote", "T", "m", "t", RAW), "980807a672656d6f7465a154a16da174c0c0"),
     (wire.Redirect(0, None), "940900c0a0"),
     (wire.Working(7), "920a07"),
     (wire.Cancel(7), "920b07"),
@@ -188,7 +188,7 @@ def test_an_exception_arrives_even_if_its_message_cannot_be_formatted_or_encoded
 
     assert isinstance(mute, RemoteError)
     assert isinstance(surrogate, RemoteError)
-    assert ("<its text cannot be had: ValueError>", "\\ud800") == (
+    assert ("<str() raised ValueError>", "\\ud800") == (
         mute.remote_message,
         surrogate.remote_message,
     )

@@ -15,10 +15,13 @@ from collections.abc import Callable, Iterator
 from types import FunctionType
 from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
 
-import msgspec
 from msgspec import inspect as types
 
 from liferaft.errors import ConfigurationError
+from liferaft.rpc.wire.converters import UnsupportedType
+from liferaft.rpc.wire.custom import CODECS
+from liferaft.rpc.wire.records import is_model
+from liferaft.rpc.wire.values import ValueCodec
 
 
 def declared_types(cls: type) -> dict[str, object]:
@@ -141,8 +144,9 @@ def check_restorable(where: str, hint: Any) -> None:
     """
     try:
         fault = _find_fault(types.type_info(hint))
-        msgspec.msgpack.Decoder(hint)
-    except (TypeError, RecursionError) as error:
+        if fault is None:
+            ValueCodec(hint)
+    except (UnsupportedType, TypeError, RecursionError) as error:
         fault = str(error)
     if fault is not None:
         raise ConfigurationError(
@@ -162,7 +166,8 @@ def _find_fault(root: types.Type) -> str | None:
     waiting = [root]
     while waiting:
         node = waiting.pop()
-        if id(node) in seen:
+        cls = getattr(node, "cls", None)
+        if id(node) in seen or (get_origin(cls) or cls) in CODECS or is_model(cls):
             continue
         seen.add(id(node))
         fault = _fault_of(node)
@@ -176,14 +181,9 @@ def _fault_of(node: types.Type) -> str | None:
     if isinstance(node, types.AnyType):
         return "Any does not define the type of a restored value"
     if isinstance(node, types.CustomType):
-        return f"msgspec does not know {node.cls.__qualname__}"
+        return f"msgspec does not know {node.cls.__qualname__}, and it has no liferaft.codec"
     if isinstance(node, _NOT_RESTORABLE):
         return "use bytes instead"
-    if isinstance(node, types.DataclassType):
-        for field in getattr(node.cls, "__attrs_attrs__", ()):
-            if field.name.startswith("_"):
-                # msgspec encodes dataclasses completely, but attrs classes without these fields.
-                return f"msgspec leaves out {node.cls.__qualname__}.{field.name}"
     return None
 
 

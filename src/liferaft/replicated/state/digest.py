@@ -7,7 +7,6 @@ of a set is not, and differs between processes, so sets are sorted here.
 These bytes are never decoded. The module `encoding` encodes the state for snapshots.
 """
 
-import dataclasses
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
@@ -18,6 +17,9 @@ import msgspec
 from liferaft.cluster.divergence import DIGEST_BYTES
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import Session
+from liferaft.rpc.wire.custom import CODECS, codec_of
+from liferaft.rpc.wire.records import field_names, is_model
+from liferaft.rpc.wire.values import encode_instance
 
 ItemT = TypeVar("ItemT")
 
@@ -26,7 +28,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 CUSTOM_STATE_METHODS: Final = frozenset({"snapshot", "restore"})
 """A class with both methods defines its state itself. Clients cannot call them."""
 
-_SCALARS: Final = (str, bytes, int, float, type(None))
+_SCALARS: Final = (str, bytes, int, float, bool, type(None))
 
 
 def encoded_state(name: str, instance: object) -> bytes:
@@ -133,27 +135,20 @@ def digest_of(states: Mapping[str, bytes], sessions: Mapping[bytes, Session]) ->
 
 def _ordered(value: Any) -> Any:
     """Return the value with each set in it as a list, sorted by the encoded elements."""
-    if isinstance(value, _SCALARS):
+    if type(value) in _SCALARS:
         return value
+    if (CODECS and codec_of(type(value))) or is_model(type(value)):
+        return encode_instance(value)
     if isinstance(value, dict):
         return {_ordered_key(key): _ordered(each) for key, each in value.items()}
     if isinstance(value, (set, frozenset)):
         return sorted(_encode(_ordered(each)) for each in value)
     if isinstance(value, (list, tuple)):
         return [_ordered(each) for each in value]
-    names = _field_names(value)
+    names = field_names(type(value))
     return {name: _ordered(getattr(value, name)) for name in names} if names else value
 
 
 def _ordered_key(key: Any) -> Any:
     """Return the key, encoded if it may contain a set."""
-    return key if isinstance(key, _SCALARS) else _encode(_ordered(key))
-
-
-def _field_names(value: Any) -> tuple[str, ...]:
-    """Return the names of the fields of a Struct or a dataclass, and nothing for other values."""
-    if isinstance(value, msgspec.Struct):
-        return value.__struct_fields__
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return tuple(field.name for field in dataclasses.fields(value))
-    return ()
+    return _ordered(key) if isinstance(key, _SCALARS) else _encode(_ordered(key))

@@ -24,18 +24,15 @@ from liferaft.replicated.state.attribute_types import (
 )
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
-from liferaft.rpc.schema.interface import TypeWriter, UnsupportedType
+from liferaft.rpc.schema.interface import TypeWriter
+from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
+from liferaft.rpc.wire.values import ValueCodec
 
 Pieces: TypeAlias = dict[str, object]
 """The decoded pieces of one object, by name, in their order."""
 
 CUSTOM_STATE: Final = "snapshot()"
 """The name of the only piece of a class with `snapshot()` and `restore()`."""
-
-_Decoder: TypeAlias = msgspec.msgpack.Decoder[tuple[Any, dict[int, int]]]
-"""Decodes a piece: a value, and the ints in it that were encoded as floats; see `round_trip`."""
-
-_encode: Final = msgspec.msgpack.Encoder().encode
 
 _NUMBER: Final = bool | int | float
 _TYPE_OF_FIRST_VALUE: Final[dict[type, object]] = {
@@ -60,13 +57,13 @@ class PlainState:
         self.class_name: Final = type(instance).__qualname__
         _check_no_hidden_state(instance)
         self._hints: Final = declared_types(type(instance))
-        self._decoders: Final[dict[str, _Decoder]] = {}
+        self._codecs: Final[dict[str, ValueCodec]] = {}
         for name, value in vars(instance).items():
             self._add_type(name, value)
-        for name in self._hints.keys() - self._decoders.keys():
+        for name in self._hints.keys() - self._codecs.keys():
             # An attribute that does not exist yet. Its type is needed when it is assigned.
-            self._decoders[name] = self._decoder(name)
-        self.shapes: Final = {name: _shape(self._hints[name]) for name in self._decoders}
+            self._codecs[name] = self._codec(name)
+        self.shapes: Final = {name: _shape(self._hints[name]) for name in self._codecs}
         """A short text for the type of each possible piece, equal for equal types."""
         self.first: Final = _first_of(self)
 
@@ -76,7 +73,7 @@ class PlainState:
 
     def absent(self) -> tuple[str, ...]:
         """Return the names of the declared attributes that do not exist at present."""
-        return tuple(sorted(self._decoders.keys() - vars(self._instance).keys()))
+        return tuple(sorted(self._codecs.keys() - vars(self._instance).keys()))
 
     def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
         """Yield the encoded pieces in the order of `names`.
@@ -86,23 +83,23 @@ class PlainState:
         round_trip.note(self._instance, self.class_name)
         for name, value in vars(self._instance).items():
             where = f"{self.class_name}.{name}"
-            decoder = self._decoders.get(name)
-            if decoder is None:
+            codec = self._codecs.get(name)
+            if codec is None:
                 raise ConfigurationError(
                     f"{where} was added after the object was made, and has no declared type: "
                     f"{RESTORE_ADVICE}"
                 )
-            yield _encode_checked(value, decoder, where, round_trip)
+            yield _encode_checked(value, codec, where, round_trip)
 
     def decode(self, name: str, body: bytes) -> object:
         """Return a decoded piece; raises `ConfigurationError` if the class has no such piece."""
-        decoder = self._decoders.get(name)
-        if decoder is None:
+        codec = self._codecs.get(name)
+        if codec is None:
             raise ConfigurationError(
                 f"the snapshot has {self.class_name}.{name}, and the class has no such attribute "
                 "here: start the node with the class that the snapshot was made with"
             )
-        return _decode(decoder, body, f"{self.class_name}.{name}")
+        return _decode(codec, body, f"{self.class_name}.{name}")
 
     def install(self, pieces: Pieces) -> None:
         """Replace the attributes. The object itself stays the same."""
@@ -118,10 +115,10 @@ class PlainState:
                 f"{self.class_name}.{name} could not be restored from a snapshot, because it is a "
                 f"{type(value).__qualname__} without annotation: {RESTORE_ADVICE}"
             )
-        self._decoders[name] = self._decoder(name)
+        self._codecs[name] = self._codec(name)
 
-    def _decoder(self, name: str) -> _Decoder:
-        return _decoder_for(f"{self.class_name}.{name}", self._hints[name])
+    def _codec(self, name: str) -> ValueCodec:
+        return _codec_for(f"{self.class_name}.{name}", self._hints[name])
 
 
 class CustomState:
@@ -132,7 +129,7 @@ class CustomState:
         self.class_name: Final = type(instance).__qualname__
         self._where: Final = f"{self.class_name}.{CUSTOM_STATE}"
         restored = _restored_type(type(instance))
-        self._decoder: Final = _decoder_for(self._where, restored)
+        self._codec: Final = _codec_for(self._where, restored)
         self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
         self.first: Final = _first_of(self)
         self._try_to_restore()
@@ -156,7 +153,7 @@ class CustomState:
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
         # Parts of this state may share values: `restore` connects them again.
-        yield _encode_checked(state, self._decoder, self._where, RoundTrip(may_share=True))
+        yield _encode_checked(state, self._codec, self._where, RoundTrip(may_share=True))
 
     def decode(self, name: str, body: bytes) -> object:
         """Return the decoded piece; raises `ConfigurationError` if the snapshot has another."""
@@ -165,7 +162,7 @@ class CustomState:
                 f"the snapshot has {self.class_name}.{name}, and the class has {CUSTOM_STATE} "
                 "here: start the node with the class that the snapshot was made with"
             )
-        return _decode(self._decoder, body, self._where)
+        return _decode(self._codec, body, self._where)
 
     def install(self, pieces: Pieces) -> None:
         """Call `restore(state)`.
@@ -196,7 +193,7 @@ ObjectState: TypeAlias = PlainState | CustomState
 
 
 def state_of(instance: object) -> ObjectState:
-    """Return the encoder and decoder for an object's state.
+    """Return the codec for an object's state.
 
     Raises `ConfigurationError` if the initial state of the object could not be restored.
     """
@@ -207,9 +204,10 @@ def _first_of(state: ObjectState) -> dict[str, bytes]:
     return dict(zip(state.names(), state.pieces(RoundTrip()), strict=True))
 
 
-def _decoder_for(where: str, hint: Any) -> _Decoder:
+def _codec_for(where: str, hint: Any) -> ValueCodec:
+    """Return the codec of a piece: a value, and its ints that become floats; see `round_trip`."""
     check_restorable(where, hint)
-    return msgspec.msgpack.Decoder(tuple[hint, dict[int, int]])
+    return ValueCodec(tuple[hint, dict[int, int]])
 
 
 def _shape(hint: object) -> str:
@@ -229,24 +227,30 @@ def _no_reference(_writer: TypeWriter, _target: object) -> str:
     raise UnsupportedType("a state has no references")
 
 
-def _encode_checked(value: object, decoder: _Decoder, where: str, round_trip: RoundTrip) -> bytes:
+def _encode_checked(value: object, codec: ValueCodec, where: str, round_trip: RoundTrip) -> bytes:
     """Return the encoded value, after checking that decoding gives an equal value."""
     try:
-        body = _encode((value, {}))
-        after, _ = decoder.decode(body)
+        packed, _ = codec.pack((value, {}))
+        body = encode((packed, {}))
+        after, _ = codec.decode(body)
         ints = round_trip.compare(value, after, where)
-        return _encode((value, ints)) if ints else body
+        return encode((packed, ints)) if ints else body
     except ConfigurationError:
         raise
+    except Mismatch as error:
+        place = where + error.path.removeprefix("[0]")
+        raise ConfigurationError(
+            f"{place} could not be restored from a snapshot: {error.reason}"
+        ) from error
     except (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError) as error:
         raise ConfigurationError(
             f"{where} could not be restored from a snapshot: {error}; {RESTORE_ADVICE}"
         ) from error
 
 
-def _decode(decoder: _Decoder, body: bytes, where: str) -> object:
+def _decode(codec: ValueCodec, body: bytes, where: str) -> object:
     try:
-        return restore_ints(*decoder.decode(body))
+        return restore_ints(*codec.decode(body))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ConfigurationError(
             f"the snapshot's {where} does not fit the class: {error}; start the node with the "

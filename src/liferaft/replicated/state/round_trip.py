@@ -1,9 +1,9 @@
 """Checks that a state is the same after encoding and decoding: values, types, order and sharing.
 
-An encoding loses information. A `defaultdict` becomes a dict, a time in Rome becomes one in UTC,
-and an object with two references becomes two objects. A replica that was restored from such a
-snapshot would give other results than the others. So every snapshot is decoded and compared before
-it replaces a part of the log.
+An encoding loses information. A tuple in a `Sequence` becomes a list, and an object with two
+references becomes two objects. A replica that was restored from such a snapshot would give other
+results than the others. So every snapshot is decoded and compared before it replaces a part of the
+log.
 
 One difference is corrected instead of refused, because it is frequent: an int in an attribute that
 is declared as float, as in `balance: float = 0`. The snapshot contains the positions of such ints
@@ -11,7 +11,7 @@ among all floats of the state. `RoundTrip` and `_Restorer` count the floats in t
 """
 
 import dataclasses
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -19,6 +19,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from liferaft.errors import ConfigurationError
+from liferaft.rpc.wire.custom import codec_of
+from liferaft.rpc.wire.records import field_names
+from liferaft.rpc.wire.values import encode_instance
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 """The types that msgpack knows. If such values have equal types after decoding, they are equal,
@@ -56,7 +59,7 @@ class _Kinds:
         """Return the properties of a type."""
         kind = self._known.get(found)
         if kind is None:
-            fields = tuple(_field_names(found))
+            fields = field_names(found)
             check = _check_for(found, fields)
             parts = _parts_of(found, fields) if check is RoundTrip.check_fields else None
             kind = _Kind(fields, _is_mutable(found), check, parts)
@@ -171,6 +174,11 @@ class RoundTrip:
         for name, one, other in zip(names, ones, others, strict=True):
             self._check(one, other, (place, _FIELD, name))
 
+    def check_encodings(self, before: object, after: object, place: Place) -> None:
+        """Compare two values of a class with a codec, which need not support `==`."""
+        if encode_instance(before) != encode_instance(after):
+            raise _unlike(place, "changes when its codec decodes it and encodes it again")
+
     def check_texts(self, before: object, after: object, place: Place) -> None:
         """Compare values by their `repr`, for example dates with time zones, and enum members."""
         if repr(before) != repr(after):
@@ -224,6 +232,8 @@ class _Restorer:
         if type(value) is float:
             self._floats += 1
             return self._ints.get(self._floats - 1, value)
+        if self._kinds.of(type(value)).check is RoundTrip.check_encodings:
+            return value
         if isinstance(value, dict):
             keys, values = self._all(value), self._all(value.values())
             value.clear()
@@ -277,16 +287,9 @@ def _names_in(kind: _Kind, *values: object) -> tuple[str, ...]:
     return (*kind.fields, *sorted(extra)) if extra else kind.fields
 
 
-def _field_names(found: type) -> Iterator[str]:
-    if issubclass(found, msgspec.Struct):
-        yield from found.__struct_fields__
-    elif dataclasses.is_dataclass(found):
-        yield from (field.name for field in dataclasses.fields(found))
-    else:
-        yield from (field.name for field in getattr(found, "__attrs_attrs__", ()))
-
-
 def _check_for(found: type, fields: tuple[str, ...]) -> Callable[..., None]:
+    if codec_of(found) is not None:
+        return RoundTrip.check_encodings
     if issubclass(found, dict):
         return RoundTrip.check_dicts
     if issubclass(found, (list, tuple)):

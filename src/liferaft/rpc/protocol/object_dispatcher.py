@@ -57,6 +57,7 @@ from liferaft.rpc.wire.codec import (
     encode_raised,
 )
 from liferaft.rpc.wire.frames import Chunk, Credit, Notify, Reply
+from liferaft.rpc.wire.values import ENCODING_ERRORS
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -135,11 +136,16 @@ class _Execution(Job, eq=False, kw_only=True):
 
     def encode(self, result: Any) -> CallFrame:
         """See `Job`."""
-        if self.signature.result_walk is not None:
-            result, self.held = self.dispatcher.result_out(self, result)
-        if self.signature.gives_buffers:
-            return encode_reply(self.number, result)
-        return encode(Reply(self.number, result))
+        signature = self.signature
+        try:
+            if signature.result_walk is not None:
+                result, self.held = self.dispatcher.result_out(self, result)
+            result = signature.result.pack(result)
+            if signature.gives_buffers:
+                return encode_reply(self.number, result)
+            return encode(Reply(self.number, result))
+        except ENCODING_ERRORS as error:
+            raise signature.result.error(error) from error
 
     def done(self, outcome: CallFrame | BaseException) -> None:
         """See `Job`."""

@@ -440,6 +440,7 @@ class OutgoingCalls(Generic[WaiterT]):
         if self._metadata is not None:
             metadata = {**metadata, **self._metadata} if metadata else self._metadata
         session = self.session
+        arguments = method.arguments.pack(arguments)
         message = wire.Call(
             session.next_number,
             session.acked_below,
@@ -480,6 +481,7 @@ class OutgoingCalls(Generic[WaiterT]):
     ) -> None:
         """Send a one-way call. Without a connection it is lost."""
         name = self.object_name if object_name is None else object_name
+        arguments = method.arguments.pack(arguments)
         aside = set_bytes_aside(arguments) if method.has_buffers else arguments
         message = wire.Notify(name, method.name, aside, metadata)  # type: ignore[arg-type] # as in call
         frame = encode(message) if aside is arguments else encode_apart(message)

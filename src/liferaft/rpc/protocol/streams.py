@@ -36,7 +36,7 @@ from liferaft.rpc.protocol.threads import CallThread, close_iterator
 from liferaft.rpc.protocol.workers import Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.codec import decode_failure, encode
+from liferaft.rpc.wire.codec import decode_failure
 from liferaft.rpc.wire.frames import Chunk, Credit
 
 logger = logging.getLogger("liferaft.rpc")
@@ -128,7 +128,12 @@ class StreamReader(AsyncIterator[Any]):
 
 
 async def send_all(
-    items: AsyncIterator[Any], sender: Sender, *, progress: Progress, flush: Callable[[], None]
+    items: AsyncIterator[Any],
+    codec: ItemCodec,
+    sender: Sender,
+    *,
+    progress: Progress,
+    flush: Callable[[], None],
 ) -> None:
     """Send the items of an iterator as fast as the reader accepts them, until either end closes.
 
@@ -140,7 +145,7 @@ async def send_all(
                 item = await anext(items)
             except StopAsyncIteration:
                 break
-            raw = msgspec.Raw(encode(item))
+            raw = codec.encode(item)
             while not sender.has_room and not sender.is_closed:
                 flush()
                 await progress.wait()
@@ -243,7 +248,8 @@ class StreamedCall:
     async def _write(self, place: int, items: AsyncIterator[Any]) -> None:
         sender = self.streams.senders[place]
         try:
-            await send_all(items, sender, progress=self.progress, flush=self.flush)
+            codec = self.method.argument_items[place]
+            await send_all(items, codec, sender, progress=self.progress, flush=self.flush)
         except BaseException as error:
             if isinstance(error, asyncio.CancelledError | GeneratorExit) and (
                 self.outcome.done() or self._loop.is_closed()
@@ -431,11 +437,19 @@ class ServedStreams:
             filled[place - 1] = BlockingReader(reader, self._loop) if is_blocking else reader
         return tuple(filled)
 
+    @property
+    def result_codec(self) -> ItemCodec:
+        """The codec for the items of the result, which must be a stream."""
+        assert self._signature.result_items is not None
+        return self._signature.result_items
+
     async def send_result(self, items: AsyncIterator[Any]) -> None:
         """Send the items of the result, and return when the client has received all of them."""
         sender = self._streams.senders[RESULT]
         try:
-            await send_all(items, sender, progress=self._progress, flush=self._flush_soon)
+            await send_all(
+                items, self.result_codec, sender, progress=self._progress, flush=self._flush_soon
+            )
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException:
@@ -538,7 +552,7 @@ async def run_streaming(
             await streams.send_result(aiter(items))
         else:
             iterator = await thread().run(lambda: iter(items))  # `__iter__` may block too
-            await streams.send_result(_ReadAhead(iterator, thread()))
+            await streams.send_result(_ReadAhead(iterator, streams.result_codec, thread()))
 
 
 class _ReadAhead(AsyncIterator[Any]):
@@ -548,7 +562,8 @@ class _ReadAhead(AsyncIterator[Any]):
     were sent.
     """
 
-    def __init__(self, items: Iterator[Any], thread: CallThread) -> None:
+    def __init__(self, items: Iterator[Any], codec: ItemCodec, thread: CallThread) -> None:
+        self._codec = codec
         self._items = items
         self._thread = thread
         self._loop = asyncio.get_running_loop()
@@ -580,7 +595,7 @@ class _ReadAhead(AsyncIterator[Any]):
         size_bytes = count = 0
         try:
             for item in self._items:
-                raw = msgspec.Raw(encode(item))
+                raw = self._codec.encode(item)
                 call_soon(self._arrived, raw)
                 size_bytes += len(memoryview(raw))
                 count += 1

@@ -20,10 +20,12 @@ from liferaft.rpc.schema.interface import (
     Interface,
     MethodSignature,
     StreamType,
-    class_name,
 )
 from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replaced
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
+from liferaft.rpc.wire.converters import STAND_IN
+from liferaft.rpc.wire.generics import class_name
+from liferaft.rpc.wire.values import PublicTypes, public_value
 
 
 class Plain(msgspec.Struct, frozen=True, tag="plain"):
@@ -227,7 +229,7 @@ def _describe_method(writer: "_TypeDescriber", method: MethodSignature) -> Metho
                 writer.annotation(parameter.annotation),
                 msgspec.UNSET
                 if parameter.default is parameter.empty
-                else _plain(parameter.default),
+                else _plain(public_value(parameter.default, parameter.annotation)),
             )
             for parameter in method.signature.parameters.values()
         ],
@@ -251,14 +253,16 @@ class _TypeDescriber:
 
     def __init__(self) -> None:
         self.classes: dict[str, ClassDescription] = {}
+        self._public = PublicTypes()
         self._keys: dict[Any, str] = {}
 
     def annotation(self, hint: Any) -> Type:
         """Return the description of an annotation."""
         stream = StreamType.of(hint)
         if stream is not None:
-            return Stream(self.known(types.type_info(stream.item)), stream.is_async)
-        return self.known(types.type_info(replaced(hint, lambda target: target.marker)))
+            return Stream(self.annotation(stream.item), stream.is_async)
+        marked = replaced(hint, lambda target: target.marker)
+        return self.known(types.type_info(self._public.of(marked)))
 
     def _reference(self, target: ReferenceTarget) -> Type:
         interface = Interface.of_target(target)
@@ -345,7 +349,9 @@ class _TypeDescriber:
             is_array=kind == "named_tuple" or getattr(info, "array_like", False),
             tag_field=getattr(info, "tag_field", None),
             tag=getattr(info, "tag", None),
-            forbids_unknown=getattr(info, "forbid_unknown_fields", False),
+            # A pydantic model is sent with one more field than it is described with.
+            forbids_unknown=getattr(info, "forbid_unknown_fields", False)
+            and not hasattr(info.cls, STAND_IN),
         )
 
 

@@ -47,6 +47,7 @@ from liferaft.rpc.schema.description import (
     Union,
 )
 from liferaft.rpc.schema.interface import idempotent, oneway, raises
+from liferaft.rpc.schema.members import SPECIAL_METHODS
 from liferaft.rpc.wire.arrays import array_type
 
 MODULE: Final = "liferaft.described"
@@ -131,7 +132,8 @@ def _empty_interface(name: str, doc: str) -> type:
 def _fill_interface(made: type, classes: "Classes", methods: Sequence[MethodDescription]) -> type:
     """Add the methods to a class. They may refer to the class itself, so it must exist."""
     for method in methods:
-        setattr(made, _identifier(method.name), _method(classes, made.__name__, method))
+        name = method.name if method.name in SPECIAL_METHODS else _identifier(method.name)
+        setattr(made, name, _method(classes, made.__name__, method))
     return made
 
 

@@ -6,19 +6,20 @@ remotely, with `Class.method(parameter)` in the message. Client and server compa
 text (`TypeWriter`) during the handshake.
 """
 
+import contextlib
 import enum
 import functools
 import inspect
-import types
 import typing
 from collections import abc
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 import msgspec.inspect
 
-from liferaft.errors import InterfaceError
+from liferaft.errors import InterfaceError, InvalidArgument
+from liferaft.rpc.schema.members import Method, methods_of, refusal_of
 from liferaft.rpc.schema.reference_types import (
     CLASSES_KEPT,
     Marker,
@@ -30,7 +31,11 @@ from liferaft.rpc.schema.reference_types import (
 )
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
 from liferaft.rpc.wire.buffers import may_be_large
-from liferaft.rpc.wire.codec import ArgumentsCodec, ExceptionCodec, make_decoder
+from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, of_a_call
+from liferaft.rpc.wire.converters import UnsupportedType, unsupported_text
+from liferaft.rpc.wire.exceptions import ExceptionCodec
+from liferaft.rpc.wire.generics import class_name
+from liferaft.rpc.wire.values import ENCODING_ERRORS, PublicTypes, ValueCodec, public_value
 
 DecoratedT = TypeVar("DecoratedT", bound=Callable[..., Any] | type)
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
@@ -82,8 +87,9 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
 def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], DecoratedT]:
     """Declare the exceptions of a method, or of all methods of a class.
 
-    The client gets them as these classes, with their annotated attributes and `args`; `__init__` is
-    not called. A subclass arrives as the nearest declared class.
+    The client gets them as these classes, with their attributes, `args`, text, cause and notes;
+    `__init__` is not called. `remote_traceback` has the server's traceback. A subclass arrives as
+    the nearest declared class, unless it is one of Python's built-in exceptions.
     """
 
     def mark(decorated: DecoratedT) -> DecoratedT:
@@ -111,12 +117,28 @@ class StreamType(typing.NamedTuple):
 
 
 class ItemCodec:
-    """Decodes the items of one stream."""
+    """Encodes and decodes the items of one stream: of a `parameter`, or else of the result."""
 
-    def __init__(self, where: str, stream: StreamType) -> None:
-        self.where = where
+    def __init__(self, method: str, parameter: str | None, stream: StreamType) -> None:
+        self.where = f"{method} -> return" if parameter is None else f"{method}({parameter})"
         self.is_async = stream.is_async
-        self.decode = make_decoder(stream.item).decode
+        self._method = method
+        self._is_result = parameter is None
+        self._codec = ValueCodec(stream.item)
+        self.decode = self._codec.decode
+
+    def encode(self, item: Any) -> msgspec.Raw:
+        """Encode an item, unless it is encoded already; raises `TypeError` for an invalid one."""
+        if type(item) is msgspec.Raw:
+            return item
+        try:
+            return msgspec.Raw(encode(self._codec.pack(item)))
+        except ENCODING_ERRORS as error:
+            if self._is_result:
+                text = f"{self._method} was executed, but yielded an invalid item: {error}"
+                raise TypeError(text) from error
+            text = f"{self.where}: an item: {error}; the method may have received earlier items"
+            raise of_a_call(InvalidArgument(text)) from error
 
 
 class MethodSignature:
@@ -133,7 +155,7 @@ class MethodSignature:
         text: str,
         signature: inspect.Signature,
         arguments: ArgumentsCodec,
-        result_type: Any,
+        result: ResultCodec,
         is_async: bool,
         is_awaited: bool | None = None,
         function: Callable[..., Any],
@@ -159,8 +181,8 @@ class MethodSignature:
         # Whether an argument, or the result, may be a large buffer: see buffers.py.
         self.has_buffers = has_buffers
         self.gives_buffers = gives_buffers
-        self.result_type = result_type
-        self.decode_result = make_decoder(result_type).decode
+        self.result = result
+        self.decode_result = result.decode
         self.is_async = is_async
         # A method that is not async may return an async iterator, which is awaited item by item.
         self.is_awaited = is_async if is_awaited is None else is_awaited
@@ -242,9 +264,15 @@ class Interface:
             found = getattr(implementation, method.name, None)
             if not callable(found):
                 raise InterfaceError(f"{where} is missing: {self.name} declares {method.text}")
+            if (reason := refusal_of(found)) is not None:
+                raise InterfaceError(f"{where} {reason}")
+            try:
+                signature = inspect.signature(found)
+            except ValueError:
+                continue  # A compiled method may have no signature.
             filler = (None,) * len(method.signature.parameters)
             try:
-                method.prepare(inspect.signature(found).bind, filler)()
+                method.prepare(signature.bind, filler)()
             except TypeError as error:
                 raise InterfaceError(f"{where}: {error}; {self.name} has {method.text}") from error
 
@@ -282,10 +310,6 @@ PLAIN_NAMES: dict[type[msgspec.inspect.Type], str] = {
 CONSTRAINTS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
 
 
-class UnsupportedType(Exception):
-    """The type cannot be sent; the message names the part. Never leaves rpc."""
-
-
 class TypeWriter:
     """Writes the types of one signature as text, and collects the classes in them.
 
@@ -295,15 +319,16 @@ class TypeWriter:
 
     def __init__(self, write_target: "Callable[[TypeWriter, ReferenceTarget], str]") -> None:
         self._write_target = write_target
+        self._public = PublicTypes()
         self._names: dict[Any, str] = {}
         self._definitions: dict[str, str] = {}
 
     def write(self, annotation: object) -> str:
         """Return `annotation` as text; raises `UnsupportedType` if it cannot be sent."""
         try:
+            annotation = self._public.of(annotation)
             known = msgspec.inspect.type_info(annotation)
-            # The decoder refuses more types than `type_info`, such as a union whose members cannot
-            # be distinguished.
+            # The decoder checks more than `type_info`, such as the place of a constraint.
             msgspec.msgpack.Decoder(annotation)
         except (TypeError, ValueError, NameError, RecursionError) as error:
             raise UnsupportedType(str(error)) from error
@@ -323,8 +348,6 @@ class TypeWriter:
             return self._reference(known.cls.target)
         if isinstance(known, msgspec.inspect.CustomType) and is_array_type(known.cls):
             return ARRAY_NAME
-        if isinstance(known, msgspec.inspect.CustomType):
-            raise UnsupportedType(f"a {known.cls.__qualname__} cannot be sent")
         for kind, write in _WRITERS:
             if isinstance(known, kind):
                 return write(self, known) + _constraints(known)
@@ -334,7 +357,12 @@ class TypeWriter:
         if target.is_function:
             return self._write_target(self, target)
         cls = target.interface_class
-        return f"Ref[{self._named(cls, lambda: self._write_target(self, target))}]"
+        try:
+            return f"Ref[{self._named(cls, lambda: self._write_target(self, target))}]"
+        except InterfaceError as error:
+            reason = str(error).partition("\n")[0]
+            text = f"{unsupported_text(cls)}. It cannot be passed by reference either: {reason}"
+            raise UnsupportedType(text) from error
 
     def _plain(self, known: Any) -> str:
         name = PLAIN_NAMES[type(known)]
@@ -391,15 +419,6 @@ class TypeWriter:
         return name
 
 
-def class_name(cls: Any) -> str:
-    """Return the name of a class without its module; for a generic one with its arguments."""
-    origin = getattr(cls, "__origin__", None)
-    if origin is None:
-        return str(cls.__name__)
-    arguments = ", ".join(getattr(part, "__name__", str(part)) for part in cls.__args__)
-    return f"{origin.__name__}[{arguments}]"
-
-
 def _constraints(known: msgspec.inspect.Type) -> str:
     found = [
         f"{name}={value!r}"
@@ -420,27 +439,6 @@ _WRITERS: tuple[tuple[Any, Callable[[TypeWriter, Any], str]], ...] = (
     (tuple(PLAIN_NAMES), TypeWriter._plain),  # noqa: SLF001
 )
 
-_NOT_INTERFACES = (object, typing.Protocol, typing.Generic)
-_KINDS_REFUSED = (property, functools.cached_property, staticmethod, classmethod)
-
-Bindings = Mapping[Any, Any]
-"""The values of a class's type variables."""
-
-
-class _Found(NamedTuple):
-    """A method of a class, and the values of its owner's type variables."""
-
-    function: Callable[..., Any]
-    bindings: Bindings
-
-    def hints(self, where: str) -> dict[str, Any]:
-        """Return the resolved annotations; raises `InterfaceError`."""
-        try:
-            hints = typing.get_type_hints(self.function, include_extras=True)
-        except (NameError, AttributeError, TypeError, SyntaxError) as error:
-            raise InterfaceError(f"{where}: an annotation cannot be resolved: {error}") from error
-        return {name: _bound(hint, self.bindings) for name, hint in hints.items()}
-
 
 def reflect(declaring: Any) -> Interface:
     """Return the interface that a class, or a generic class with arguments, declares."""
@@ -456,78 +454,25 @@ def reflect(declaring: Any) -> Interface:
 def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
     methods = {
         name: _reflect_method(cls, name, found)
-        for name, found in _functions(cls, arguments).items()
+        for name, found in methods_of(cls, arguments).items()
     }
     if not methods:
         raise InterfaceError(f"{cls.__name__} has no public methods: nothing could be called")
     return Interface(cls.__name__, cls, methods)
 
 
-def _functions(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, _Found]:
-    """Return the public methods of a class; those of its bases come first."""
-    bindings = _bindings_by_owner(cls, arguments)
-    names: dict[str, type] = {}
-    for owner in reversed(cls.__mro__):
-        if owner not in _NOT_INTERFACES:
-            names |= {n: owner for n in vars(owner) if not n.startswith("_")}
-    found: dict[str, _Found] = {}
-    for name, owner in names.items():
-        value = vars(owner)[name]
-        if _is_method(f"{cls.__name__}.{name}", value):
-            found[name] = _Found(_first_overload(owner, name, value), bindings.get(owner, {}))
-    return found
-
-
-def _bindings_by_owner(cls: Any, arguments: tuple[Any, ...]) -> dict[type, Bindings]:
-    """Return the values of the type variables of a class and its bases, by class."""
-    parameters = getattr(cls, "__parameters__", ())
-    own = dict(zip(parameters, arguments, strict=False))
-    found: dict[type, Bindings] = {cls: own}
-    for base in getattr(cls, "__orig_bases__", cls.__bases__):
-        origin = typing.get_origin(base) or base
-        if isinstance(origin, type) and origin not in _NOT_INTERFACES:
-            given = tuple(_bound(each, own) for each in typing.get_args(base))
-            found |= _bindings_by_owner(origin, given)
-    return found
-
-
-def _bound(hint: Any, bindings: Bindings) -> Any:
-    """Replace the type variables in an annotation by their values."""
-    if isinstance(hint, TypeVar):
-        return bindings.get(hint, hint)
-    parameters = getattr(hint, "__parameters__", ())
-    if isinstance(hint, type) or not parameters or not bindings:
-        return hint
-    return hint[tuple(bindings.get(each, each) for each in parameters)]
-
-
-def _first_overload(owner: type, name: str, function: Any) -> Callable[..., Any]:
-    """Return the first overload of a method, or the method itself if it has none."""
-    where = types.SimpleNamespace(
-        __module__=owner.__module__, __qualname__=f"{owner.__qualname__}.{name}"
-    )
-    overloads: Sequence[Callable[..., Any]] = typing.get_overloads(where)  # type: ignore[arg-type] # by its names only
-    return overloads[0] if overloads else function
-
-
-def _is_method(where: str, value: object) -> bool:
-    if isinstance(value, _KINDS_REFUSED):
-        kind = type(value).__name__
-        raise InterfaceError(f"{where} is a {kind}: an interface has plain methods only")
-    if isinstance(value, functools.partialmethod):
-        raise InterfaceError(f"{where} is a partialmethod: write it as a method")
-    return inspect.isfunction(value)
-
-
-def _reflect_method(cls: type, name: str, found: _Found) -> MethodSignature:
+def _reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
     where, function = f"{cls.__name__}.{name}", found.function
-    hints = found.hints(where)
+    hints = found.hints
     parameters = _parameters(where, function, hints)
     if "return" not in hints:
         raise InterfaceError(f"{where}: the return type is not annotated")
+    # This comes first, because it names the parameter that has an unsupported type.
+    writer = TypeWriter(_write_target)
+    text = _method_text(where, name, parameters, hints["return"], writer) + writer.definitions()
     result_items, argument_items = _streams(where, parameters, hints["return"])
-    result_walk, argument_walks = _references(where, parameters, hints["return"])
-    is_async = inspect.iscoroutinefunction(function)
+    result_walk, argument_walks = _references(parameters, hints["return"])
+    is_async = found.is_async
     _check_streams(where, function, result_items, argument_items, is_async=is_async)
     if (result_items or argument_items) and (result_walk or argument_walks):
         raise InterfaceError(f"{where} has a stream: it takes and gives no reference, then")
@@ -538,12 +483,12 @@ def _reflect_method(cls: type, name: str, found: _Found) -> MethodSignature:
             f"{where} is one-way: it must return None, not {result}, and take no stream, nor a"
             " reference"
         )
-    writer = TypeWriter(_write_target)
-    text = _method_text(where, name, parameters, hints["return"], writer) + writer.definitions()
     hints_sent = [
         type(None) if place in argument_items else replaced(hint, _as_number)
         for place, (_, hint) in enumerate(parameters, 1)
     ]
+    arguments = ArgumentsCodec(where, [p.name for p, _ in parameters], hints_sent)
+    returned = ResultCodec(where, None if result_items else replaced(hints["return"], _as_number))
     return MethodSignature(
         name=name,
         text=f"oneway {text}" if is_oneway else text,
@@ -551,12 +496,12 @@ def _reflect_method(cls: type, name: str, found: _Found) -> MethodSignature:
             [parameter.replace(annotation=hint) for parameter, hint in parameters],
             return_annotation=hints["return"],
         ),
-        arguments=ArgumentsCodec(where, [p.name for p, _ in parameters], hints_sent),
-        result_type=(replaced(hints["return"], _as_number) if result_items is None else type(None)),
+        arguments=arguments,
+        result=returned,
         is_async=is_async or (result_items is not None and result_items.is_async),
         is_awaited=is_async,
         function=function,
-        declared=_declared(cls, where, function),
+        declared=_declared(cls, where, function, [*arguments.classes, *returned.classes]),
         result_items=result_items,
         argument_items=argument_items,
         result_walk=result_walk,
@@ -586,27 +531,23 @@ def _as_marker(target: ReferenceTarget) -> Any:
 
 
 def _references(
-    where: str, parameters: Sequence[tuple[inspect.Parameter, Any]], result: Any
+    parameters: Sequence[tuple[inspect.Parameter, Any]], result: Any
 ) -> tuple[Walk | None, dict[int, Walk]]:
     """Return functions that find the references in the result and in the parameters."""
-    try:
-        argument_walks = {
-            place: walk
-            for place, (_, hint) in enumerate(parameters, 1)
-            if (walk := walk_of(hint)) is not None
-        }
-        result_walk = walk_of(result)
-    except TypeError as error:
-        raise InterfaceError(f"{where}: {error}") from error
-    return result_walk, argument_walks
+    argument_walks = {
+        place: walk
+        for place, (_, hint) in enumerate(parameters, 1)
+        if (walk := walk_of(hint)) is not None
+    }
+    return walk_of(result), argument_walks
 
 
 def _write_target(writer: TypeWriter, target: ReferenceTarget) -> str:
     """Return the methods of a referenced interface, or the signature of a function, as text."""
     texts = []
-    for name, found in _functions(target.interface_class).items():
+    for name, found in methods_of(target.interface_class).items():
         where, function = f"{target.name}.{name}", found.function
-        hints = found.hints(where)
+        hints = found.hints
         parameters = _parameters(where, function, hints)
         if "return" not in hints:
             raise InterfaceError(f"{where}: the return type is not annotated")
@@ -624,11 +565,14 @@ def _method_text(
     result: Any,
     writer: TypeWriter,
 ) -> str:
-    written = [
-        parameter.replace(annotation=_Text(_write(f"{where}({parameter.name})", writer, hint)))
-        for parameter, hint in parameters
-    ]
-    return _signature_text(name, where, written, _write(f"{where} -> return", writer, result))
+    written = []
+    for parameter, hint in parameters:
+        location, default = f"{where}({parameter.name})", parameter.default
+        annotation = _Text(_write(location, writer, hint))
+        if default is not parameter.empty:
+            default = _Text(_default_text(location, public_value(default, hint)))
+        written.append(parameter.replace(annotation=annotation, default=default))
+    return f"{name}{inspect.Signature(written)} -> {_write(f'{where} -> return', writer, result)}"
 
 
 def _streams(
@@ -637,11 +581,11 @@ def _streams(
     """Return the codecs of the result and of the parameters that are streams."""
     returned = StreamType.of(result)
     argument_items = {
-        place: ItemCodec(f"{where}({parameter.name})", stream)
+        place: ItemCodec(where, parameter.name, stream)
         for place, (parameter, hint) in enumerate(parameters, 1)
         if (stream := StreamType.of(hint)) is not None
     }
-    return returned and ItemCodec(f"{where} -> return", returned), argument_items
+    return returned and ItemCodec(where, None, returned), argument_items
 
 
 def _check_streams(
@@ -693,7 +637,7 @@ def _write(where: str, writer: TypeWriter, hint: Any) -> str:
         if stream is not None:
             return f"Iterator[{writer.write(stream.item)}]"
         return writer.write(replaced(hint, _as_marker))
-    except UnsupportedType as error:
+    except (UnsupportedType, TypeError) as error:
         raise InterfaceError(f"{where}: {error}") from error
 
 
@@ -707,20 +651,6 @@ class _Text:
         return self._text
 
 
-def _signature_text(
-    name: str, where: str, written: Sequence[inspect.Parameter], result: str
-) -> str:
-    shown = [
-        parameter
-        if parameter.default is parameter.empty
-        else parameter.replace(
-            default=_Text(_default_text(f"{where}({parameter.name})", parameter.default))
-        )
-        for parameter in written
-    ]
-    return f"{name}{inspect.Signature(shown)} -> {result}"
-
-
 def _default_text(where: str, default: object) -> str:
     """Return a default value as text. Not its repr, which may contain a memory address."""
     if type(default) in (type(None), bool, int, float, str, bytes):
@@ -731,7 +661,9 @@ def _default_text(where: str, default: object) -> str:
         raise InterfaceError(f"{where}: the default cannot be sent: {error}") from error
 
 
-def _declared(cls: type, where: str, function: Callable[..., Any]) -> list[ExceptionCodec]:
+def _declared(
+    cls: type, where: str, function: Callable[..., Any], known: Sequence[type]
+) -> list[ExceptionCodec]:
     """Return codecs for the exceptions of the method and of the classes that it belongs to."""
     found: list[type[BaseException]] = list(vars(function).get(RAISES, ()))
     for owner in cls.__mro__:
@@ -740,8 +672,25 @@ def _declared(cls: type, where: str, function: Callable[..., Any]) -> list[Excep
     for exception in dict.fromkeys(found):
         if exception.__name__ in codecs:
             raise InterfaceError(f"{where} declares two exceptions named {exception.__name__}")
-        codecs[exception.__name__] = ExceptionCodec(exception, _exception_fields(where, exception))
+        fields = _exception_fields(where, exception)
+        classes = [*known, *_constructor_classes(exception)]
+        codecs[exception.__name__] = ExceptionCodec(exception, fields, classes)
     return list(codecs.values())
+
+
+def _constructor_classes(exception: type[BaseException]) -> list[type]:
+    """Return the supported classes in the annotations of an exception's `__init__` methods.
+
+    Most exceptions store these parameters in attributes that have no annotation of their own.
+    """
+    found: list[type] = []
+    for owner in exception.__mro__:
+        # These annotations are optional: a note on the exception names each value that is replaced.
+        with contextlib.suppress(NameError, TypeError):
+            for hint in typing.get_type_hints(vars(owner).get("__init__")).values():
+                with contextlib.suppress(UnsupportedType):
+                    found += ValueCodec(hint).classes
+    return found
 
 
 def _exception_fields(where: str, exception: Any) -> dict[str, Any]:

@@ -4,6 +4,7 @@ A reference can be a parameter or a result, or be inside lists, tuples and dicti
 it is an integer. `walk_of` returns a function that finds and replaces the references in a value.
 """
 
+import enum
 import functools
 import inspect
 import types
@@ -12,7 +13,10 @@ from collections import abc
 from collections.abc import Callable
 from typing import Any, Final
 
-from msgspec import inspect as msgspec_types
+from liferaft.rpc.schema.members import AWAITABLES, has_methods
+from liferaft.rpc.wire.converters import Opaque
+from liferaft.rpc.wire.custom import CODECS
+from liferaft.rpc.wire.records import is_record
 
 Take = Callable[["ReferenceTarget", Any], Any]
 """Called with the declared type of each reference and its value; returns the replacement."""
@@ -24,8 +28,8 @@ CLASSES_KEPT: Final = 1_024
 """Maximum number of cached interfaces. Descriptions from servers create new ones."""
 
 _MANY: Final = (list, abc.Sequence, abc.Collection, abc.MutableSequence)
+_VALUE_BASES: Final = (enum.Enum, str, int, float, bytes, tuple)
 _MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
-_AWAITED: Final = (abc.Awaitable, abc.Coroutine)
 
 
 class ReferenceTarget:
@@ -46,12 +50,12 @@ class ReferenceTarget:
         """Return the declared type if the annotation is passed by reference, otherwise None."""
         if typing.get_origin(hint) is abc.Callable and _is_closed(hint):
             return _function_target(hint)
-        if isinstance(hint, type) and typing.get_origin(hint) is None:
+        if isinstance(hint, type) and typing.get_origin(hint) is None and hint not in CODECS:
             return _class_target(hint)
         return None
 
 
-class Marker:
+class Marker(Opaque):
     """Base of the classes that represent references where types are written as text."""
 
     target: ReferenceTarget
@@ -59,24 +63,9 @@ class Marker:
 
 @functools.lru_cache(maxsize=CLASSES_KEPT)
 def _class_target(cls: type) -> ReferenceTarget | None:
-    try:
-        known = msgspec_types.type_info(cls)
-    except (TypeError, ValueError, NameError, RecursionError):
-        return None  # not a value either; reported when the method is reflected
-    if not isinstance(known, msgspec_types.CustomType) or not _has_methods(cls):
+    if is_record(cls) or issubclass(cls, _VALUE_BASES) or not has_methods(cls):
         return None
     return ReferenceTarget(cls.__name__, cls, is_function=False)
-
-
-def _has_methods(cls: type) -> bool:
-    """Return whether a class can be an interface: it has annotated public Python methods."""
-    owners = [each for each in cls.__mro__ if each not in (object, typing.Protocol, typing.Generic)]
-    return any(
-        inspect.isfunction(value) and "return" in value.__annotations__
-        for owner in owners
-        for name, value in vars(owner).items()
-        if not name.startswith("_")
-    )
 
 
 def _is_closed(hint: Any) -> bool:
@@ -86,7 +75,7 @@ def _is_closed(hint: Any) -> bool:
 
 @functools.lru_cache(maxsize=CLASSES_KEPT)
 def _function_target_of(parameters: tuple[Any, ...], result: Any) -> ReferenceTarget:
-    is_async = typing.get_origin(result) in _AWAITED
+    is_async = typing.get_origin(result) in AWAITABLES
     if is_async:
         result = typing.get_args(result)[-1]
 
@@ -136,12 +125,13 @@ def walk_of(hint: Any) -> Walk | None:
     if origin in _MANY or (origin is tuple and arguments[-1] is Ellipsis):
         (walk, *_) = walks
         assert walk is not None
-        return lambda value, take: [walk(each, take) for each in value]
+        collect = tuple if origin is tuple else list
+        return lambda value, take: collect(walk(each, take) for each in value)
     if origin is tuple:
-        return lambda value, take: [
+        return lambda value, take: tuple(
             each if walk is None else walk(each, take)
             for each, walk in zip(value, walks, strict=True)
-        ]
+        )
     if origin in _MAPS and walks[0] is None and walks[1] is not None:
         return _map_walk(walks[1])
     raise TypeError(f"{hint} has references where they cannot be")

@@ -85,30 +85,38 @@ def is_array(value: object) -> bool:
     return numpy is not None and isinstance(value, numpy.ndarray)
 
 
+def is_scalar(value: object) -> bool:
+    """Return whether a value is a NumPy scalar, such as the result of `array.sum()`."""
+    numpy = sys.modules.get("numpy")
+    return numpy is not None and isinstance(value, numpy.generic)
+
+
+def is_basic_scalar(value: Any) -> bool:
+    """Return whether a value is a NumPy scalar that equals a Python `bool`, `int` or `float`."""
+    return is_scalar(value) and value.dtype.kind in "biuf" and value.dtype.char != "g"
+
+
 def encode_array(value: object) -> object:
-    """Encode an array or a NumPy scalar; msgspec's `enc_hook`. Raises `TypeError` for others."""
+    """Encode an array; msgspec's `enc_hook`. Raises `TypeError` for others."""
     if is_array(value):
         data = flat_bytes(value)
         return msgspec.Raw(array_head(value, 0) + data)
-    numpy = sys.modules.get("numpy")
-    if numpy is not None and isinstance(value, numpy.generic):
-        return value.item()
     # The same text as msgspec's without a hook.
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
-def read_extension(code: int, data: memoryview) -> msgspec.msgpack.Ext:
-    """Return an extension without copying its data; msgspec's `ext_hook`."""
-    return msgspec.msgpack.Ext(code, data)
-
-
 def decode_array(wanted: Any, value: object) -> Any:
-    """Return the array, which is read-only because it uses the frame's memory.
-
-    It is copied only if it is not aligned. This is msgspec's `dec_hook`. Raises `ValueError`.
-    """
+    """Decode an array where the annotation has one; msgspec's `dec_hook`."""
     if not is_array_type(typing.get_origin(wanted) or wanted):
-        raise NotImplementedError(f"a {wanted} cannot be read")
+        raise NotImplementedError(f"the type {wanted} cannot be decoded")
+    return read_array(value)
+
+
+def read_array(value: object) -> Any:
+    """Return the array in an extension. It is read-only, because it uses the frame's memory.
+
+    It is copied only if it is not aligned. Raises `ValueError`.
+    """
     if not isinstance(value, msgspec.msgpack.Ext) or value.code != EXTENSION:
         raise ValueError("Expected an array, which is an extension")
     element, shape, rest = _read_head(memoryview(value.data))

@@ -12,6 +12,9 @@ PROTOCOL_NAME: Final = "liferaft"
 PROTOCOL_VERSION: Final = 1
 SESSION_BYTES: Final = 16
 
+NOTHING: Final = msgspec.Raw(b"\xc0")
+"""The encoded None, for unused fields of a frame."""
+
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The client's first frame: the protocol, and the session that uses this connection.
@@ -120,6 +123,8 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, tag=8):
     message: str
     traceback: str
     fields: msgspec.Raw
+    details: msgspec.Raw = NOTHING
+    """The other attributes, the notes and the cause of a declared exception."""
 
 
 class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):

@@ -67,6 +67,11 @@ def is_nested_too_deep(data: bytes) -> bool:
     return _is_deep_by_the_limit(data)
 
 
+def is_deeper_than(data: memoryview, levels: int) -> bool:
+    """Return whether `data` has more than `levels` levels. Exact, but slow for many values."""
+    return len(data) > levels and _is_deep(data, levels)
+
+
 def _is_deep_by_the_limit(data: bytes) -> bool:
     """Return whether `data` cannot be skipped with many levels of the stack left."""
     try:
@@ -122,7 +127,7 @@ def _is_deep_by_rows(data: bytes) -> bool:
     return True
 
 
-def _is_deep(data: bytes, levels: int) -> bool:
+def _is_deep(data: bytes | memoryview, levels: int) -> bool:
     """Return whether `data` has more than `levels` levels, by checking every value."""
     sizes = _SIZES_OF_SCALARS
     offset = 0
@@ -173,14 +178,14 @@ def _has_few_values(data: bytes) -> bool:
     return False
 
 
-def _size_of_long_value(data: bytes, offset: int) -> int:
+def _size_of_long_value(data: bytes | memoryview, offset: int) -> int:
     """Return the size of a bin, ext or str value that contains its length."""
     width, extra = _LENGTHS[data[offset]]
     start = offset + 1
     return 1 + width + extra + int.from_bytes(data[start : start + width], "big")
 
 
-def _head_of_container(data: bytes, offset: int) -> tuple[int, int]:
+def _head_of_container(data: bytes | memoryview, offset: int) -> tuple[int, int]:
     """Return the size of the head of an array or map, and its number of values."""
     first = data[offset]
     if first < 0xA0:

@@ -1,0 +1,210 @@
+"""Finds the methods of an interface class, and refuses public members that cannot be served.
+
+A method need not be a plain function. It may be decorated, cached, compiled, or made by
+`functools.partial`. `methods_of` returns the same kind of `Method` for all of them.
+"""
+
+import contextlib
+import functools
+import inspect
+import types
+import typing
+from collections import abc
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from liferaft.errors import InterfaceError
+from liferaft.rpc.wire.generics import Bindings, bindings_by_class, substitute
+
+SPECIAL_METHODS: Final = frozenset(
+    f"__{name}__"
+    for name in ("call", "len", "contains", "getitem", "setitem", "delitem", "iter", "aiter")
+)
+"""The special methods that are served like public ones."""
+
+AWAITABLES: Final = (abc.Awaitable, abc.Coroutine)
+
+_LEAVE_OUT: Final = "or use a Protocol without it as the interface"
+_NO_BLOCKS: Final = (
+    "the server could not end the block of a client that has crashed. Do the work of the block in"
+    f" one method, {_LEAVE_OUT}"
+)
+_REFUSED_NAMES: Final = {
+    **dict.fromkeys(
+        ("__enter__", "__exit__", "__aenter__", "__aexit__"),
+        f"makes the class a context manager, which cannot be served: {_NO_BLOCKS}",
+    ),
+    **dict.fromkeys(
+        ("__next__", "__anext__"),
+        f"cannot be served: write a method that returns an iterator, {_LEAVE_OUT}",
+    ),
+    "__await__": f"cannot be served: write an `async def` method, {_LEAVE_OUT}",
+}
+_NOT_INTERFACES: Final = (object, typing.Protocol, typing.Generic)
+_PARTIALS: Final = (functools.partial, functools.partialmethod)
+
+
+class Method(NamedTuple):
+    """A method of an interface class."""
+
+    function: Callable[..., Any]
+    """A function with the method's signature (including `self`), docstring and marks."""
+    hints: dict[str, Any]
+    """The resolved annotations. For an awaitable result, "return" is the awaited type."""
+    is_async: bool
+
+
+def _public_members(cls: type) -> dict[str, type]:
+    """Return the class that defines each public name; the names of base classes come first."""
+    return {
+        name: owner
+        for owner in reversed(cls.__mro__)
+        if owner not in _NOT_INTERFACES
+        for name in vars(owner)
+        if not name.startswith("_") or name in SPECIAL_METHODS or name in _REFUSED_NAMES
+    }
+
+
+def has_methods(cls: type) -> bool:
+    """Return whether a class has a public method with an annotated result."""
+    members = (vars(owner)[name] for name, owner in _public_members(cls).items())
+    return any(
+        "return" in getattr(layers_of(member)[-1], "__annotations__", ())
+        for member in members
+        if not isinstance(member, staticmethod | classmethod)
+    )
+
+
+def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
+    """Return the public methods of `cls[arguments]`; raises `InterfaceError`."""
+    _refuse_protocol_attributes(cls)
+    bindings = bindings_by_class(cls, arguments)
+    methods: dict[str, Method] = {}
+    refusals: list[str] = []
+    for name, owner in _public_members(cls).items():
+        where, member = f"{cls.__name__}.{name}", vars(owner)[name]
+        if _is_data(member):
+            continue
+        if (reason := _REFUSED_NAMES.get(name) or refusal_of(member)) is not None:
+            refusals.append(f"{where} {reason}")
+        elif not refusals:
+            member = _first_overload(owner, name, member)
+            methods[name] = _read_method(where, member, bindings.get(owner, {}))
+    if refusals:
+        raise InterfaceError("\n".join(refusals))
+    return methods
+
+
+def _is_data(member: object) -> bool:
+    """Return whether a member is a constant, a nested class, a type alias or a slot."""
+    if isinstance(member, type | types.MemberDescriptorType | typing.NewType):
+        return True
+    is_alias = typing.get_origin(member) is not None
+    return is_alias or not (callable(member) or hasattr(type(member), "__get__"))
+
+
+def _refuse_protocol_attributes(cls: type) -> None:
+    # The attributes of other classes are their state. Those of a Protocol are promised to clients.
+    if typing.Protocol not in typing.cast("tuple[object, ...]", cls.__bases__):
+        return
+    for owner in cls.__mro__:
+        for name in getattr(owner, "__annotations__", ()):
+            if not name.startswith("_"):
+                raise InterfaceError(
+                    f"{cls.__name__}.{name} is an attribute, and a stub has only methods: declare a"
+                    " method that returns the value"
+                )
+
+
+def refusal_of(member: object) -> str | None:
+    """Return why a member of a class cannot be served, or None if it can."""
+    is_callable = callable(member) or isinstance(member, functools.partialmethod)
+    if not is_callable or isinstance(member, staticmethod):
+        return (
+            f"is a {type(member).__name__}, and a stub has only instance methods: write a plain"
+            f" method, {_LEAVE_OUT}"
+        )
+    for layer in layers_of(member):
+        # Both decorators of contextlib copy the generator's annotation, which looks like a stream.
+        code = getattr(layer, "__code__", None)
+        is_of_contextlib = getattr(layer, "__globals__", None) is vars(contextlib)
+        if is_of_contextlib and code is not None and "contextmanager." in code.co_qualname:
+            return f"is a context manager, which cannot be served: {_NO_BLOCKS}"
+    return None
+
+
+def layers_of(member: Any) -> list[Any]:
+    """Return a callable and the callables that it wraps, from the outside in."""
+    layers = [member]
+    while True:
+        last = layers[-1]
+        inner = last.func if isinstance(last, _PARTIALS) else getattr(last, "__wrapped__", None)
+        if inner is None or any(inner is layer for layer in layers):
+            return layers
+        layers.append(inner)
+
+
+def _first_overload(owner: type, name: str, member: Any) -> Any:
+    """Return the first overload of a method, or the method itself if it has none."""
+    # In a Protocol, the member is only a placeholder. `get_overloads` needs just these two names.
+    named: Any = types.SimpleNamespace(
+        __module__=owner.__module__, __qualname__=f"{owner.__qualname__}.{name}"
+    )
+    return (*typing.get_overloads(named), member)[0]
+
+
+def _read_method(where: str, member: Any, bindings: Bindings) -> Method:
+    layers = layers_of(member)
+    if not hasattr(layers[-1], "__name__"):
+        layers += layers_of(type(layers[-1]).__call__)
+    annotated = next((e for e in layers if _has_annotations(e)), layers[-1])
+    try:
+        hints = typing.get_type_hints(annotated, include_extras=True)
+    except (NameError, AttributeError, TypeError, SyntaxError) as error:
+        raise InterfaceError(f"{where}: an annotation cannot be resolved: {error}") from error
+    hints = {name: substitute(hint, bindings) for name, hint in hints.items()}
+    is_async = any(map(inspect.iscoroutinefunction, layers))
+    if typing.get_origin(hints.get("return")) in AWAITABLES:
+        result = typing.get_args(hints["return"])[-1]
+        is_async, hints["return"] = True, type(None) if result is None else result
+    function = member if inspect.isfunction(member) else _as_function(where, layers, annotated)
+    return Method(function, hints, is_async)
+
+
+def _has_annotations(layer: object) -> bool:
+    # Without a name it is an instance, and the annotations are those of its attributes.
+    return hasattr(layer, "__name__") and bool(getattr(layer, "__annotations__", None))
+
+
+def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[..., Any]:
+    """Return a plain function that declares the same method as another kind of callable."""
+    member = layers[0]
+    # The signature is that which a user of an instance sees; None stands for `self`.
+    bound = member
+    if isinstance(member, functools.partialmethod):
+        bound = functools.partial(member.func, None, *member.args, **member.keywords)
+    elif hasattr(type(member), "__get__") and not isinstance(
+        member, functools.partial | types.MethodType
+    ):
+        bound = functools.partial(member, None)
+    try:
+        signature = inspect.signature(bound)
+    except (TypeError, ValueError) as error:
+        raise InterfaceError(
+            f"{where} has no signature that Python can read: declare the method in a Protocol, and"
+            " use that as the interface"
+        ) from error
+
+    def function(self: object, /, *args: Any, **kwargs: Any) -> Any:
+        return getattr(self, where.rpartition(".")[2])(*args, **kwargs)
+
+    for layer in reversed(layers):
+        marks = getattr(layer, "__dict__", {}).items()
+        vars(function).update({n: mark for n, mark in marks if n.startswith("__liferaft_")})
+    if "self" in signature.parameters:
+        raise InterfaceError(f"{where} does not receive `self`: use functools.partialmethod")
+    first = inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)
+    parameters = [first, *signature.parameters.values()]
+    vars(function)["__signature__"] = signature.replace(parameters=parameters)
+    function.__doc__ = annotated.__doc__
+    return function

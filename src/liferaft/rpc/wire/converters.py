@@ -1,0 +1,892 @@
+"""Converters: check values against an annotation, and convert those that msgspec would change.
+
+msgspec encodes a value without knowing its annotation, so it silently reduces a subclass to its
+base and drops the time zone of a `datetime`. `Compiler` therefore builds a tree of converters for
+each annotation. `pack` checks a value before it is encoded, and returns most values unchanged.
+
+Each converter also has a *wire type*, an annotation that msgspec supports. msgspec validates the
+received data against it, and `unpack` converts the result to the annotated type. There are two
+forms. The *exact* form is used for MessagePack. The *public* form is used for signatures,
+descriptions and JSON; it omits details that matter only to Python, such as a `bool` for an `int`.
+"""
+
+import datetime as dt
+import enum
+import functools
+import pathlib
+import sys
+import types
+import typing
+from collections import abc
+from collections.abc import Callable, Collection, Iterable, Sequence
+from decimal import Decimal
+from itertools import chain, repeat
+from operator import attrgetter
+from typing import Any, Final, Self
+from uuid import UUID
+
+import msgspec
+import typing_extensions
+from msgspec import UNSET
+from msgspec.msgpack import Ext
+
+from liferaft.rpc.wire import arrays
+from liferaft.rpc.wire.custom import CODECS, CustomCodec, codec_of
+from liferaft.rpc.wire.generics import class_name, substitute
+from liferaft.rpc.wire.records import (
+    Layout,
+    attributes_of,
+    is_model,
+    is_model_datetime,
+    layout_of,
+    model_field_codec,
+)
+
+TYPE_EXTENSION: Final = 2
+"""The MessagePack extension that names the type of a value whose annotation is `Any`."""
+
+ZONED_TIME_EXTENSION: Final = 3
+"""The MessagePack extension for a `datetime` with a named time zone, as text (RFC 9557)."""
+
+STAND_IN: Final = "__liferaft_stand_in__"
+"""The attribute that marks a Struct as the generated wire type of a record."""
+
+encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
+
+_NONE: Final = type(None)
+_ABSENT: Final = (_NONE, msgspec.UnsetType)
+_BUFFERS: Final = (bytes, bytearray, memoryview)
+_BASIC: Final = frozenset({_NONE, bool, int, float, str, bytes})
+_TEXTUAL: Final = (dt.datetime, dt.date, dt.time, dt.timedelta, UUID, Decimal)
+_SCALARS: Final = (*_BASIC, *_BUFFERS, *_TEXTUAL, Ext, msgspec.Raw, msgspec.UnsetType)
+_UNIONS: Final = (typing.Union, types.UnionType)
+_QUALIFIERS: Final = (Final, typing.Required, typing.NotRequired, typing_extensions.ReadOnly)
+_COLLECTIONS: Final[dict[Any, type]] = {
+    **dict.fromkeys((list, abc.Collection, abc.Sequence, abc.MutableSequence), list),
+    **dict.fromkeys((set, abc.Set, abc.MutableSet), set),
+    frozenset: frozenset,
+    tuple: tuple,
+}
+"""Annotations of collections, and the class that the receiver gets."""
+
+
+class UnsupportedType(Exception):
+    """Values of an annotation cannot be sent. Users get an error that also names the parameter."""
+
+
+class Mismatch(ValueError):
+    """A value does not match its annotation. The text has the format of msgspec's messages."""
+
+    def __init__(self, reason: str, path: str = "") -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.path = path
+
+    def inside(self, step: str) -> Self:
+        """Add the position of the value in its container to the path."""
+        self.path = step + self.path
+        return self
+
+    def __str__(self) -> str:
+        return f"{self.reason} - at `${self.path}`" if self.path else self.reason
+
+
+def make_decoder(wire_type: Any) -> msgspec.msgpack.Decoder[Any]:
+    """Return a decoder for a wire type."""
+    return msgspec.msgpack.Decoder(wire_type, dec_hook=arrays.decode_array, ext_hook=Ext)
+
+
+class Converter:
+    """Base class of the converters; there is one subclass for each kind of annotation."""
+
+    name: str
+    """The type in messages and tags."""
+    outline: Any
+    """The wire type without its contents: enough to see whether a union is ambiguous."""
+    parts: Sequence["Converter"] = ()
+    plain: frozenset[type] = frozenset()
+    """Values of exactly these classes need no check, so containers do not call `pack` for them."""
+    is_native = True
+    """Whether msgspec supports the annotation, provided that it supports the parts."""
+    needs_trial = False
+    """Whether only decoding shows that a value arrives unchanged."""
+
+    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+        self.hint = hint
+        self.is_exact = compiler.is_exact
+
+    def pack(self, value: Any) -> Any:
+        """Return the value for msgspec's encoder; raises `Mismatch`."""
+        raise NotImplementedError
+
+    def unpack(self, value: Any) -> Any:
+        """Convert a value of the wire type to the annotated type; raises `Mismatch`."""
+        return value
+
+    def are_plain(self, values: Collection[Any]) -> bool:
+        """Return True if no value needs `pack`. This runs no Python code for each value."""
+        return self.plain.issuperset(map(type, values))
+
+    def wire_type(self) -> Any:
+        """Return the annotation for msgspec's decoder."""
+        if not self.is_exact and all(each.is_native for each in reachable([self])):
+            return self.hint
+        return self._wire_type()
+
+    def _wire_type(self) -> Any:
+        return self.hint
+
+    def _mismatch(self, value: Any, base: Any = ()) -> Mismatch:
+        found = "None" if value is None else type(value).__name__
+        reason = f"Expected `{self.name}`, got `{found}`"
+        if isinstance(value, base):
+            reason += (
+                f", a subclass that would arrive as `{self.name}`: convert the value, or name"
+                f" `{found}` in the annotation"
+            )
+        return Mismatch(reason)
+
+
+def reachable(roots: Iterable[Converter]) -> list[Converter]:
+    """Return the converters with all their direct and indirect parts."""
+    found = list(roots)
+    for converter in found:
+        found += [part for part in converter.parts if part not in found]
+    return found
+
+
+class _Scalar(Converter):
+    """A type without parts. msgspec checks its `constraints`."""
+
+    def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
+        super().__init__(_constrained(hint, constraints), compiler)
+        self.cls = self.outline = typing.get_origin(hint) or hint
+        self.name = "None" if hint is _NONE else self.cls.__name__
+        self.needs_trial = bool(constraints)
+        self._is_number = hint in (int, float)
+        if hint in _BUFFERS:
+            self.plain = frozenset(_BUFFERS)
+        elif hint not in (dt.datetime, dt.time):
+            has_bool = self._is_number and self.is_exact
+            self.plain = frozenset({self.cls, bool} if has_bool else {self.cls})
+
+    def pack(self, value: Any) -> Any:
+        cls = type(value)
+        if cls in self.plain or self.cls is msgspec.Raw:
+            return value
+        if cls is self.cls:
+            return _pack_time(value) if self.is_exact else value
+        if cls is bool and self._is_number:
+            return self.cls(value)
+        if cls is int and self.cls is float:
+            if float(value) != value:
+                raise Mismatch("Expected `float`, got an `int` that a `float` would round")
+            return value
+        if self.cls in _BASIC and arrays.is_basic_scalar(value):
+            return self.pack(value.item())
+        raise self._mismatch(value, self.cls)
+
+    def unpack(self, value: Any) -> Any:
+        if type(value) is Ext and self.cls is dt.datetime:
+            return _call(msgspec.convert, _call(_unpack_time, value), self.hint)
+        if type(value) is bool and self._is_number and self.needs_trial:
+            _call(msgspec.convert, int(value), self.hint)
+        return value
+
+    def _wire_type(self) -> Any:
+        if self._is_number:
+            return self.hint | bool
+        return self.hint | Ext if self.cls is dt.datetime else self.hint
+
+
+def _pack_time(value: dt.datetime | dt.time) -> Any:
+    zone, offset = value.tzinfo, value.utcoffset()
+    if zone is None or zone is dt.UTC:
+        return value
+    if offset is None:
+        raise Mismatch(f"the time zone {zone} has no UTC offset for this value: use a `datetime`")
+    # A MessagePack timestamp would arrive in UTC, with another hour and possibly another day.
+    text, key = value.isoformat(), getattr(zone, "key", None)
+    if isinstance(value, dt.datetime) and key is not None and key in _zones():
+        return Ext(ZONED_TIME_EXTENSION, f"{text}[{key}]".encode())
+    if offset % dt.timedelta(minutes=1):
+        raise Mismatch(f"the UTC offset of {text} has seconds: convert the value to UTC")
+    return text
+
+
+def _unpack_time(value: Ext) -> dt.datetime:
+    if value.code != ZONED_TIME_EXTENSION:
+        raise Mismatch("Expected `datetime`, got `ext`")
+    text, _, key = str(value.data, "utf-8").removesuffix("]").partition("[")
+    # `ZoneInfo` looks for a file or a package with this name, so it gets only known names.
+    if key not in _zones():
+        raise Mismatch(f"the receiver does not know the time zone {key[:64]!r}: install tzdata")
+    sent = dt.datetime.fromisoformat(text)
+    local = sent.replace(tzinfo=sys.modules["zoneinfo"].ZoneInfo(key))
+    return local if local.utcoffset() == sent.utcoffset() else local.replace(fold=1)
+
+
+@functools.cache
+def _zones() -> set[str]:
+    import zoneinfo  # noqa: PLC0415 - few programs need it
+
+    return zoneinfo.available_timezones() - {"localtime"}
+
+
+class _Literal(Converter):
+    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+        super().__init__(hint, compiler)
+        self.outline = hint
+        self._values = [(type(each), each) for each in typing.get_args(hint)]
+        self.name = f"Literal[{', '.join(sorted(map(repr, typing.get_args(hint))))}]"
+
+    def pack(self, value: Any) -> Any:
+        if (type(value), value) in self._values:
+            return value
+        if type(value) in (int, str):
+            raise Mismatch(f"Expected `{self.name}`, got {value!r:.80}")
+        raise self._mismatch(value)
+
+
+class _Items(Converter):
+    """A list, a set, or a tuple of any length."""
+
+    outline = list
+
+    def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
+        super().__init__(_constrained(hint, constraints), compiler)
+        self._declared = typing.get_origin(hint) or hint
+        self._cls = _COLLECTIONS[self._declared]
+        self._item = compiler.compile((*typing.get_args(hint), Any)[0])
+        self._constraints = constraints
+        self.name, self.parts = self._declared.__name__, [self._item]
+        self.needs_trial = bool(constraints)
+
+    def pack(self, value: Any) -> Any:
+        is_set = isinstance(value, (set, frozenset))
+        if type(value) is not self._cls:
+            is_allowed = self._declared is not self._cls and isinstance(value, self._declared)
+            if not is_allowed or isinstance(value, (str, bytes, abc.Mapping)):
+                raise self._mismatch(value, self._cls)
+            value = tuple(value)
+        if not self._item.are_plain(value):
+            value = _convert_items(repeat(self._item.pack), value)
+        # The order of a set depends on the process, and replicas must store the same bytes.
+        return tuple(sorted(value, key=encode)) if is_set else value
+
+    def unpack(self, value: Any) -> Any:
+        return _call(self._cls, _convert_items(repeat(self._item.unpack), value))
+
+    def are_plain(self, values: Collection[Any]) -> bool:
+        return (
+            self._cls in (list, tuple)
+            and {self._cls}.issuperset(map(type, values))
+            and self._item.are_plain(list(chain.from_iterable(values)))
+        )
+
+    def _wire_type(self) -> Any:
+        item = self._item.wire_type()
+        # A tuple can be the key of a dictionary, and accepts items that are not hashable.
+        cls, arguments = (list, (item,)) if self._cls is list else (tuple, (item, ...))
+        return _constrained(types.GenericAlias(cls, arguments), self._constraints)
+
+
+class _Tuple(Converter):
+    """A tuple with a type for each position, such as the arguments of a call."""
+
+    name, outline = "tuple", list
+
+    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+        super().__init__(hint, compiler)
+        self.parts = [compiler.compile(each) for each in typing.get_args(hint)]
+        self._plain = [part.plain for part in self.parts]
+        self._packs = [part.pack for part in self.parts]
+
+    def pack(self, value: Any) -> Any:
+        if type(value) is not tuple:
+            raise self._mismatch(value, tuple)
+        plain = self._plain
+        if len(value) != len(plain):
+            raise Mismatch(f"Expected `tuple` of length {len(plain)}, got {len(value)}")
+        index = 0
+        for item in value:
+            if type(item) not in plain[index]:
+                return _convert_items(self._packs, value)
+            index += 1  # noqa: SIM113 - every call runs this loop, and `enumerate` is slower
+        return value
+
+    def unpack(self, value: Any) -> Any:
+        return _convert_items([part.unpack for part in self.parts], value)
+
+    def are_plain(self, values: Collection[Any]) -> bool:
+        if set(map(type, values)) != {tuple} or set(map(len, values)) != {len(self.parts)}:
+            return False
+        columns = zip(*values, strict=True)
+        return all(part.are_plain(next(columns)) for part in self.parts)
+
+    def _wire_type(self) -> Any:
+        return types.GenericAlias(tuple, tuple(part.wire_type() for part in self.parts))
+
+
+def _convert_items(functions: Iterable[Callable[[Any], Any]], items: Any) -> tuple[Any, ...]:
+    converted: list[Any] = []
+    try:
+        for convert, item in zip(functions, items):  # noqa: B905 - `functions` may be endless
+            converted.append(convert(item))
+    except Mismatch as error:
+        error.inside(f"[{len(converted)}]")
+        raise
+    return tuple(converted)
+
+
+class _Dict(Converter):
+    name, outline = "dict", dict
+
+    def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
+        super().__init__(_constrained(hint, constraints), compiler)
+        self._is_abstract = (typing.get_origin(hint) or hint) is not dict
+        self.parts = [compiler.compile(each) for each in typing.get_args(hint) or (Any, Any)]
+        self._constraints = constraints
+        self.needs_trial = bool(constraints)
+
+    def pack(self, value: Any) -> Any:
+        if type(value) is not dict:
+            if not (self._is_abstract and isinstance(value, abc.Mapping)):
+                raise self._mismatch(value, dict)
+            value = dict(value)
+        keys, items = self.parts
+        if keys.are_plain(value) and items.are_plain(value.values()):
+            return value
+        return _convert_dict(keys.pack, items.pack, value)
+
+    def unpack(self, value: Any) -> Any:
+        keys, items = self.parts
+        return _convert_dict(keys.unpack, items.unpack, value)
+
+    def _wire_type(self) -> Any:
+        parts = tuple(part.wire_type() for part in self.parts)
+        return _constrained(types.GenericAlias(dict, parts), self._constraints)
+
+
+def _convert_dict(
+    convert_key: Callable[[Any], Any],
+    convert_item: Callable[[Any], Any],
+    value: dict[Any, Any],
+) -> dict[Any, Any]:
+    converted = {}
+    for key, item in value.items():
+        try:
+            new_key, new_item = convert_key(key), convert_item(item)
+        except Mismatch as error:
+            error.inside(f"[{key!r:.80}]" if type(key) in _BASIC else "[...]")
+            raise
+        if type(new_key) is Ext and type(key) is dt.datetime:
+            new_key = key.isoformat()  # msgspec cannot decode an extension as a key.
+        try:
+            converted[new_key] = new_item
+        except TypeError as error:
+            text = f"this `{type(key).__name__}` cannot be a key: send a list of pairs instead"
+            raise Mismatch(text) from error
+    return converted
+
+
+class _Record(Converter):
+    """A class with fields. Its wire type is a generated Struct with the same name and encoding."""
+
+    def __init__(self, hint: Any, compiler: "Compiler", layout: Layout) -> None:
+        super().__init__(hint, compiler)
+        self.name, self._layout = class_name(hint), layout
+        self.is_native, self.needs_trial = layout.is_native, layout.runs_user_code
+        self._names = frozenset(field.name for field in layout.fields)
+        options = dict(layout.options)
+        self.outline = msgspec.defstruct(self.name, [], **options)
+        # The keys of a TypedDict need not be identifiers.
+        self._slots = [
+            field.name if field.name.isidentifier() and field.name[:2] != "__" else f"field_{index}"
+            for index, field in enumerate(layout.fields)
+        ]
+        slots = list(zip(self._slots, layout.fields, strict=True))
+        options.setdefault("rename", {slot: field.name for slot, field in slots})
+        self._struct = _make_struct(
+            self.name,
+            [(slot, Any) if field.is_required else (slot, Any, UNSET) for slot, field in slots],
+            {STAND_IN: True, "__doc__": (typing.get_origin(hint) or hint).__doc__},
+            **options,
+        )
+        self._has_wire_types = False
+        # User code may set more attributes at the receiver, too; the trial compares them.
+        self._has_dict = bool(layout.cls.__dictoffset__) and not layout.runs_user_code
+        # Registered before its fields are compiled, because a class may contain itself.
+        compiler.records[hint] = self
+        self.parts = [compiler.compile_field(hint, f.name, f.hint) for f in layout.fields]
+        self._fields = [
+            (field.name, part.plain, part.pack, field.is_required)
+            for field, part in zip(layout.fields, self.parts, strict=True)
+        ]
+
+    def pack(self, value: Any) -> Any:
+        layout = self._layout
+        if type(value) is not layout.cls:
+            raise self._mismatch(value, layout.cls)
+        if layout.cls is dict:
+            self._refuse_undeclared(value)
+        elif self._has_dict and not self._names.issuperset(value.__dict__):
+            self._refuse_undeclared(attributes_of(value))
+        read, is_unchanged = layout.read, self.is_native
+        packed = []
+        for name, plain, pack, is_required in self._fields:
+            converted = item = read(value, name, UNSET)
+            if item is UNSET:
+                if is_required:
+                    raise Mismatch(f"Object missing required field `{name}`")
+            elif type(item) not in plain:
+                try:
+                    converted = pack(item)
+                except Mismatch as error:
+                    error.inside(f".{name}")
+                    raise
+                is_unchanged = is_unchanged and converted is item
+            packed.append(converted)
+        return (
+            value if is_unchanged else self._struct(**dict(zip(self._slots, packed, strict=True)))
+        )
+
+    def _refuse_undeclared(self, names: Iterable[str]) -> None:
+        for name in names:
+            if name not in self._names:
+                raise Mismatch(f"`{name}` would be lost: declare it as a field of `{self.name}`")
+
+    def unpack(self, value: Any) -> Any:
+        if type(value) is not self._struct:
+            return value  # The wire type was the class itself.
+        values = {}
+        for slot, field, part in zip(self._slots, self._layout.fields, self.parts, strict=True):
+            if (item := getattr(value, slot)) is not UNSET:
+                try:
+                    values[field.name] = part.unpack(item)
+                except Mismatch as error:
+                    error.inside(f".{field.name}")
+                    raise
+        return _call(self._layout.create, values)
+
+    @functools.cached_property
+    def _has_columns(self) -> bool:
+        # Checking a recursive class level by level would exhaust the memory on a cyclic value.
+        return self.is_native and self._layout.cls is not dict and self not in reachable(self.parts)
+
+    def are_plain(self, values: Collection[Any]) -> bool:
+        if not self._has_columns or not {self._layout.cls}.issuperset(map(type, values)):
+            return False
+        if self._has_dict and not all(map(self._names.issuperset, map(vars, values))):
+            return False
+        try:
+            return all(
+                part.are_plain(list(map(attrgetter(field.name), values)))
+                for field, part in zip(self._layout.fields, self.parts, strict=True)
+            )
+        except AttributeError:
+            return False  # `pack` names the missing field.
+
+    def _wire_type(self) -> Any:
+        if not self._has_wire_types:
+            self._has_wire_types = True
+            wire_types = [part.wire_type() for part in self.parts]
+            self._struct.__annotations__.update(zip(self._slots, wire_types, strict=True))
+        return self._struct
+
+
+def _make_struct(name: str, fields: list[Any], namespace: dict[str, Any], **options: Any) -> Any:
+    # Without `eq`, instances are hashable, so they can be keys whatever they contain.
+    return msgspec.defstruct(name, fields, namespace=namespace, kw_only=True, eq=False, **options)
+
+
+class _Union(Converter):
+    """A union. If the encodings of its members are ambiguous, each value is sent with a tag."""
+
+    outline = Any
+
+    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+        super().__init__(hint, compiler)
+        members = [compiler.compile(each) for each in typing.get_args(hint)]
+        self._members: list[Converter] = []
+        for member in members:
+            self._members += member._members if isinstance(member, _Union) else [member]  # noqa: SLF001
+        # Sorted, so that `A | B` and `B | A` have the same tags. Codecs are last, because they also
+        # accept subclasses.
+        self._members.sort(key=lambda each: (isinstance(each, _Custom), each.name, str(each.hint)))
+        self.parts = self._members
+        self.name = " | ".join(member.name for member in members)
+        if _are_ambiguous(self._members):
+            names = [member.name for member in self._members]
+            self.parts = [
+                each
+                if each.hint in _ABSENT
+                else _Tagged(each, compiler, names[:n].count(each.name))
+                for n, each in enumerate(self._members)
+            ]
+        self.plain = frozenset().union(*(part.plain for part in self.parts))
+        # The member with the exact class comes first: an `int` also matches `float`.
+        self._candidates = {
+            member.hint: [part, *(other for other in self.parts if other is not part)]
+            for member, part in zip(self._members, self.parts, strict=True)
+            if isinstance(member.hint, type)
+        }
+        self._by_wire_class: dict[Any, Converter] = {}
+
+    def pack(self, value: Any) -> Any:
+        if type(value) in self.plain:
+            return value
+        detailed = None
+        for part in self._candidates.get(type(value), self.parts):
+            try:
+                return part.pack(value)
+            except Mismatch as error:
+                if str(error) != str(part._mismatch(value)):  # noqa: SLF001 - of the base class
+                    detailed = detailed or error
+        raise detailed or self._mismatch(value)
+
+    def unpack(self, value: Any) -> Any:
+        part = self._by_wire_class.get(type(value)) or self._by_wire_class.get(Any)
+        is_none = value is None and _NONE in self.plain
+        return value if part is None or is_none else part.unpack(value)
+
+    def are_plain(self, values: Collection[Any]) -> bool:
+        if super().are_plain(values):
+            return True
+        others = [value for value in values if type(value) not in self.plain]
+        return any(part.are_plain(others) for part in self.parts)
+
+    def _wire_type(self) -> Any:
+        wire_types = tuple(part.wire_type() for part in self.parts)
+        for part, wire_type in zip(self.parts, wire_types, strict=True):
+            self._by_wire_class |= dict.fromkeys(_classes_of(wire_type), part)
+        self._by_wire_class |= {p.hint: p for p in self.parts if p.hint in (bool, Ext)}
+        others = [part for part in self.parts if part.hint not in _ABSENT]
+        if len(others) == 1:
+            self._by_wire_class[Any] = others[0]
+        return Any if Any in wire_types else typing.Union[wire_types]  # noqa: UP007 - of any length
+
+
+def _classes_of(hint: Any) -> list[Any]:
+    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    if origin in _UNIONS:
+        return [cls for member in arguments for cls in _classes_of(member)]
+    return _classes_of(arguments[0]) if origin is typing.Annotated else [origin or hint]
+
+
+def _are_ambiguous(members: Sequence[Converter]) -> bool:
+    others = [each for each in members if each.hint not in _ABSENT]
+    outlines = tuple(each.outline for each in others)
+    if len(outlines) < 2:
+        return False
+    if Any in outlines or len(set(outlines)) < len(outlines):
+        return True
+    try:
+        msgspec.msgpack.Decoder(typing.Union[outlines])  # noqa: UP007 - of any length
+    except TypeError:
+        return True
+    return False
+
+
+class _Tagged(Converter):
+    """A member of an ambiguous union: `{"type": name, "value": value}`."""
+
+    is_native = False
+
+    def __init__(self, member: Converter, compiler: "Compiler", namesakes: int) -> None:
+        super().__init__(member.hint, compiler)
+        self.name, self.parts = member.name, [member]
+        tag = f"{member.name}{namesakes + 1}" if namesakes else member.name
+        name = f"Tagged_{''.join(filter(str.isalnum, tag))}"
+        self._struct = compiler.tagged_structs.setdefault(
+            (tag, str(member.hint)), _make_struct(name, [("value", Any)], {}, tag=tag)
+        )
+
+    def pack(self, value: Any) -> Any:
+        return self._struct(value=self.parts[0].pack(value))
+
+    def unpack(self, value: Any) -> Any:
+        return self.parts[0].unpack(value.value)
+
+    def _wire_type(self) -> Any:
+        self._struct.__annotations__["value"] = self.parts[0].wire_type()
+        return self._struct
+
+
+class _Custom(Converter):
+    """A class with a codec."""
+
+    is_native, outline = False, Any
+
+    def __init__(self, hint: Any, compiler: "Compiler", codec: CustomCodec) -> None:
+        super().__init__(hint, compiler)
+        self.name, self._codec = getattr(hint, "__name__", str(hint)), codec
+        self.parts = [compiler.compile(codec.encoded_type())]
+
+    def pack(self, value: Any) -> Any:
+        codec = self._codec
+        if not isinstance(value, codec.cls):
+            raise self._mismatch(value)
+        encoded = _call(codec.encode, value)
+        # A codec may restore subclasses: that of `Path` gets and returns a `PosixPath`. The codecs
+        # of model fields have the class `object`, and the trial of the model checks them.
+        is_subclass = codec.cls not in (type(value), object)
+        if is_subclass and type(_call(codec.decode, encoded)) is not type(value):
+            raise self._mismatch(value, codec.cls)
+        try:
+            return self.parts[0].pack(encoded)
+        except Mismatch as error:
+            raise Mismatch(f"the codec of `{self.name}` has an invalid result ({error})") from error
+
+    def unpack(self, value: Any) -> Any:
+        return _call(self._codec.decode, self.parts[0].unpack(value))
+
+    def _wire_type(self) -> Any:
+        return self.parts[0].wire_type()
+
+
+def _call(function: Callable[..., Any], *arguments: Any) -> Any:
+    """Call user code. Its exception becomes a `Mismatch`, which gets the position of the value."""
+    try:
+        return function(*arguments)
+    except (Mismatch, MemoryError):
+        raise
+    except Exception as error:
+        raise Mismatch(f"{type(error).__name__}: {error}") from error
+
+
+_CONTAINERS_BY_NAME: Final[dict[str, type]] = {c.__name__: c for c in (tuple, set, frozenset)}
+_NUMPY_SCALAR: Final = "numpy"
+_STANDARD_CODECS: Final[dict[type, CustomCodec]] = {
+    complex: CustomCodec(complex, str, complex),
+    **{
+        cls: CustomCodec(cls, str, cls)
+        for cls in (type(pathlib.Path()), pathlib.PurePosixPath, pathlib.PureWindowsPath)
+    },
+}
+
+
+class Untyped(Converter):
+    """`Any`. A value of a type that MessagePack does not have is sent with the name of its type.
+
+    The receiver accepts only the names of some standard types, of classes with a codec, and of the
+    compiler's `known` classes.
+    """
+
+    name, outline, plain = "Any", Any, _BASIC
+
+    def __init__(self, compiler: "Compiler") -> None:
+        super().__init__(Any, compiler)
+        self._known = (*_TEXTUAL, bytearray, memoryview, *_STANDARD_CODECS, *compiler.known)
+        self._compiled: dict[type, tuple[Converter, Callable[[bytes], Any]]] = {}
+
+    def pack(self, value: Any) -> Any:
+        """See `Converter`."""
+        cls = type(value)
+        if cls in _BASIC or cls is msgspec.Raw or (cls is dt.datetime and value.tzinfo is dt.UTC):
+            return value
+        if cls is list:
+            return value if self.are_plain(value) else _convert_items(repeat(self.pack), value)
+        if cls is dict:
+            if self.are_plain(value) and self.are_plain(value.values()):
+                return value
+            return _convert_dict(self._pack_key, self.pack, value)
+        if cls in (tuple, set, frozenset):
+            items = _convert_items(repeat(self.pack), value)
+            return self._named(cls.__name__, items if cls is tuple else sorted(items, key=encode))
+        if arrays.is_array_type(cls):
+            return value if self.is_exact else value.tolist()
+        if arrays.is_scalar(value):
+            array = sys.modules["numpy"].asarray(value)
+            return self._named(_NUMPY_SCALAR, array if self.is_exact else value.item())
+        return self._pack_instance(value)
+
+    def _pack_instance(self, value: Any) -> Any:
+        cls = type(value)
+        if cls not in self._known:
+            if (codec := codec_of(cls)) is not None:
+                cls = codec.cls
+            elif self.is_exact:
+                raise Mismatch(
+                    f"`Any` cannot restore a value of type `{cls.__name__}`: name the type in the"
+                    " annotation, convert the value, or register the type with liferaft.codec"
+                )
+            elif not is_model(cls):
+                return value  # JSON has no types to restore.
+        if self._class_named(cls.__name__) not in (cls, None):
+            raise Mismatch(f"two classes are named `{cls.__name__}`: name one in the annotation")
+        return self._named(cls.__name__, self._compile(cls)[0].pack(value))
+
+    def _pack_key(self, key: Any) -> Any:
+        # msgspec decodes an array in a key as a tuple, so a tuple needs no name here.
+        return tuple(map(self._pack_key, key)) if type(key) is tuple else self.pack(key)
+
+    def _named(self, name: str, packed: Any) -> Any:
+        return (Ext(TYPE_EXTENSION, name.encode()), packed) if self.is_exact else packed
+
+    def unpack(self, value: Any) -> Any:
+        """See `Converter`."""
+        cls = type(value)
+        if cls is Ext and value.code == arrays.EXTENSION:
+            return _call(arrays.read_array, value)
+        if cls is dict:
+            return _convert_dict(self.unpack, self.unpack, value)
+        if cls not in (list, tuple) or self.are_plain(value):
+            return value
+        if len(value) == 2 and type(value[0]) is Ext and value[0].code == TYPE_EXTENSION:
+            return _call(self._unpack_named, str(value[0].data, "utf-8", "replace"), value[1])
+        return cls(_convert_items(repeat(self.unpack), value))
+
+    def _unpack_named(self, name: str, packed: Any) -> Any:
+        if name in _CONTAINERS_BY_NAME:
+            return _CONTAINERS_BY_NAME[name](self.unpack(packed))
+        if name == _NUMPY_SCALAR:
+            return arrays.read_array(packed)[()]
+        cls = self._class_named(name)
+        if cls is None:
+            raise Mismatch(
+                f"the receiver has no codec for `{name[:80]}`: call liferaft.codec there"
+            )
+        converter, decode = self._compile(cls)
+        return converter.unpack(decode(encode(packed)))
+
+    def _class_named(self, name: str) -> type | None:
+        """Return the only class with this name: None if there is none, `object` for several."""
+        found = {cls for cls in (*self._known, *CODECS) if cls.__name__ == name}
+        return object if len(found) > 1 else next(iter(found), None)
+
+    def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
+        if cls not in self._compiled:
+            compiler, codec = Compiler(is_exact=self.is_exact), _STANDARD_CODECS.get(cls)
+            converter = (
+                _call(compiler.compile, cls) if codec is None else _Custom(cls, compiler, codec)
+            )
+            self._compiled[cls] = converter, make_decoder(converter.wire_type()).decode
+        return self._compiled[cls]
+
+
+class Opaque:
+    """Base of classes that stay unchanged in a wire type, such as the markers of references."""
+
+
+class Compiler:
+    """Builds converters in the exact or the public form. `known` classes are allowed as `Any`."""
+
+    def __init__(self, *, is_exact: bool, known: Iterable[type] = ()) -> None:
+        self.is_exact = is_exact
+        self.known = tuple(known)
+        self.records: dict[Any, Converter] = {}
+        self.tagged_structs: dict[tuple[str, str], Any] = {}
+        self._model: Any = None
+        self._aliases: list[Any] = []
+
+    def compile(self, hint: Any, constraints: Sequence[Any] = ()) -> Converter:
+        """Return the converter of an annotation; raises `UnsupportedType`."""
+        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if origin is typing.Annotated:
+            found = [each for each in arguments[1:] if isinstance(each, msgspec.Meta)]
+            return self.compile(arguments[0], [*constraints, *found])
+        if origin in _QUALIFIERS:
+            return self.compile((*arguments, Any)[0], constraints)
+        if isinstance(hint, typing.TypeVar):
+            return self.compile(hint.__bound__ or Any, constraints)
+        if isinstance(hint, typing.NewType):
+            return self.compile(hint.__supertype__, constraints)
+        if type(origin).__name__ == "TypeAliasType" and hint not in self._aliases:
+            bindings = dict(zip(origin.__type_params__, arguments, strict=False))
+            self._aliases.append(hint)
+            converter = self.compile(substitute(origin.__value__, bindings), constraints)
+            self._aliases.pop()
+            return converter
+        hint = _NONE if hint is None else hint
+        try:
+            return self._compile_generic(hint, constraints) or self._compile_class(
+                hint, constraints
+            )
+        except (TypeError, ValueError, NameError, RecursionError) as error:
+            raise UnsupportedType(str(error)) from error
+
+    def compile_field(self, owner: Any, name: str, hint: Any) -> Converter:
+        """Return the converter of a field of the record class `owner`."""
+        outer = self._model, self._aliases
+        self._model, self._aliases = owner if is_model(owner) else self._model, []
+        try:
+            return self.compile(hint)
+        except UnsupportedType as error:
+            raise UnsupportedType(f"{class_name(owner)}.{name}: {error}") from error
+        finally:
+            self._model, self._aliases = outer
+
+    def _compile_generic(self, hint: Any, constraints: Sequence[Any]) -> Converter | None:
+        origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+        if hint is Any or (origin in _UNIONS and Any in arguments):
+            return Untyped(self)
+        if origin in _UNIONS:
+            return _Union(hint, self)
+        if origin is tuple and hasattr(hint, "__args__") and Ellipsis not in arguments:
+            return _Tuple(hint, self)
+        if origin in _COLLECTIONS:
+            return _Items(hint, self, constraints)
+        if origin in (dict, abc.Mapping, abc.MutableMapping):
+            return _Dict(hint, self, constraints)
+        return None
+
+    def _compile_class(self, hint: Any, constraints: Sequence[Any]) -> Converter:
+        cls = typing.get_origin(hint) or hint
+        if cls in CODECS:
+            return _Custom(hint, self, CODECS[cls])
+        if hint in self.records:
+            return self.records[hint]
+        if self._is_scalar(hint):
+            return (
+                _Literal(hint, self) if cls is typing.Literal else _Scalar(hint, self, constraints)
+            )
+        if (layout := layout_of(hint, is_exact=self.is_exact)) is not None:
+            return _Record(hint, self, layout)
+        if self._model is not None:
+            if is_model_datetime(cls):
+                return _Scalar(dt.datetime, self, ())
+            # pydantic resolves the strings in a recursive alias only as part of that alias.
+            codec = model_field_codec(Any if isinstance(hint, str | typing.ForwardRef) else hint)
+            if codec is not None:
+                return _Custom(hint, self, codec)
+        raise UnsupportedType(unsupported_text(cls))
+
+    def _is_scalar(self, hint: Any) -> bool:
+        cls = typing.get_origin(hint) or hint
+        if cls is not typing.Literal and not isinstance(cls, enum.EnumType):
+            is_opaque = isinstance(cls, type) and issubclass(cls, Opaque)
+            return cls in _SCALARS or is_opaque or arrays.is_array_type(cls)
+        try:
+            msgspec.msgpack.Decoder(hint)
+        except TypeError:
+            # msgspec supports only integers and strings as their values.
+            if self._model is None:
+                raise
+            return False
+        holds_values = self._model is not None and self._model.model_config.get("use_enum_values")
+        return cls is typing.Literal or not holds_values
+
+
+def unsupported_text(cls: Any) -> str:
+    """Return the message for a class that cannot be sent by value."""
+    name = getattr(cls, "__name__", str(cls))
+    if cls is object:
+        return "the type object cannot be sent: use `Any`, or name the type of the values"
+    if getattr(cls, "__module__", "") == "contextlib":
+        return "a context manager cannot be sent: do the work of its block in one method"
+    if cls in (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable):
+        return f"the type {name} cannot be sent here: a stream must be a whole parameter or result"
+    if cls is abc.Callable:
+        return (
+            "the type Callable cannot be sent here: a function needs the form"
+            " `Callable[[int], str]`, and cannot be a field of a class or an item of a stream"
+        )
+    return (
+        f"the type {name} cannot be sent: use a supported type, or register it with"
+        f" liferaft.codec({name}, encode, decode)"
+    )
+
+
+def _constrained(hint: Any, constraints: Sequence[Any]) -> Any:
+    return typing.Annotated[hint, *constraints] if constraints else hint

@@ -1,0 +1,67 @@
+"""The codecs that users register for their own types with `liferaft.codec`."""
+
+import builtins
+import typing
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeVar
+
+from liferaft.errors import ConfigurationError
+
+ValueT = TypeVar("ValueT")
+
+_BUILT_IN: Final = (bool, int, float, str, bytes, list, tuple, set, frozenset, dict)
+
+
+class CustomCodec(NamedTuple):
+    """Two functions that convert between instances of `cls` and values that can be sent."""
+
+    cls: type
+    encode: Callable[[Any], Any]
+    decode: Callable[[Any], Any]
+
+    def encoded_type(self) -> Any:
+        """Return the result type of `encode`, or `Any` if it is not annotated."""
+        if self.encode in _BUILT_IN:
+            return self.encode
+        try:
+            return typing.get_type_hints(self.encode, include_extras=True).get("return", Any)
+        except (NameError, TypeError):
+            # Libraries often import the names in their annotations only for type checkers.
+            return Any
+
+
+CODECS: Final[dict[type, CustomCodec]] = {}
+
+
+def codec(
+    type: builtins.type[ValueT],  # noqa: A002 - the name that users expect
+    encode: Callable[[ValueT], Any],
+    decode: Callable[[Any], ValueT],
+) -> None:
+    """Register how instances of a class are sent, and stored in snapshots.
+
+    `encode` converts an instance to a value of any supported type, and `decode` converts it back.
+    If the result of `encode` is annotated, received data is checked against that type before
+    `decode` gets it. The data comes from the network, so `decode` must not unpickle or evaluate it.
+
+    Call this in every process, before the first `serve` or `connect` with an interface that uses
+    the class. Raises `ConfigurationError` for a basic type such as `int` or `dict`.
+    """
+    is_class = isinstance(type, builtins.type)
+    if not (is_class and callable(encode) and callable(decode)):
+        raise ConfigurationError(
+            f"liferaft.codec takes a class and two functions, not {type!r}, {encode!r}, {decode!r}"
+        )
+    if type in (*_BUILT_IN, object, builtins.type(None)):
+        raise ConfigurationError(
+            f"the encoding of {type.__name__} is part of the protocol: register a subclass instead"
+        )
+    CODECS[type] = CustomCodec(type, encode, decode)
+
+
+def codec_of(cls: type) -> CustomCodec | None:
+    """Return the codec of a class or of its nearest base class, or None."""
+    for base in cls.__mro__:
+        if base in CODECS:
+            return CODECS[base]
+    return None

@@ -1,0 +1,289 @@
+"""Converts exceptions to `Failure` frames and back, with their attributes, notes and causes.
+
+The receiver creates only classes that the interface declares and Python's built-in exceptions. All
+others become a `RemoteError`.
+"""
+
+import builtins
+import functools
+import re
+import traceback
+import types
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from liferaft.errors import RemoteError
+from liferaft.rpc.wire.converters import encode
+from liferaft.rpc.wire.frames import NOTHING, Failure
+from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
+
+TRACEBACK_CHARACTERS_MAX: Final = 16 * 1024
+"""Maximum length of a traceback. That of a recursion error is long and repeats itself."""
+
+NESTED_MAX: Final = 32
+"""Maximum number of causes and other exceptions inside one exception. Causes can form a cycle."""
+
+_TRACEBACK_TITLE: Final = "\nRemote traceback:\n"
+_TRACEBACK: Final = "remote_traceback"
+_TEXT: Final = "__liferaft_text__"
+_CAUSE: Final = "__cause__"
+_ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
+_BUILT_IN: Final[Mapping[str, type[BaseException]]] = {
+    cls.__name__: cls
+    for cls in vars(builtins).values()
+    if isinstance(cls, type) and issubclass(cls, Exception)
+}
+
+
+class _Details(msgspec.Struct, omit_defaults=True):
+    """`Failure.details`. In `exceptions` and `groups`, a key of digits is a position in `args`."""
+
+    attributes: dict[str, msgspec.Raw] = {}
+    notes: list[str] = []
+    exceptions: dict[str, Failure] = {}
+    groups: dict[str, list[Failure]] = {}
+    built_in: str = ""
+
+
+class ExceptionCodec:
+    """A declared exception class. `fields` has the types of its annotated attributes.
+
+    Its `args` and its other attributes may contain instances of the `known` classes.
+    """
+
+    def __init__(
+        self, cls: type[BaseException], fields: Mapping[str, Any], known: Iterable[type] = ()
+    ) -> None:
+        self.cls = cls
+        self.name = cls.__name__
+        self.fields = dict(fields)
+        self.row = ValueCodec(types.GenericAlias(tuple, (list[msgspec.Raw], *fields.values())))
+        self.untyped = ValueCodec(Any, [*known, *self.row.classes])
+
+
+def declared_codec(
+    error: BaseException, declared: Sequence[ExceptionCodec]
+) -> ExceptionCodec | None:
+    """Return the codec of the nearest declared class of an exception, or None."""
+    return next((c for cls in type(error).__mro__ for c in declared if c.cls is cls), None)
+
+
+@functools.cache
+def _built_in_codec(name: str) -> ExceptionCodec:
+    return ExceptionCodec(_BUILT_IN[name], {})
+
+
+def failure_of(
+    number: int, error: BaseException, declared: Sequence[ExceptionCodec], *, has_traceback: bool
+) -> Failure:
+    """Return the frame for an exception: of the kind "declared" if possible, otherwise "remote"."""
+    failure = _Writer(declared).write(error, declared_codec(error, declared))
+    text = "".join(traceback.format_exception(error)) if has_traceback else ""
+    text = _sendable(text[-TRACEBACK_CHARACTERS_MAX:])
+    return msgspec.structs.replace(failure, number=number, traceback=text)
+
+
+class _Writer:
+    """Converts one exception and the exceptions inside it."""
+
+    def __init__(self, declared: Sequence[ExceptionCodec]) -> None:
+        self._declared = declared
+        self._nested_left = NESTED_MAX
+
+    def write(self, error: BaseException, codec: ExceptionCodec | None) -> Failure:
+        text, cls = text_of(error), type(error)
+        if codec is not None:
+            try:
+                return Failure(0, "declared", codec.name, text, "", *self._state(error, codec))
+            except Exception as reason:  # noqa: BLE001 - a user's attribute may raise anything
+                text += f" (the attributes of {codec.name} cannot be sent: {text_of(reason)})"
+        is_built_in = cls.__module__ == "builtins"
+        name = cls.__qualname__ if is_built_in else f"{cls.__module__}.{cls.__qualname__}"
+        return Failure(0, "remote", _sendable(name), text, "", NOTHING)
+
+    def _state(
+        self, error: BaseException, codec: ExceptionCodec
+    ) -> tuple[msgspec.Raw, msgspec.Raw]:
+        """Return `Failure.fields` and `Failure.details`."""
+        notes = [_sendable(str(note)) for note in getattr(error, "__notes__", ())]
+        # The new traceback contains that of an earlier server.
+        details = _Details(notes=[note for note in notes if not note.startswith(_TRACEBACK_TITLE)])
+        if type(error) is not codec.cls and type(error) in _BUILT_IN.values():
+            details.built_in = type(error).__name__
+        self._add_nested(_CAUSE, error.__cause__, details)
+        args = [self._value(str(n), each, codec, details) for n, each in enumerate(error.args)]
+        for name, value in _attributes_of(error).items():
+            if name not in codec.fields:
+                details.attributes[name] = self._value(name, value, codec, details)
+        row = codec.row.pack((args, *(getattr(error, name) for name in codec.fields)))
+        return msgspec.Raw(encode(row)), msgspec.Raw(encode(details))
+
+    def _value(self, key: str, value: Any, codec: ExceptionCodec, details: _Details) -> msgspec.Raw:
+        if self._add_nested(key, value, details):
+            return NOTHING
+        try:
+            return msgspec.Raw(encode(codec.untyped.pack(value)))
+        except ENCODING_ERRORS:
+            # A refusal would hide the exception itself, so the client gets a substitute and a note.
+            name = f"args[{key}]" if key.isdecimal() else key
+            details.notes.append(
+                f"liferaft replaced {name}, because its type {type(value).__name__} cannot be"
+                f" restored: annotate it in {codec.name}, or register it with liferaft.codec"
+            )
+        try:
+            return msgspec.Raw(msgspec.msgpack.encode(value, order="deterministic"))
+        except ENCODING_ERRORS:
+            # Memory addresses differ between replicas.
+            return msgspec.Raw(encode(_sendable(_ADDRESS.sub("", repr(value)))))
+
+    def _add_nested(self, key: str, value: Any, details: _Details) -> bool:
+        """Add an exception or a list of them to `details`; return False for other values."""
+        is_group = type(value) in (list, tuple)
+        errors = value if is_group else [value]
+        are_errors = all(isinstance(each, BaseException) for each in errors)
+        if not are_errors or not 0 < len(errors) <= self._nested_left:
+            return False
+        self._nested_left -= len(errors)
+        failures = [self.write(each, self._nested_codec(each)) for each in errors]
+        if is_group:
+            details.groups[key] = failures
+        else:
+            details.exceptions[key] = failures[0]
+        return True
+
+    def _nested_codec(self, error: BaseException) -> ExceptionCodec | None:
+        if type(error) in _BUILT_IN.values():
+            return _built_in_codec(type(error).__name__)
+        return declared_codec(error, self._declared)
+
+
+def _slots_of(cls: type) -> dict[str, Any]:
+    """Return the attributes outside of `__dict__`: `__slots__`, and those like `OSError.errno`."""
+    return {
+        name: slot
+        for owner in cls.__mro__
+        # The attributes of a group are read-only, and its `args` have the same values.
+        if owner not in (BaseException, BaseExceptionGroup)
+        for name, slot in vars(owner).items()
+        if isinstance(slot, types.MemberDescriptorType)
+        # This is often the served object itself.
+        and (owner, name) != (AttributeError, "obj")
+    }
+
+
+def _attributes_of(error: BaseException) -> dict[str, Any]:
+    found = dict(vars(error))
+    for name, slot in _slots_of(type(error)).items():
+        # A built-in attribute that was never set reads as None. Setting it would change the text.
+        absent = None if slot.__objclass__.__module__ == "builtins" else msgspec.UNSET
+        if (value := getattr(error, name, absent)) is not absent:
+            found[name] = value
+    return {name: value for name, value in found.items() if _is_state(type(error), name)}
+
+
+def _is_state(cls: type, name: str) -> bool:
+    """Return whether a peer may set this attribute. It must not replace methods."""
+    is_special = name.startswith("__") or name == _TRACEBACK or not name.isidentifier()
+    return not is_special and not callable(getattr(cls, name, None))
+
+
+def exception_of(
+    failure: Failure, declared: Sequence[ExceptionCodec], *, is_nested: bool = False
+) -> BaseException:
+    """Return the exception in a frame; a `RemoteError` unless it can be recreated."""
+    codec = next((each for each in declared if each.name == failure.type_name), None)
+    if codec is None and is_nested and failure.type_name in _BUILT_IN:
+        codec = _built_in_codec(failure.type_name)
+    remote = RemoteError(failure.type_name, failure.message, failure.traceback)
+    if failure.kind == "declared" and codec is not None:
+        try:
+            return _recreate(failure, codec, declared)
+        except Exception as reason:  # noqa: BLE001 - a user's class may raise anything
+            remote.add_note(f"{codec.name} could not be recreated: {text_of(reason)}")
+    return remote
+
+
+def _recreate(
+    failure: Failure, codec: ExceptionCodec, declared: Sequence[ExceptionCodec]
+) -> BaseException:
+    encoded_args, *annotated = codec.row.decode(failure.fields)
+    details = msgspec.msgpack.decode(failure.details, type=_Details | None) or _Details()
+    read = functools.partial(exception_of, declared=declared, is_nested=True)
+    nested: dict[str, Any] = {key: read(each) for key, each in details.exceptions.items()}
+    nested |= {key: list(map(read, group)) for key, group in details.groups.items()}
+    decode = codec.untyped.decode
+    args = tuple(nested.get(str(n), decode(each)) for n, each in enumerate(encoded_args))
+    cls = _BUILT_IN.get(details.built_in, codec.cls)
+    cls = cls if issubclass(cls, codec.cls) else codec.cls
+    attributes = {
+        name: nested.get(name, decode(value))
+        for name, value in details.attributes.items()
+        if _is_state(cls, name)
+    }
+    attributes |= zip(codec.fields, annotated, strict=True)
+    error = _create(cls, args, attributes)
+    if text_of(error) != failure.message:
+        # The server's text came from a subclass, or from a value that was replaced.
+        error = _create_with_text(cls, args, attributes | {_TEXT: failure.message})
+    if _CAUSE in nested:
+        object.__setattr__(error, _CAUSE, nested[_CAUSE])
+    vars(error)[_TRACEBACK] = failure.traceback
+    # Python prints notes below the local traceback.
+    if failure.traceback:
+        details.notes.append(_TRACEBACK_TITLE + failure.traceback.rstrip())
+    if details.notes:
+        vars(error)["__notes__"] = details.notes
+    return error
+
+
+def _create(cls: Any, args: tuple[Any, ...], attributes: Mapping[str, Any]) -> BaseException:
+    """Create an exception without the user's constructor, whose parameters need not be `args`."""
+    base = cls
+    while isinstance(base.__new__, types.FunctionType):
+        base = base.__base__
+    error: BaseException = base.__new__(cls, *(args if issubclass(cls, BaseExceptionGroup) else ()))
+    vars(BaseException)["args"].__set__(error, args)
+    slots = _slots_of(cls)
+    for name, value in attributes.items():
+        if name in slots:
+            slots[name].__set__(error, value)
+        else:
+            vars(error)[name] = value
+    return error
+
+
+def _create_with_text(
+    cls: type, args: tuple[Any, ...], attributes: Mapping[str, Any]
+) -> BaseException:
+    return _create(_subclass_with_text(cls), args, attributes)
+
+
+@functools.lru_cache
+def _subclass_with_text(cls: type) -> type:
+    """Return a subclass with the same name, whose text is the one that the server sent."""
+    namespace = {
+        "__module__": cls.__module__,
+        "__qualname__": cls.__qualname__,
+        "__str__": lambda self: vars(self)[_TEXT],
+        # For `copy` and process pools, which cannot find this class by its name.
+        "__reduce__": lambda self: (
+            _create_with_text,
+            (cls, self.args, _attributes_of(self) | vars(self)),
+        ),
+    }
+    return type(cls.__name__, (cls,), namespace)
+
+
+def text_of(error: BaseException) -> str:
+    """Return `str(error)` in a form that can be encoded."""
+    try:
+        return _sendable(str(error))
+    except Exception as reason:  # noqa: BLE001 - a user's `__str__` may raise anything
+        return f"<str() raised {type(reason).__name__}>"
+
+
+def _sendable(text: str) -> str:
+    """Replace lone surrogates, which UTF-8 cannot encode."""
+    return text.encode("utf-8", "backslashreplace").decode("utf-8")

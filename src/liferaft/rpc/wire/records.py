@@ -1,0 +1,285 @@
+"""Records: classes with named fields.
+
+Dataclasses, attrs classes, Structs, named tuples, typed dictionaries and pydantic models declare
+their fields in different ways. `layout_of` describes all of them by one `Layout`. This module never
+imports attrs or pydantic: a program that has such a class has imported its library already.
+"""
+
+import dataclasses
+import functools
+import sys
+import typing
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import typing_extensions
+from msgspec import UNSET
+
+from liferaft.rpc.wire.custom import CustomCodec
+from liferaft.rpc.wire.generics import bindings_by_class, substitute
+
+_UNSET_FIELDS: Final = "_unset"
+_EXTRA_FIELDS: Final = "model_extra"
+
+
+class Field(NamedTuple):
+    """A field of a record."""
+
+    name: str
+    hint: Any
+    is_required: bool
+
+
+class Layout(NamedTuple):
+    """The fields of a record class, and how to read and create its instances."""
+
+    cls: type
+    """The exact class of the instances."""
+    fields: list[Field]
+    create: Callable[[dict[str, Any]], Any]
+    read: Callable[[Any, str, Any], Any] = getattr
+    options: Mapping[str, Any] = {}
+    """The options of a Struct with the same encoding."""
+    is_native: bool = True
+    """Whether msgspec encodes and decodes all fields."""
+    runs_user_code: bool = False
+    """Whether `create` runs code that may change the fields."""
+
+
+def is_model(cls: object) -> bool:
+    """Return whether `cls` is a pydantic model."""
+    # The attribute is tested first, because `issubclass` is slow for an abstract base class.
+    if not (hasattr(cls, "__pydantic_root_model__") and isinstance(cls, type)):
+        return False
+    return issubclass(cls, sys.modules["pydantic"].BaseModel)
+
+
+def is_record(cls: type) -> bool:
+    """Return whether `cls` is any kind of record class."""
+    return is_model(cls) or any(hasattr(cls, mark) for mark in _LAYOUTS)
+
+
+def field_names(cls: Any) -> tuple[str, ...]:
+    """Return the names of the fields that instances have as attributes; none for other classes."""
+    if issubclass(cls, msgspec.Struct):
+        return tuple(cls.__struct_fields__)
+    if hasattr(cls, "__dataclass_fields__"):
+        return tuple(field.name for field in dataclasses.fields(cls))
+    if is_model(cls):
+        return tuple(cls.model_fields)
+    return tuple(field.name for field in getattr(cls, "__attrs_attrs__", ()))
+
+
+def attributes_of(value: Any) -> dict[str, Any]:
+    """Return the state of an object: its fields and other attributes, without cached properties."""
+    cls = type(value)
+    found = {name: getattr(value, name, UNSET) for name in field_names(cls)}
+    for name, attribute in getattr(value, "__dict__", {}).items():
+        is_cached = isinstance(getattr(cls, name, None), functools.cached_property)
+        if not is_cached and not name.startswith("__"):
+            found[name] = attribute
+    if is_model(cls):
+        found |= (value.model_extra or {}) | (value.__pydantic_private__ or {})
+    return found
+
+
+def layout_of(hint: Any, *, is_exact: bool) -> Layout | None:
+    """Return the layout of a record class, or None for any other annotation.
+
+    With `is_exact`, a pydantic model has one more field, which names the fields that were not set.
+    Raises `TypeError` or `NameError` if the annotations of the class are invalid.
+    """
+    cls = typing.get_origin(hint) or hint
+    if not isinstance(cls, type):
+        return None
+    if is_model(cls):
+        return _model_layout(cls, is_exact=is_exact)
+    for mark, make_layout in _LAYOUTS.items():
+        if hasattr(cls, mark):
+            return make_layout(cls, hint)
+    return None
+
+
+def _field_hints(cls: type, hint: Any) -> dict[str, Any]:
+    """Return the annotations of a class, with the values of its type variables."""
+    bindings = bindings_by_class(cls, typing.get_args(hint))
+    hints = typing.get_type_hints(cls, include_extras=True)
+    owners = {
+        name: owner
+        for owner in reversed(cls.__mro__)
+        for name in getattr(owner, "__annotations__", ())
+    }
+    return {name: substitute(hints[name], bindings.get(owners[name], {})) for name in hints}
+
+
+def _struct_layout(cls: Any, hint: Any) -> Layout:
+    fields = msgspec.structs.fields(hint)
+    copied = ("tag", "tag_field", "array_like", "forbid_unknown_fields")
+    return Layout(
+        cls,
+        [Field(field.name, field.type, field.required) for field in fields],
+        lambda values: cls(**values),
+        options={
+            "rename": {field.name: field.encode_name for field in fields},
+            **{name: getattr(cls.__struct_config__, name) for name in copied},
+        },
+        runs_user_code=hasattr(cls, "__post_init__"),
+    )
+
+
+def _dataclass_layout(cls: Any, hint: Any) -> Layout:
+    hints, fields, missing = _field_hints(cls, hint), dataclasses.fields(cls), dataclasses.MISSING
+    if any(isinstance(each, dataclasses.InitVar) for each in hints.values()):
+        raise TypeError(f"{cls.__name__} has an `InitVar`, whose value its instances do not keep")
+
+    def create(values: dict[str, Any]) -> Any:
+        # Like msgspec, this does not call `__init__`, which may not accept all fields.
+        record = object.__new__(cls)
+        for field in fields:
+            value = values.get(field.name, field.default)
+            if value is missing and callable(field.default_factory):
+                value = field.default_factory()
+            object.__setattr__(record, field.name, value)
+        if hasattr(cls, "__post_init__"):
+            record.__post_init__()
+        return record
+
+    return Layout(
+        cls,
+        [
+            Field(f.name, hints[f.name], f.default is missing and f.default_factory is missing)
+            for f in fields
+        ],
+        create,
+        runs_user_code=hasattr(cls, "__post_init__"),
+    )
+
+
+def _attrs_layout(cls: Any, hint: Any) -> Layout:
+    attr, hints, fields = sys.modules["attr"], _field_hints(cls, hint), cls.__attrs_attrs__
+
+    def create(values: dict[str, Any]) -> Any:
+        # `__init__` would apply the converters of the fields a second time.
+        record = object.__new__(cls)
+        if hasattr(cls, "__attrs_pre_init__"):
+            record.__attrs_pre_init__()
+        for field in fields:
+            value = values.get(field.name, field.default)
+            if isinstance(value, attr.Factory):
+                value = value.factory(record) if value.takes_self else value.factory()
+            object.__setattr__(record, field.name, value)
+        attr.validate(record)
+        if hasattr(cls, "__attrs_post_init__"):
+            record.__attrs_post_init__()
+        return record
+
+    return Layout(
+        cls,
+        [
+            Field(f.name, hints.get(f.name, f.type or Any), f.default is attr.NOTHING)
+            for f in fields
+        ],
+        create,
+        # msgspec omits private fields, and supports neither of the other two.
+        is_native=not any(
+            f.name.startswith("_") or f.name not in hints or getattr(f.default, "takes_self", False)
+            for f in fields
+        ),
+        runs_user_code=hasattr(cls, "__attrs_post_init__"),
+    )
+
+
+def _typed_dict_layout(cls: Any, hint: Any) -> Layout:
+    # `__required_keys__` does not reflect these marks if the annotations are strings.
+    marks: dict[Any, bool] = {
+        typing_extensions.Required: True,
+        typing_extensions.NotRequired: False,
+    }
+    fields = [
+        Field(name, each, marks.get(typing.get_origin(each), name in cls.__required_keys__))
+        for name, each in _field_hints(cls, hint).items()
+    ]
+    return Layout(dict, fields, dict, read=dict.get)
+
+
+def _named_tuple_layout(cls: Any, hint: Any) -> Layout:
+    hints, defaults = _field_hints(cls, hint), cls._field_defaults
+    return Layout(
+        cls,
+        [Field(name, hints.get(name, Any), name not in defaults) for name in cls._fields],
+        lambda values: cls._make((defaults | values)[name] for name in cls._fields),
+        options={"array_like": True},
+    )
+
+
+_LAYOUTS: Final = {
+    "__struct_fields__": _struct_layout,
+    "__dataclass_fields__": _dataclass_layout,
+    "__attrs_attrs__": _attrs_layout,
+    "__required_keys__": _typed_dict_layout,
+    "_field_defaults": _named_tuple_layout,
+}
+"""The attribute that identifies each kind of record class, and the function for its layout."""
+
+
+def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
+    """Return the layout of a pydantic model.
+
+    `model_dump` is not used, because it omits excluded fields, masks secrets and reduces subclasses
+    to the annotated class.
+    """
+    cls.model_rebuild()
+    declared, extra = cls.model_fields, cls.model_config.get("extra")
+    fields = [
+        # pydantic does not validate defaults, so None can be the default for any type.
+        Field(name, f.annotation | None if f.default is None else f.annotation, f.is_required())
+        for name, f in declared.items()
+    ]
+    if extra == "allow":
+        fields.append(Field(_EXTRA_FIELDS, dict[str, Any], is_required=False))
+    if is_exact:
+        fields.append(Field(_UNSET_FIELDS, list[str], is_required=False))
+
+    def read(model: Any, name: str, default: Any) -> Any:
+        if name == _UNSET_FIELDS:
+            return sorted(declared.keys() - model.model_fields_set) or default
+        return model.model_extra if name == _EXTRA_FIELDS else vars(model).get(name, default)
+
+    def create(values: dict[str, Any]) -> Any:
+        unset = declared.keys() & values.pop(_UNSET_FIELDS, ())
+        if cls.__pydantic_root_model__:
+            return cls(**values)
+        for name in unset & values.keys():
+            # The validators of a field do not expect its default.
+            if (values[name] == declared[name].default) is True:
+                del values[name]
+        values = values.pop(_EXTRA_FIELDS, {}) | values
+        model = cls.model_validate(values, by_name=True, by_alias=False)
+        model.model_fields_set.difference_update(unset)
+        return model
+
+    options = {"forbid_unknown_fields": extra in ("allow", "forbid")}
+    return Layout(cls, fields, create, read, options, is_native=False, runs_user_code=True)
+
+
+def is_model_datetime(cls: object) -> bool:
+    """Return whether `cls` is one of pydantic's annotations for a `datetime` with a condition."""
+    names = ("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime")
+    return any(cls is getattr(sys.modules["pydantic"], name) for name in names)
+
+
+def model_field_codec(hint: Any) -> CustomCodec | None:
+    """Return a codec for a type that only pydantic supports, such as `HttpUrl`, or None."""
+    pydantic = sys.modules["pydantic"]
+    try:
+        adapter = pydantic.TypeAdapter(hint)
+    except pydantic.PydanticUserError:
+        return None
+
+    def encode(value: Any) -> Any:
+        if hasattr(value, "get_secret_value"):
+            return value.get_secret_value()
+        return adapter.dump_python(value, mode="json", round_trip=True, warnings=False)
+
+    return CustomCodec(object, encode, adapter.validate_python)

@@ -1,0 +1,189 @@
+"""Encodes and decodes the values of one annotation. A value arrives as it was sent, or is refused.
+
+`ValueCodec` is the MessagePack codec for arguments, results, items of streams and snapshots, and
+`JsonCodec` is that of the HTTP gateway. Both are built once for an annotation, from `converters`.
+"""
+
+import functools
+import numbers
+from collections import abc
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from liferaft.rpc.wire import arrays
+from liferaft.rpc.wire.converters import (
+    Compiler,
+    Mismatch,
+    UnsupportedType,
+    Untyped,
+    encode,
+    make_decoder,
+    reachable,
+)
+from liferaft.rpc.wire.custom import codec_of
+from liferaft.rpc.wire.nesting import is_deeper_than
+from liferaft.rpc.wire.records import attributes_of, field_names
+
+ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError)
+"""The exceptions for a value that cannot be packed or encoded."""
+
+CONVERTED_NESTING_MAX: Final = 128
+"""Maximum depth of data that needs `unpack`, which makes up to four nested calls for each level.
+With Python's recursion limit as the only limit, replicas could disagree about a command."""
+
+
+class ValueCodec:
+    """The MessagePack codec of an annotation; raises `UnsupportedType` if it cannot have one.
+
+    `pack` checks a value and prepares it for `encode`. It raises one of `ENCODING_ERRORS`.
+    Instances of the `known` classes are allowed where the annotation is `Any`.
+    """
+
+    def __init__(self, hint: Any, known: Iterable[type] = ()) -> None:
+        self._converter = Compiler(is_exact=True, known=known).compile(hint)
+        converters = reachable([self._converter])
+        has_any = any(isinstance(each, Untyped) for each in converters)
+        self._may_be_deep = has_any or any(each in reachable(each.parts) for each in converters)
+        self.classes: Final = [each.hint for each in converters if isinstance(each.hint, type)]
+        """The classes in the annotation, and in the fields of these classes."""
+        self.pack: Callable[[Any], Any] = self._converter.pack
+        if any(each.needs_trial for each in converters):
+            self.pack = self._pack_with_trial
+        self._decode_directly: Callable[[Any], Any] | None = None
+        try:
+            if all(each.is_native for each in converters):
+                self._decode_directly = msgspec.msgpack.Decoder(
+                    hint,
+                    dec_hook=arrays.decode_array,
+                    ext_hook=_refuse_extension if has_any else msgspec.msgpack.Ext,
+                ).decode
+            self._decode_wire_type = make_decoder(self._converter.wire_type()).decode
+        except (TypeError, ValueError, NameError, RecursionError) as error:
+            raise UnsupportedType(str(error)) from error
+
+    def decode(self, data: msgspec.Raw | bytes) -> Any:
+        """Decode a value. Raises `msgspec.DecodeError`, `Mismatch`, or an error of user code."""
+        if self._decode_directly is not None:
+            try:
+                return self._decode_directly(data)
+            except msgspec.ValidationError as error:
+                # The wire type accepts only these two in addition to the annotation.
+                if "got `bool`" not in str(error) and "got `ext`" not in str(error):
+                    raise
+        value = self._decode_wire_type(data)
+        if self._may_be_deep and is_deeper_than(memoryview(data), CONVERTED_NESTING_MAX):
+            raise Mismatch(f"the value is nested more than {CONVERTED_NESTING_MAX} deep")
+        return self._converter.unpack(value)
+
+    def _pack_with_trial(self, value: Any) -> Any:
+        """Pack a value, and decode it once: validators and `__post_init__` may change it."""
+        packed = self._converter.pack(value)
+        data = encode(packed)
+        try:
+            received = self.decode(data)
+        except (Mismatch, MemoryError):
+            raise
+        except Exception as error:  # a user's class may raise anything
+            raise Mismatch(str(error)) from error
+        _compare(value, received, "")
+        return packed
+
+
+def _refuse_extension(_code: int, _data: memoryview) -> NoReturn:
+    raise msgspec.ValidationError("Expected a basic value, got `ext`")
+
+
+def _compare(sent: Any, received: Any, path: str) -> None:
+    """Raise `Mismatch` at the first difference. `pack` has checked the classes of containers."""
+    cls = type(sent)
+    if sent is received or (cls in (str, int, float) and sent == received):
+        return
+    if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
+        return  # These need not support `==`.
+    parts, received_parts = _parts_of(sent), _parts_of(received)
+    if parts is not None and received_parts is not None:
+        for step in parts | received_parts:
+            missing = msgspec.UNSET
+            # The receiver fills in the default of a field that is `UNSET`.
+            if parts.get(step) is not missing:
+                _compare(parts.get(step, missing), received_parts.get(step, missing), path + step)
+    elif sent != received and not _are_both_nan(sent, received):
+        raise Mismatch(
+            "the value would change when the receiver creates the object and runs its validators or"
+            " `__post_init__`: keep it in a field that they leave unchanged, or register the class"
+            " with liferaft.codec",
+            path,
+        )
+
+
+def _are_both_nan(*values: Any) -> bool:
+    return all(isinstance(each, numbers.Number) and each != each for each in values)  # noqa: PLR0124
+
+
+def _parts_of(value: Any) -> dict[str, Any] | None:
+    """Return the parts of a value by their position, or None if `==` compares such values."""
+    cls: Any = type(value)
+    if isinstance(value, str | bytes | bytearray | memoryview | msgspec.UnsetType | None):
+        return None
+    if isinstance(value, abc.Mapping):
+        return {f"[{index}]": pair for index, pair in enumerate(value.items())}
+    if isinstance(value, abc.Sequence | abc.ValuesView):
+        return {f"[{index}]": item for index, item in enumerate(value)}
+    if field_names(cls) or cls.__eq__ is object.__eq__:
+        return {"": cls.__name__} | {f".{n}": each for n, each in attributes_of(value).items()}
+    return None
+
+
+class JsonCodec:
+    """The JSON codec of an annotation."""
+
+    def __init__(self, hint: Any) -> None:
+        self._converter = Compiler(is_exact=False).compile(hint)
+        self._wire_type = self._converter.wire_type()
+
+    def encode(self, value: Any) -> bytes:
+        """Check and encode a value; raises one of `ENCODING_ERRORS`."""
+        return msgspec.json.encode(self._converter.pack(value))
+
+    def decode(self, data: bytes) -> Any:
+        """Decode a value. Raises `msgspec.DecodeError`, `Mismatch`, or an error of user code."""
+        return self._converter.unpack(self._decoder.decode(data))
+
+    @functools.cached_property
+    def _decoder(self) -> msgspec.json.Decoder[Any]:
+        # Not made in advance: msgspec can encode more unions as JSON than it can decode.
+        return msgspec.json.Decoder(self._wire_type)
+
+
+class PublicTypes:
+    """Gives the public wire types of annotations. A class has the same one in all of them."""
+
+    def __init__(self) -> None:
+        self._compiler = Compiler(is_exact=False)
+
+    def of(self, hint: Any) -> Any:
+        """Return an annotation that msgspec supports; raises `UnsupportedType`."""
+        return self._compiler.compile(hint).wire_type()
+
+
+def public_value(value: Any, hint: Any) -> Any:
+    """Return a default value in the form of the public wire type of its annotation."""
+    try:
+        converter = Compiler(is_exact=False).compile(hint)
+        return value if converter.wire_type() is converter.hint else converter.pack(value)
+    except (Mismatch, UnsupportedType):
+        return value  # Python does not require a default to match its annotation.
+
+
+def encode_instance(value: object) -> bytes:
+    """Encode a pydantic model, or an instance of a class with a codec, without an annotation."""
+    cls: type = type(value)
+    return encode(_packer_of(cls)(value))
+
+
+@functools.lru_cache
+def _packer_of(cls: type) -> Callable[[Any], Any]:
+    codec = codec_of(cls)
+    return Compiler(is_exact=True).compile(cls if codec is None else codec.cls).pack

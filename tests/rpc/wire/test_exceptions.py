@@ -1,0 +1,154 @@
+"""Declared exceptions keep their attributes, args, text, cause and notes."""
+
+import copy
+import dataclasses
+import json
+import pathlib
+import subprocess
+import threading
+import traceback
+from typing import Any, Self
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised
+from liferaft.rpc.wire.exceptions import NESTED_MAX, ExceptionCodec
+from liferaft.rpc.wire.frames import Failure
+from tests.rpc.values import Level, Order
+
+
+class Refusal(Exception):
+    def __init__(self, level: Level, *, order: Order | None = None, other: object = None) -> None:
+        self.level, self.order, self._other = level, order, other
+
+    def __str__(self) -> str:
+        return f"{self.level.name}: {self.order!r}, {self._other!r}"
+
+
+class FinalRefusal(Refusal):
+    def __str__(self) -> str:
+        return "never"
+
+
+class Slotted(Exception):
+    __slots__ = ("code",)
+
+    def __new__(cls, *, code: int | None) -> Self:
+        return super().__new__(cls)
+
+    def __init__(self, *, code: int | None) -> None:
+        self.code = code
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen(Exception):
+    order: Order
+    _count: int
+
+
+def transfer(error: BaseException, cls: type[BaseException] | None = None) -> Any:
+    class Desk:
+        @liferaft.raises(cls or type(error))
+        def ask(self) -> None: ...
+
+    declared = liferaft.Interface.of(Desk).methods["ask"].declared
+    failure = decode_frame(encode_raised(1, error, declared))
+    assert isinstance(failure, Failure)
+    return decode_failure(failure, declared)
+
+
+def state_of(error: BaseException) -> dict[str, str]:
+    names = {name for name in dir(error) if not name.startswith("__")} - {"remote_traceback"}
+    values = {name: getattr(error, name, "missing") for name in names}
+    return {name: repr(value) for name, value in values.items() if not callable(value)}
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        Refusal(Level.LOW, order=Order(item="tea"), other={"a": (1, 2)}),
+        Refusal(Level.LOW, other=KeyError("inner")),
+        Slotted(code=None),
+        Frozen(Order(item="tea"), 2),
+        KeyError((1, "a")),
+        OSError("only a text"),
+        FileNotFoundError(2, "No such file", "a", None, "b"),
+        UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid start byte"),
+        SyntaxError("bad", ("file.py", 1, 2, "text")),
+        ImportError("missing", name="module"),
+        json.JSONDecodeError("Expecting value", "[", 1),
+        subprocess.CalledProcessError(1, [pathlib.Path("false")], output=b"out"),
+        ExceptionGroup("two", [ValueError(1), ExceptionGroup("one", [KeyError("a")])]),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_an_exception_keeps_its_class_state_and_text(error: Exception) -> None:
+    received = transfer(error)
+
+    assert (type(error), str(error)) == (type(received), str(received))
+    assert state_of(error) == state_of(received)
+
+
+def test_causes_keep_their_class_if_it_is_declared_or_built_in() -> None:
+    error = Refusal(Level.LOW)
+    error.__cause__ = second = Refusal(Level.LOW, other=2)
+    second.__cause__ = third = KeyError("a")
+    third.__cause__ = Slotted(code=1)
+    cause = transfer(error).__cause__
+
+    assert (Refusal, 2) == (type(cause), cause._other)
+    assert "KeyError('a')" == repr(cause.__cause__)
+    assert cause.__cause__.__cause__.remote_type.endswith(".Slotted")
+
+
+def test_a_cycle_of_causes_is_cut() -> None:
+    error = KeyError("a")
+    error.__cause__ = error
+    received = transfer(error)
+    for _ in range(NESTED_MAX):
+        received = received.__cause__
+
+    assert received.__cause__ is None
+
+
+def test_the_remote_traceback_is_printed_below_the_local_one_and_the_notes() -> None:
+    with pytest.raises(ValueError, match="server") as remote:
+        int("on the server")
+    remote.value.add_note("a note")
+    with pytest.raises(ValueError, match="server") as local:
+        raise transfer(remote.value)
+    printed = "".join(traceback.format_exception(local.value))
+
+    assert printed.index("raise transfer") < printed.index("a note") < printed.index('int("on')
+    assert 'int("on the server")' in vars(local.value)["remote_traceback"]
+    assert ["a note"] == local.value.__notes__[:-1] == transfer(local.value).__notes__[:-1]
+
+
+def test_a_built_in_subclass_keeps_its_class() -> None:
+    assert FileNotFoundError is type(transfer(FileNotFoundError(2, "No such file"), OSError))
+
+
+def test_an_undeclared_subclass_keeps_its_text() -> None:
+    received = transfer(FinalRefusal(Level.LOW), Refusal)
+
+    assert isinstance(received, Refusal)
+    assert ("never", "never") == (str(received), str(copy.copy(received)))
+
+
+def test_an_attribute_that_cannot_be_sent_is_replaced_and_named_in_a_note() -> None:
+    error = Refusal(Level.LOW, other=threading.Lock())
+    received = transfer(error)
+
+    assert (str(error), "<unlocked _thread.lock object>") == (str(received), received._other)
+    assert "replaced _other, because its type lock" in received.__notes__[0]
+
+
+def test_a_server_can_replace_neither_the_class_nor_its_methods() -> None:
+    details = {"attributes": {"add_note": 1, "__notes__": 1}, "built_in": "MemoryError"}
+    encoded = msgspec.Raw(encode([[]])), msgspec.Raw(encode(details))
+    failure = Failure(1, "declared", "KeyError", "", "", *encoded)
+    received = decode_failure(failure, [ExceptionCodec(KeyError, {})])
+
+    assert (KeyError, {"remote_traceback": ""}) == (type(received), vars(received))
