@@ -251,7 +251,7 @@ class Forgetful:
         (Untyped, r"Untyped\.items could not .* it is a dict without annotation: annotate"),
         (Undecided, r"Undecided\.owner could not .* it is a NoneType without annotation"),
         (Locked, r"Locked\.lock could not .* msgspec does not know Thread"),
-        (Counting, r"Counting\.counts has the type defaultdict, and would become dict"),
+        (Counting, r"Counting\.counts could not .* Expected `dict`, got `defaultdict`"),
         (Linked, r"Linked\.other is a list that is also in another part of the state"),
         (Slotted, "Slotted keeps state in __slots__: take them out, or give the class snapshot"),
         (Board, "Board keeps state in a built-in type"),

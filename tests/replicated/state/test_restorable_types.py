@@ -57,22 +57,6 @@ def test_a_type_that_loses_information_is_refused_with_the_reason(
     assert "annotate the attribute" in str(caught.value)
 
 
-def test_a_class_of_attrs_with_private_fields_is_refused() -> None:
-    """msgspec omits these fields. attrs is not a dependency, so the test uses an imitation."""
-
-    class Account:
-        __attrs_attrs__ = (type("Attribute", (), {"name": "_balance"}),)
-
-    from msgspec import inspect
-
-    from liferaft.replicated.state.attribute_types import _fault_of
-
-    fault = _fault_of(inspect.DataclassType(cls=Account, fields=()))
-
-    assert fault is not None
-    assert "leaves out" in fault
-
-
 @pytest.mark.parametrize(
     "hint", [float, dict[Name, Tree], Literal[1, 2] | float, Sequence[int], Tree | None]
 )

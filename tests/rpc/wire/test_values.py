@@ -132,7 +132,7 @@ PLACES: list[Callable[[Any, Any], tuple[Any, Any]]] = [
     lambda hint, value: (hint | None, value),
     lambda hint, value: (types.GenericAlias(list, hint), [value, value]),
     lambda hint, value: (types.GenericAlias(dict, (str, hint)), {"key": value}),
-    lambda hint, value: (list[tuple[str, Box[hint]]], [("key", Box(value))]),
+    lambda hint, value: (list[tuple[str, Box[hint]]], [("key", Box(value))]),  # type: ignore[valid-type] # made at run time
 ]
 
 UNCHANGED: list[tuple[Any, Any]] = [

@@ -47,8 +47,7 @@ def codec(
     Call this in every process, before the first `serve` or `connect` with an interface that uses
     the class. Raises `ConfigurationError` for a basic type such as `int` or `dict`.
     """
-    is_class = isinstance(type, builtins.type)
-    if not (is_class and callable(encode) and callable(decode)):
+    if not all((isinstance(type, builtins.type), callable(encode), callable(decode))):
         raise ConfigurationError(
             f"liferaft.codec takes a class and two functions, not {type!r}, {encode!r}, {decode!r}"
         )

@@ -34,7 +34,7 @@ class Field(NamedTuple):
 class Layout(NamedTuple):
     """The fields of a record class, and how to read and create its instances."""
 
-    cls: type
+    cls: type[Any]
     """The exact class of the instances."""
     fields: list[Field]
     create: Callable[[dict[str, Any]], Any]
