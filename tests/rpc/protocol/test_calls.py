@@ -216,7 +216,9 @@ def test_the_transfer_time_of_a_large_call_restarts_only_on_a_new_connection() -
 
 def test_a_queued_call_above_the_server_limit_fails_after_the_handshake() -> None:
     hand = Hand()
-    hand.protocol.call(INCREMENT, ("x" * 2000,), now=0.0, deadline=None, waiter="w")
+    hand.protocol.call(
+        INCREMENT, msgspec.Raw(encode(["x" * 2000])), now=0.0, deadline=None, waiter="w"
+    )
     hand.bind()
 
     assert [InvalidArgument] == [type(outcome) for outcome in hand.outcomes()]
@@ -226,7 +228,9 @@ def test_arguments_above_the_server_limit_are_not_sent() -> None:
     hand = Hand()
     hand.bind()
     with pytest.raises(InvalidArgument, match="1000 are allowed"):
-        hand.protocol.call(INCREMENT, ("x" * 2000,), now=0.0, deadline=None, waiter="w")
+        hand.protocol.call(
+            INCREMENT, msgspec.Raw(encode(["x" * 2000])), now=0.0, deadline=None, waiter="w"
+        )
 
     assert [] == hand.sent()
 

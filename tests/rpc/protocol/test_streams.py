@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from random import Random
 from typing import Any, Protocol
 
+import msgspec
 import pytest
 
 from liferaft.errors import (
@@ -389,7 +390,8 @@ async def test_a_result_of_another_type_is_an_error_and_ends_the_stream() -> Non
     class Wrong(FeedObject):
         async def count(self, to: int) -> AsyncIterator[Any]:
             yield 1
-            yield "two"
+            # The server does not check an item that is encoded already.
+            yield msgspec.Raw(msgspec.msgpack.encode("two"))
 
     network = MemoryNetwork()
     async with hosted(network, Wrong(), Feed), connected(network, Feed) as feed:

@@ -282,7 +282,7 @@ def test_a_cyclic_value_is_refused() -> None:
     tree = Tree([])
     tree.children += [tree, tree]
 
-    with pytest.raises(InvalidArgument, match=r"echo\(value\): maximum recursion"):
+    with pytest.raises(InvalidArgument, match=r"echo\(value\): .* contains itself"):
         transfer(Tree, tree)
 
 

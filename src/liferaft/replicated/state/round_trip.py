@@ -177,7 +177,7 @@ class RoundTrip:
     def check_encodings(self, before: object, after: object, place: Place) -> None:
         """Compare two values of a class with a codec, which need not support `==`."""
         if encode_instance(before) != encode_instance(after):
-            raise _unlike(place, "changes when its codec decodes it and encodes it again")
+            raise _mismatch(place, "changes when its codec decodes it and encodes it again")
 
     def check_texts(self, before: object, after: object, place: Place) -> None:
         """Compare values by their `repr`, for example dates with time zones, and enum members."""

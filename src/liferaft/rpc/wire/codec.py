@@ -115,7 +115,7 @@ class ArgumentsCodec:
             try:
                 encode(ValueCodec(hint).pack(argument))
             except ENCODING_ERRORS as error:
-                return of_a_call(InvalidArgument(f"{self._method}({name}): {error}"))
+                return of_a_call(InvalidArgument(f"{self._method}({name}): {_reason(error)}"))
         return of_a_call(InvalidArgument(f"{self._method}: {cause}"))
 
     def _explain(self, text: str) -> str:
@@ -135,7 +135,14 @@ class ResultCodec(ValueCodec):
 
     def error(self, cause: Exception) -> TypeError:
         """Return the method's error for a result that cannot be packed or encoded."""
-        return TypeError(f"{self._method} was executed, but returned an invalid result: {cause}")
+        reason = _reason(cause)
+        return TypeError(f"{self._method} was executed, but returned an invalid result: {reason}")
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, RecursionError):
+        return f"the value is nested more than {NESTING_MAX} deep, or contains itself"
+    return str(error)
 
 
 def encode_failure(

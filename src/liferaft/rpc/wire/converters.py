@@ -525,9 +525,10 @@ class _Union(Converter):
                 for n, each in enumerate(self._members)
             ]
         self.plain = frozenset().union(*(part.plain for part in self.parts))
+        self._present = [part for part in self.parts if part.hint not in _ABSENT]
         # The member with the exact class comes first: an `int` also matches `float`.
         self._candidates = {
-            member.hint: [part, *(other for other in self.parts if other is not part)]
+            member.hint: [part, *(other for other in self._present if other is not part)]
             for member, part in zip(self._members, self.parts, strict=True)
             if isinstance(member.hint, type)
         }
@@ -537,7 +538,7 @@ class _Union(Converter):
         if type(value) in self.plain:
             return value
         detailed = None
-        for part in self._candidates.get(type(value), self.parts):
+        for part in self._candidates.get(type(value), self._present):
             try:
                 return part.pack(value)
             except Mismatch as error:
@@ -561,9 +562,8 @@ class _Union(Converter):
         for part, wire_type in zip(self.parts, wire_types, strict=True):
             self._by_wire_class |= dict.fromkeys(_classes_of(wire_type), part)
         self._by_wire_class |= {p.hint: p for p in self.parts if p.hint in (bool, Ext)}
-        others = [part for part in self.parts if part.hint not in _ABSENT]
-        if len(others) == 1:
-            self._by_wire_class[Any] = others[0]
+        if len(self._present) == 1:
+            self._by_wire_class[Any] = self._present[0]
         return Any if Any in wire_types else typing.Union[wire_types]  # noqa: UP007 - of any length
 
 
