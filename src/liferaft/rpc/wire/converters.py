@@ -194,6 +194,8 @@ class _Scalar(Converter):
         return value
 
     def _wire_type(self) -> Any:
+        if not self.is_exact:
+            return self.hint
         if self._is_number:
             return self.hint | bool
         return self.hint | Ext if self.cls is dt.datetime else self.hint
@@ -845,7 +847,9 @@ class Compiler:
             return _Record(hint, self, layout)
         if self._model is not None:
             if is_model_datetime(cls):
-                return _Scalar(dt.datetime, self, ())
+                converter = _Scalar(dt.datetime, self, ())
+                converter.is_native = False
+                return converter
             # pydantic resolves the strings in a recursive alias only as part of that alias.
             codec = model_field_codec(Any if isinstance(hint, str | typing.ForwardRef) else hint)
             if codec is not None:
