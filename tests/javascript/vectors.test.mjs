@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { ProtocolError } from "../errors.mjs";
+import { ProtocolError, errorOf } from "../errors.mjs";
 import { NdArray } from "../msgpack.mjs";
 import { Splitter, chunkItems, decodeFrame, decodeValue, encodeValue, framed } from "../wire.mjs";
 
@@ -84,4 +84,16 @@ test("invalid values are refused", () => {
     assert.throws(() => decodeValue(Buffer.from(hex, "hex")), ProtocolError, hex);
   }
   assert.throws(() => decodeValue(Buffer.alloc(1000, 0x91)), ProtocolError);
+});
+
+test("a value of Any is read without the name of its Python type", () => {
+  // ({1}, datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Rome")))
+  const hex = "92c705027475706c659292c70302736574910192d7026461746574696d65c726033230"
+    + "32362d30312d30325430303a30303a30302b30313a30305b4575726f70652f526f6d655d";
+  assert.deepEqual(decodeValue(Buffer.from(hex, "hex")), [[1], "2026-01-02T00:00:00+01:00"]);
+});
+
+test("a declared exception has its traceback and its details", () => {
+  const error = errorOf([8, 1, "declared", "SoldOut", "text", "lines", [[]], { notes: ["a"] }]);
+  assert.deepEqual([error.traceback, error.details.notes], ["lines", ["a"]]);
 });
