@@ -45,12 +45,12 @@ This module imports nothing.
 class LiferaftError(Exception):
     """Base class of all exceptions that liferaft raises on purpose.
 
-    `is_of_a_call` is True if a stub raised the exception for one of its calls. If a served method
+    `is_call_error` is True if a stub raised the exception for one of its calls. If a served method
     makes such a call and does not catch the exception, the method itself was already running. The
     server therefore does not report the exception as "nothing was executed" to its own client.
     """
 
-    is_of_a_call = False
+    is_call_error = False
 
 
 class InterfaceError(LiferaftError, TypeError):

@@ -22,7 +22,7 @@ from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.protocol.stub import is_stub
 from liferaft.rpc.protocol.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
-from liferaft.rpc.wire.arrays import names_array
+from liferaft.rpc.wire.arrays import contains_array_type
 
 logger = logging.getLogger("liferaft.http")
 
@@ -246,7 +246,7 @@ _END: Final = object()
 def _has_arrays(method: MethodSignature) -> bool:
     """Return whether the method uses numpy arrays, which JSON cannot represent."""
     hints = [parameter.annotation for parameter in method.signature.parameters.values()]
-    return any(map(names_array, (*hints, method.signature.return_annotation)))
+    return any(map(contains_array_type, (*hints, method.signature.return_annotation)))
 
 
 def _check_content_type(route: Route, headers: dict[bytes, bytes], body: bytes) -> None:

@@ -613,7 +613,7 @@ async def test_a_client_refuses_calls_beyond_its_limit_of_unanswered_calls(
         await asyncio.sleep(0.1)
         with pytest.raises(Overloaded, match="unanswered") as refused:
             await counter.increment()
-        assert refused.value.is_of_a_call
+        assert refused.value.is_call_error
         for call in calls:
             call.cancel()
         await asyncio.sleep(0.1)

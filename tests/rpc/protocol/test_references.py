@@ -380,7 +380,7 @@ async def test_a_server_that_restarts_has_forgotten_all_references() -> None:
         await here.bank.find("ada")
         with pytest.raises(NoSuchObject, match="has forgotten it") as refused:
             await account.deposit(1)
-        assert refused.value.is_of_a_call
+        assert refused.value.is_call_error
         assert 0 == here.exports_of_caller
         assert await (await here.bank.open("ada")).deposit(5)
 
@@ -837,11 +837,11 @@ def test_no_reference_is_imported_if_one_argument_is_invalid() -> None:
     method = Interface.of(Two).methods["compare"]
     with pytest.raises(InvalidArgument, match="is gone") as refused:
         table.arguments_in(method, (7, -3))
-    is_of_a_call = refused.value.is_of_a_call
+    is_call_error = refused.value.is_call_error
     del refused  # its traceback refers to the decoded arguments
     gc.collect()
 
-    assert is_of_a_call
+    assert is_call_error
 
     assert table.is_empty
     assert [] == table.take_released()
@@ -864,7 +864,7 @@ async def test_a_peer_at_the_reference_limit_gets_no_more_references(
             await reconnecting.keep(AccountObject("ada"))
         await liferaft.aclose(reconnecting)
 
-    assert refused.value.is_of_a_call
+    assert refused.value.is_call_error
 
 
 def test_references_in_unsupported_positions_are_an_interface_error() -> None:
@@ -879,8 +879,8 @@ def test_references_in_unsupported_positions_are_an_interface_error() -> None:
         def loud(self, watcher: Watcher) -> None: ...
 
     for cls, fault in (
-        (InField, "can be left out, but nothing else"),
-        (Mixed, "has a stream: it takes and gives no reference"),
+        (InField, "can form a union only with None"),
+        (Mixed, "has both a stream and a reference"),
         (Loud, "is one-way"),
     ):
         with pytest.raises(InterfaceError, match=fault):

@@ -269,13 +269,13 @@ FAULTS = [
     (BlocksForAwaited, r"items -> return: this method is awaited: annotate it AsyncIterator"),
     (AwaitsForBlocking, r"add\(items\): this method blocks: annotate it Iterator"),
     (OnewayStream, r"OnewayStream\.add is one-way: .* and take no stream"),
-    (Open, r"Open\.add\(item\): ~T leaves a type open"),
+    (Open, r"Open\.add\(item\): ~T has an unbound type variable"),
     (LoudOneway, r"LoudOneway\.add is one-way: it must return None, not int"),
     (DefaultOfNothing, r"DefaultOfNothing\.add\(item\): the default cannot be sent"),
     (RaisesNoException, r"RaisesNoException\.add declares <class 'int'>"),
     (NoSelf, r"NoSelf\.add has no self parameter"),
     (Plain, r"Plain has no public methods"),
-    (len, r"no class"),
+    (len, r"not a class"),
 ]
 
 

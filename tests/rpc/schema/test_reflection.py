@@ -70,7 +70,7 @@ def test_a_subclass_binds_the_type_variables_of_its_bases() -> None:
 
 
 def test_a_generic_interface_without_arguments_has_an_unbound_type_variable() -> None:
-    with pytest.raises(InterfaceError, match=r"Store.put\(key\): .* leaves a type open"):
+    with pytest.raises(InterfaceError, match=r"Store.put\(key\): .* has an unbound type variable"):
         Interface.of(Store)
 
 

@@ -20,10 +20,10 @@ from liferaft.rpc.wire.arrays import ALIGNMENT
 from liferaft.rpc.wire.buffers import (
     LARGE_BYTES,
     LargeFrame,
-    encode_apart,
+    encode_without_copy,
+    mark_large_buffers,
+    mark_large_bytes,
     may_be_large,
-    set_aside,
-    set_bytes_aside,
 )
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.converters import make_decoder
@@ -43,7 +43,7 @@ def call(*arguments: Any) -> Call:
 
 
 def apart(*arguments: Any) -> LargeFrame:
-    frame = encode_apart(call(*set_aside(arguments)))
+    frame = encode_without_copy(call(*mark_large_buffers(arguments)))
     assert isinstance(frame, LargeFrame)
     return frame
 
@@ -72,7 +72,7 @@ def test_a_large_buffer_is_not_copied() -> None:
 def test_small_values_are_encoded_normally() -> None:
     arguments = (b"x" * (LARGE_BYTES - 1), np.zeros(COUNT - 1))
 
-    assert encode(call(*arguments)) == encode_apart(call(*set_aside(arguments)))
+    assert encode(call(*arguments)) == encode_without_copy(call(*mark_large_buffers(arguments)))
 
 
 @pytest.mark.parametrize("length", range(ALIGNMENT + 1))
@@ -98,8 +98,8 @@ def test_a_misaligned_array_is_realigned() -> None:
 
 
 def test_data_that_contains_the_placeholder_is_encoded_correctly() -> None:
-    first = buffers._PLACE + bytes(3)
-    second = buffers._PLACE + b"\0\0\1"
+    first = buffers._PLACEHOLDER + bytes(3)
+    second = buffers._PLACEHOLDER + b"\0\0\1"
     arguments = (first[2:], [second, first], bytes(LARGE_BYTES), second[1:])
 
     assert encode(call(*arguments)) == joined(apart(*arguments))
@@ -107,7 +107,7 @@ def test_data_that_contains_the_placeholder_is_encoded_correctly() -> None:
 
 def test_no_suffix_of_the_placeholder_is_also_its_prefix() -> None:
     """Otherwise a search for the placeholder could match at the wrong position."""
-    place = buffers._PLACE
+    place = buffers._PLACEHOLDER
     assert not any(place.startswith(place[at:]) for at in range(1, len(place)))
 
 
@@ -457,8 +457,8 @@ def test_a_reply_with_a_small_result_is_an_ordinary_frame() -> None:
 def test_a_one_way_call_copies_mutable_buffers_but_not_large_bytes() -> None:
     """The client does not learn when a one-way call has been sent."""
     data, array = bytes(LARGE_BYTES), np.zeros(COUNT)
-    arguments = set_bytes_aside((data, array))
-    frame = encode_apart(Notify("Store", "put", arguments))  # type: ignore[arg-type] # a tuple is encoded as Raw would be
+    arguments = mark_large_bytes((data, array))
+    frame = encode_without_copy(Notify("Store", "put", arguments))  # type: ignore[arg-type] # a tuple is encoded as Raw would be
     array[0] = 1.0
 
     assert isinstance(frame, LargeFrame)

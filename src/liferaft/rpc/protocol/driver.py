@@ -37,7 +37,7 @@ from liferaft.rpc.protocol.stub import reference_stub
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import decode_failure, of_a_call, our_error
+from liferaft.rpc.wire.codec import decode_failure, error_by_name, mark_as_call_error
 
 
 class ReferenceConnection:
@@ -153,7 +153,7 @@ class ReferenceConnection:
             raise StubClosed(f"{where}: the reference was closed; nothing was executed")
         if self._epoch != self._driver.epoch:
             text = f"{where}: the peer that the reference came from has forgotten it"
-            raise of_a_call(NoSuchObject(text))
+            raise mark_as_call_error(NoSuchObject(text))
 
 
 class ConnectionReferences:
@@ -189,7 +189,7 @@ class ConnectionReferences:
         """Take back the references of an ended call that did not reach the other end."""
         if isinstance(outcome, wire.Failure):
             is_lost = outcome.kind == "liferaft" and isinstance(
-                our_error(outcome.type_name, ""), Refused | InvalidArgument
+                error_by_name(outcome.type_name, ""), Refused | InvalidArgument
             )
         else:
             is_lost = not isinstance(outcome, wire.Reply) and not call.sent_count
@@ -494,7 +494,7 @@ class CallDriver:
             waiter.set_result(
                 error
                 if isinstance(arguments, msgspec.Raw)
-                else method.arguments.unfit(arguments, error)
+                else method.arguments.error(arguments, error)
             )
         else:
             self._flush()
@@ -703,7 +703,7 @@ class CallDriver:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
         if len(self._calls.session.pending) >= UNANSWERED_MAX:
             text = f"{UNANSWERED_MAX} calls of this stub are unanswered: wait for some"
-            raise of_a_call(Overloaded(text))
+            raise mark_as_call_error(Overloaded(text))
         if time_left is not None and time_left <= 0:
             raise DeadlineExceeded(f"{method.name}: the deadline had passed before the call")
 
@@ -720,7 +720,7 @@ class CallDriver:
     ) -> InvalidArgument:
         if isinstance(arguments, msgspec.Raw) or isinstance(error, LiferaftError):
             raise error
-        return method.arguments.unfit(arguments, error)
+        return method.arguments.error(arguments, error)
 
 
 def read_result(interface: str, method: MethodSignature, reply: wire.Reply) -> Any:

@@ -141,7 +141,7 @@ class _Execution(Job, eq=False, kw_only=True):
             if signature.result_walk is not None:
                 result, self.held = self.dispatcher.result_out(self, result)
             result = signature.result.pack(result)
-            if signature.gives_buffers:
+            if signature.returns_buffers:
                 return encode_reply(self.number, result)
             return encode(Reply(self.number, result))
         except ENCODING_ERRORS as error:
@@ -166,7 +166,7 @@ class _Execution(Job, eq=False, kw_only=True):
 
     def _is_expected(self, error: BaseException) -> bool:
         """Return whether the exception is declared, or is a way in which any call can end."""
-        if isinstance(error, Refused | InvalidArgument) and not error.is_of_a_call:
+        if isinstance(error, Refused | InvalidArgument) and not error.is_call_error:
             return True
         declared = (codec.cls for codec in self.signature.declared)
         return isinstance(error, (DeadlineExceeded, *declared)) or (

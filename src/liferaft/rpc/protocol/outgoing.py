@@ -50,14 +50,14 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import (
     CallFrame,
     check_call,
-    encode_apart,
+    encode_without_copy,
+    mark_large_buffers,
+    mark_large_bytes,
     outline_of,
-    set_aside,
-    set_bytes_aside,
     too_large,
     with_outline,
 )
-from liferaft.rpc.wire.codec import decode_frame, encode, our_error
+from liferaft.rpc.wire.codec import decode_frame, encode, error_by_name
 from liferaft.transport.base import BYTES_PER_SECOND_MIN, FRAME_BYTES_MAX
 
 CERTAIN_WITHIN: Final = 50.0
@@ -326,7 +326,7 @@ def copy_error(error: LiferaftError) -> LiferaftError:
     """Return a copy of the error: an object that is raised twice collects both tracebacks."""
     copied = type(error)(str(error))
     copied.__dict__.update(error.__dict__)
-    copied.is_of_a_call = True
+    copied.is_call_error = True
     return copied
 
 
@@ -447,10 +447,10 @@ class OutgoingCalls(Generic[WaiterT]):
             self.object_name if object_name is None else object_name,
             method.name,
             None if deadline is None else deadline - now,
-            set_aside(arguments) if method.has_buffers else arguments,  # type: ignore[arg-type] # a tuple is encoded as Raw would be
+            mark_large_buffers(arguments) if method.has_buffers else arguments,  # type: ignore[arg-type] # a tuple is encoded as Raw would be
             metadata,
         )
-        frame = encode_apart(message) if method.has_buffers else encode(message)
+        frame = encode_without_copy(message) if method.has_buffers else encode(message)
         check_call(method.name, frame, self.frame_bytes_max)
         call = session.add(method, frame, deadline, waiter)
         call.exported, call.object_name, call.made_at = exported, object_name, now
@@ -482,9 +482,9 @@ class OutgoingCalls(Generic[WaiterT]):
         """Send a one-way call. Without a connection it is lost."""
         name = self.object_name if object_name is None else object_name
         arguments = method.arguments.pack(arguments)
-        aside = set_bytes_aside(arguments) if method.has_buffers else arguments
+        aside = mark_large_bytes(arguments) if method.has_buffers else arguments
         message = wire.Notify(name, method.name, aside, metadata)  # type: ignore[arg-type] # as in call
-        frame = encode(message) if aside is arguments else encode_apart(message)
+        frame = encode(message) if aside is arguments else encode_without_copy(message)
         check_call(method.name, frame, self.frame_bytes_max)
         if self.state.is_bound:
             self.outgoing.append(frame)
@@ -845,7 +845,7 @@ class OutgoingCalls(Generic[WaiterT]):
         elif frame.code == "missing":
             self._disconnect(NoSuchObject(frame.message), is_permanent=True)
         else:
-            error = our_error(frame.code, frame.message)
+            error = error_by_name(frame.code, frame.message)
             is_permanent = isinstance(error, Unauthenticated)
             refusal = error if isinstance(error, Refused) else Refused(frame.message)
             self._disconnect(refusal, is_permanent=is_permanent)

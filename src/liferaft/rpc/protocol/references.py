@@ -16,7 +16,7 @@ from liferaft.rpc.protocol.call_chain import Chain
 from liferaft.rpc.protocol.workers import runs_on_loop
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.reference_types import ReferenceTarget
-from liferaft.rpc.wire.codec import of_a_call
+from liferaft.rpc.wire.codec import mark_as_call_error
 
 REFERENCES_MAX: Final = 131_072
 """Maximum number of objects to which the other end may hold references."""
@@ -219,7 +219,7 @@ class ReferenceTable:
                 _check(value, target, interface)
                 if len(self._exports) >= REFERENCES_MAX:
                     text = f"the peer holds {REFERENCES_MAX} references already"
-                    raise of_a_call(Overloaded(text))
+                    raise mark_as_call_error(Overloaded(text))
                 number, self._next = self._next, self._next + 1
                 self._exports[number] = Exported(value)
                 self._numbers[identity] = number
@@ -317,7 +317,7 @@ class ReferenceTable:
             try:
                 return self.find(-number).value
             except NoSuchObject as error:
-                raise of_a_call(InvalidArgument(str(error))) from error
+                raise mark_as_call_error(InvalidArgument(str(error))) from error
         with self._lock:
             held = self._imports.get((number, target))
             stub = None if held is None else held()

@@ -32,7 +32,7 @@ from liferaft.rpc.protocol.streams import (
 )
 from liferaft.rpc.protocol.threads import CallThread, ThreadIterator
 from liferaft.rpc.schema.interface import Interface, MethodSignature
-from liferaft.rpc.schema.reference_types import CLASSES_KEPT
+from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 
 _CORE: Final = "_liferaft"
 
@@ -297,7 +297,7 @@ def is_stub(value: object) -> bool:
     return isinstance(getattr(value, _CORE, None), StubCore)
 
 
-@functools.lru_cache(maxsize=CLASSES_KEPT)
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _make_class(
     interface: Interface, make_method: Callable[[MethodSignature], Callable[..., Any]]
 ) -> type:

@@ -2,6 +2,7 @@
 
 - `interface`: reflects a class into an `Interface`, and has the decorators for methods
   (`idempotent`, `oneway`, `raises`, `role`)
+- `members`: finds the methods of a class, and refuses public members that cannot be served
 - `reference_types`: finds the parameters and results that are passed by reference
 - `description`: describes an interface as data, for clients that do not have its class
 - `generation`: makes a class, or its Python source, from a description

@@ -16,12 +16,12 @@ from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.interface import (
     CONSTRAINTS,
     PLAIN_NAMES,
-    Fielded,
     Interface,
     MethodSignature,
+    RecordType,
     StreamType,
 )
-from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replaced
+from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace_references
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
 from liferaft.rpc.wire.converters import STAND_IN
 from liferaft.rpc.wire.generics import class_name
@@ -100,7 +100,7 @@ Type = Plain | Items | Row | Mapped | Union | Literal | Named | Reference | Func
 
 
 class FieldDescription(msgspec.Struct, frozen=True):
-    """A field of a class. `default` is unset if there is none, or if a function creates it."""
+    """A field of a class. `default` is set only if the field has a constant default."""
 
     name: str
     encode_name: str
@@ -196,7 +196,7 @@ PARAMETER_KINDS: Final[Mapping[str, Any]] = {
     "keyword": inspect.Parameter.KEYWORD_ONLY,
 }
 _KIND_NAMES: Final = {kind: name for name, kind in PARAMETER_KINDS.items()}
-_FIELDED_KINDS: Final[Sequence[tuple[type, str]]] = (
+_RECORD_KINDS: Final[Sequence[tuple[type, str]]] = (
     (types.StructType, "struct"),
     (types.TypedDictType, "typed_dict"),
     (types.NamedTupleType, "named_tuple"),
@@ -261,15 +261,15 @@ class _TypeDescriber:
         stream = StreamType.of(hint)
         if stream is not None:
             return Stream(self.annotation(stream.item), stream.is_async)
-        marked = replaced(hint, lambda target: target.marker)
+        marked = replace_references(hint, lambda target: target.marker)
         return self.known(types.type_info(self._public.of(marked)))
 
     def _reference(self, target: ReferenceTarget) -> Type:
         interface = Interface.of_target(target)
         if target.is_function:
             call = _describe_method(self, interface.methods["call"])
-            types_taken = [parameter.type for parameter in call.parameters]
-            return Function(types_taken, call.result, call.is_async)
+            parameter_types = [parameter.type for parameter in call.parameters]
+            return Function(parameter_types, call.result, call.is_async)
         return Reference(self._key(target.interface_class, self._interface, interface))
 
     def _interface(self, name: str, interface: Any) -> InterfaceDescription:
@@ -301,7 +301,7 @@ class _TypeDescriber:
             case types.CollectionType():
                 name = PLAIN_NAMES[type(info)]
                 return Items(name, self.known(info.item_type), _constraints(info))
-            case _ if isinstance(info, Fielded):
+            case _ if isinstance(info, RecordType):
                 return Named(self._key(info.cls, self._fields, info))
             case _:
                 return Plain(PLAIN_NAMES[type(info)], _constraints(info))
@@ -331,7 +331,7 @@ class _TypeDescriber:
         )
 
     def _fields(self, name: str, info: Any) -> FieldsDescription:
-        kind = next(kind for cls, kind in _FIELDED_KINDS if isinstance(info, cls))
+        kind = next(kind for cls, kind in _RECORD_KINDS if isinstance(info, cls))
         return FieldsDescription(
             name=name,
             doc=_doc(info.cls),
@@ -356,7 +356,7 @@ class _TypeDescriber:
 
 
 def _field_default(field: Any) -> Any:
-    """Return the default of a field. Of default factories, only empty containers count."""
+    """Return the default of a field. Only factories of empty containers are called."""
     if field.default_factory in (list, dict, set, tuple, frozenset):
         return _plain(field.default_factory())
     return msgspec.UNSET if field.default is msgspec.NODEFAULT else _plain(field.default)
@@ -379,5 +379,5 @@ def _doc(described: Any) -> str:
     text = vars(described).get("__doc__") if isinstance(described, type) else described.__doc__
     if not text:
         return ""
-    is_made_up = isinstance(described, type) and text.startswith(f"{described.__name__}(")
-    return "" if is_made_up else inspect.cleandoc(text)
+    is_generated = isinstance(described, type) and text.startswith(f"{described.__name__}(")
+    return "" if is_generated else inspect.cleandoc(text)

@@ -155,20 +155,20 @@ class Classes:
             case Plain(name="ndarray"):
                 return _array_type()
             case Plain():
-                return _constrained(_known(_PLAIN, described.name), described.constraints)
+                return _constrained(_look_up(_PLAIN, described.name), described.constraints)
             case Items(name="tuple"):
                 item = self.type_of(described.item)
-                return _constrained(_of(tuple, item, ...), described.constraints)
+                return _constrained(_subscript(tuple, item, ...), described.constraints)
             case Items():
-                made = _of(_known(_ITEMS, described.name), self.type_of(described.item))
+                made = _subscript(_look_up(_ITEMS, described.name), self.type_of(described.item))
                 return _constrained(made, described.constraints)
             case Row():
-                return _of(tuple, *(self.type_of(item) for item in described.items))
+                return _subscript(tuple, *(self.type_of(item) for item in described.items))
             case Mapped():
                 key, value = self.type_of(described.key), self.type_of(described.value)
-                return _constrained(_of(dict, key, value), described.constraints)
+                return _constrained(_subscript(dict, key, value), described.constraints)
             case Union():
-                return typing.Union[tuple(map(self.type_of, described.members))]  # noqa: UP007 - so many
+                return typing.Union[tuple(map(self.type_of, described.members))]  # noqa: UP007 - of any length
             case Literal():
                 return typing.Literal[tuple(described.values)]
             case Named() | Reference():
@@ -177,15 +177,15 @@ class Classes:
                 return self._function(described)
             case Stream():
                 iterator: Any = abc.AsyncIterator if described.is_async else abc.Iterator
-                return _of(iterator, self.type_of(described.item))
+                return _subscript(iterator, self.type_of(described.item))
 
     def _function(self, described: Function) -> Any:
         result = self.type_of(described.result)
         if described.is_async:
-            result = _of(abc.Awaitable, result)
-        taken = [self.type_of(each) for each in described.parameters]
+            result = _subscript(abc.Awaitable, result)
+        parameters = [self.type_of(each) for each in described.parameters]
         generic: Any = abc.Callable
-        return generic[taken, result]
+        return generic[parameters, result]
 
     def _named(self, key: str) -> Any:
         if key not in self._made:
@@ -215,7 +215,7 @@ class Classes:
 def _method(classes: Classes, interface: str, method: MethodDescription) -> Callable[..., Any]:
     parameters = [inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)]
     for described in method.parameters:
-        kind = _known(PARAMETER_KINDS, described.kind)
+        kind = _look_up(PARAMETER_KINDS, described.kind)
         hint = classes.type_of(described.type)
         default = inspect.Parameter.empty
         if described.default is not msgspec.UNSET:
@@ -231,7 +231,9 @@ def _method(classes: Classes, interface: str, method: MethodDescription) -> Call
     try:
         signature = inspect.Signature(parameters, return_annotation=result)
     except ValueError as error:
-        raise ProtocolError(f"{function.__qualname__} is described wrongly: {error}") from error
+        raise ProtocolError(
+            f"{function.__qualname__} has an invalid description: {error}"
+        ) from error
     function.__signature__ = signature  # type: ignore[attr-defined] # inspect reads it
     hints = {parameter.name: parameter.annotation for parameter in parameters[1:]}
     function.__annotations__ = hints | {"return": result}
@@ -275,9 +277,9 @@ def _make_enum(described: EnumDescription) -> type[enum.Enum]:
     members = [(_identifier(name), value) for name, value in described.members.items()]
     try:
         name = _class_name(described.name)
-        made = _known(_ENUMS, described.kind)(name, members, module=MODULE)
+        made = _look_up(_ENUMS, described.kind)(name, members, module=MODULE)
     except (TypeError, ValueError) as error:
-        raise ProtocolError(f"{described.name} is described wrongly: {error}") from error
+        raise ProtocolError(f"{described.name} has an invalid description: {error}") from error
     made.__doc__ = described.doc or None
     return typing.cast("type[enum.Enum]", made)
 
@@ -288,9 +290,9 @@ def _make_fields(described: FieldsDescription, hints: Mapping[str, Any]) -> Any:
         _identifier(field.name)
     name = _class_name(described.name)
     try:
-        made = _known(_MAKERS, described.kind)(name, described, hints)
+        made = _look_up(_MAKERS, described.kind)(name, described, hints)
     except (TypeError, ValueError) as error:
-        raise ProtocolError(f"{described.name} is described wrongly: {error}") from error
+        raise ProtocolError(f"{described.name} has an invalid description: {error}") from error
     made.__doc__ = described.doc or None
     return made
 
@@ -303,7 +305,7 @@ def _make_dataclass(name: str, described: FieldsDescription, hints: Mapping[str,
         for field in described.fields
     ]
     kw_only = any(not field.is_required for field in described.fields[:-1])
-    made = dataclasses.make_dataclass(name, fields, kw_only=kw_only and is_mixed(described))
+    made = dataclasses.make_dataclass(name, fields, kw_only=kw_only and _needs_keywords(described))
     made.__module__ = MODULE
     return made
 
@@ -324,7 +326,7 @@ def _make_struct(name: str, described: FieldsDescription, hints: Mapping[str, An
         tag_field=described.tag_field,
         array_like=described.is_array,
         forbid_unknown_fields=described.forbids_unknown,
-        kw_only=is_mixed(described) and not described.is_array,
+        kw_only=_needs_keywords(described) and not described.is_array,
     )
 
 
@@ -356,7 +358,7 @@ _MAKERS: Final[Mapping[str, Callable[[str, FieldsDescription, Mapping[str, Any]]
 }
 
 
-def is_mixed(described: FieldsDescription) -> bool:
+def _needs_keywords(described: FieldsDescription) -> bool:
     """Return whether a field without a default follows one with a default."""
     required = [field.is_required for field in described.fields]
     return required != sorted(required, reverse=True)
@@ -387,21 +389,21 @@ def _constrained(made: Any, constraints: Mapping[str, Any]) -> Any:
     try:
         return typing.Annotated[made, msgspec.Meta(**constraints)]
     except (TypeError, ValueError) as error:
-        raise ProtocolError(f"a type is described wrongly: {error}") from error
+        raise ProtocolError(f"a type has an invalid description: {error}") from error
 
 
 def _array_type() -> Any:
     try:
         return array_type()
     except ImportError as error:
-        raise ProtocolError("the object takes or gives arrays: pip install numpy") from error
+        raise ProtocolError("the interface uses arrays: pip install numpy") from error
 
 
-def _of(generic: Any, *arguments: Any) -> Any:
+def _subscript(generic: Any, *arguments: Any) -> Any:
     return generic.__class_getitem__(arguments[0] if len(arguments) == 1 else arguments)
 
 
-def _known(table: Mapping[str, Any], name: str) -> Any:
+def _look_up(table: Mapping[str, Any], name: str) -> Any:
     if name not in table:
         raise ProtocolError(f"the description has {name!r}, which this version does not know")
     return table[name]
@@ -409,7 +411,7 @@ def _known(table: Mapping[str, Any], name: str) -> Any:
 
 def _identifier(name: str) -> str:
     if not name.isidentifier() or keyword.iskeyword(name) or name.startswith("__"):
-        raise ProtocolError(f"the description has {name!r} where a name must be")
+        raise ProtocolError(f"the description has {name!r} where an identifier is required")
     return name
 
 
@@ -513,7 +515,7 @@ class _Writer:
         return self._body(head, described.doc, lines)
 
     def _head(self, name: str, described: FieldsDescription) -> str:
-        keyword_only = "kw_only=True" if is_mixed(described) else ""
+        keyword_only = "kw_only=True" if _needs_keywords(described) else ""
         if described.kind == "dataclass":
             options = f"({keyword_only})" if keyword_only else ""
             return f"@{self._use('dataclass')}{options}\nclass {name}:"
@@ -619,8 +621,8 @@ class _Writer:
     def _type(self, described: Type, *, is_quoted: bool = False) -> str:
         """Return an annotation, quoted if it may name a class that is defined later."""
         text = self._unquoted(described)
-        is_late = any(is_reference or is_quoted for _, is_reference in _names_in(described))
-        return f'"{text}"' if is_late else text
+        is_forward = any(is_reference or is_quoted for _, is_reference in _names_in(described))
+        return f'"{text}"' if is_forward else text
 
     def _unquoted(self, described: Type) -> str:
         match described:
@@ -653,11 +655,11 @@ class _Writer:
             case Named() | Reference():
                 return _python_name(described.key)
             case Function():
-                taken = ", ".join(map(self._unquoted, described.parameters))
+                parameters = ", ".join(map(self._unquoted, described.parameters))
                 result = self._unquoted(described.result)
                 if described.is_async:
                     result = f"{self._use('Awaitable')}[{result}]"
-                return f"{self._use('Callable')}[[{taken}], {result}]"
+                return f"{self._use('Callable')}[[{parameters}], {result}]"
             case Stream():
                 iterator = self._use("AsyncIterator" if described.is_async else "Iterator")
                 return f"{iterator}[{self._unquoted(described.item)}]"

@@ -1,7 +1,7 @@
 """Interfaces: the methods of a class, their parameters and types, and the decorators for them.
 
 An interface is any class with annotated public methods: a `Protocol`, an ABC or a plain class.
-`reflect` reads it once, when a stub or a server is made, and refuses whatever cannot be called
+`reflect` reads it once, when a stub or a server is made, and refuses methods that cannot be called
 remotely, with `Class.method(parameter)` in the message. Client and server compare the signatures as
 text (`TypeWriter`) during the handshake.
 """
@@ -21,17 +21,17 @@ import msgspec.inspect
 from liferaft.errors import InterfaceError, InvalidArgument
 from liferaft.rpc.schema.members import Method, methods_of, refusal_of
 from liferaft.rpc.schema.reference_types import (
-    CLASSES_KEPT,
+    CACHED_CLASSES_MAX,
     Marker,
     ReferenceTarget,
-    Take,
+    Replace,
     Walk,
-    replaced,
+    replace_references,
     walk_of,
 )
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
 from liferaft.rpc.wire.buffers import may_be_large
-from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, of_a_call
+from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as_call_error
 from liferaft.rpc.wire.converters import UnsupportedType, unsupported_text
 from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.rpc.wire.generics import class_name
@@ -138,7 +138,7 @@ class ItemCodec:
                 text = f"{self._method} was executed, but yielded an invalid item: {error}"
                 raise TypeError(text) from error
             text = f"{self.where}: an item: {error}; the method may have received earlier items"
-            raise of_a_call(InvalidArgument(text)) from error
+            raise mark_as_call_error(InvalidArgument(text)) from error
 
 
 class MethodSignature:
@@ -166,7 +166,7 @@ class MethodSignature:
         argument_walks: Mapping[int, Walk] | None = None,
         roles: frozenset[str] = frozenset(),
         has_buffers: bool = False,
-        gives_buffers: bool = False,
+        returns_buffers: bool = False,
     ) -> None:
         self.result_walk = result_walk
         self.argument_walks = dict(argument_walks or {})
@@ -180,7 +180,7 @@ class MethodSignature:
         self.arguments = arguments
         # Whether an argument, or the result, may be a large buffer: see buffers.py.
         self.has_buffers = has_buffers
-        self.gives_buffers = gives_buffers
+        self.returns_buffers = returns_buffers
         self.result = result
         self.decode_result = result.decode
         self.is_async = is_async
@@ -209,16 +209,16 @@ class MethodSignature:
         bound.apply_defaults()
         return tuple(bound.arguments.values())
 
-    def walk_arguments(self, values: tuple[Any, ...], take: Take) -> tuple[Any, ...]:
-        """Return the arguments with each reference replaced by the result of `take`."""
+    def walk_arguments(self, values: tuple[Any, ...], replace: Replace) -> tuple[Any, ...]:
+        """Return the arguments with each reference replaced by the result of `replace`."""
         walked = list(values)
         for place, walk in self.argument_walks.items():
-            walked[place - 1] = walk(values[place - 1], take)
+            walked[place - 1] = walk(values[place - 1], replace)
         return tuple(walked)
 
-    def walk_result(self, value: Any, take: Take) -> Any:
-        """Return the result with each reference replaced by the result of `take`."""
-        return value if self.result_walk is None else self.result_walk(value, take)
+    def walk_result(self, value: Any, replace: Replace) -> Any:
+        """Return the result with each reference replaced by the result of `replace`."""
+        return value if self.result_walk is None else self.result_walk(value, replace)
 
     def prepare(self, method: Callable[..., Any], arguments: tuple[Any, ...]) -> Callable[[], Any]:
         """Return a function without parameters that calls `method` with these arguments."""
@@ -249,7 +249,7 @@ class Interface:
 
     @staticmethod
     def of_target(target: ReferenceTarget) -> "Interface":
-        """Return the interface of a referenced object. That of a function has one method."""
+        """Return the interface of a referenced object. For a function it has one method."""
         interface = Interface.of(target.interface_class)
         interface.is_function = target.is_function
         return interface
@@ -270,14 +270,14 @@ class Interface:
                 signature = inspect.signature(found)
             except ValueError:
                 continue  # A compiled method may have no signature.
-            filler = (None,) * len(method.signature.parameters)
+            placeholders = (None,) * len(method.signature.parameters)
             try:
-                method.prepare(signature.bind, filler)()
+                method.prepare(signature.bind, placeholders)()
             except TypeError as error:
                 raise InterfaceError(f"{where}: {error}; {self.name} has {method.text}") from error
 
 
-Fielded = (
+RecordType = (
     msgspec.inspect.StructType
     | msgspec.inspect.DataclassType
     | msgspec.inspect.TypedDictType
@@ -392,7 +392,7 @@ class TypeWriter:
         values = ", ".join(f"{member.name}={member.value!r}" for member in members)
         return self._named(known.cls, lambda: f"{{{values}}}")
 
-    def _fielded(self, known: Any) -> str:
+    def _record(self, known: Any) -> str:
         return self._named(known.cls, lambda: self._fields(known))
 
     def _fields(self, known: Any) -> str:
@@ -429,7 +429,7 @@ def _constraints(known: msgspec.inspect.Type) -> str:
 
 
 _WRITERS: tuple[tuple[Any, Callable[[TypeWriter, Any], str]], ...] = (
-    (Fielded, TypeWriter._fielded),  # noqa: SLF001 - the class's own table
+    (RecordType, TypeWriter._record),  # noqa: SLF001 - the class's own table
     (msgspec.inspect.EnumType, TypeWriter._enum),  # noqa: SLF001
     (msgspec.inspect.UnionType, TypeWriter._union),  # noqa: SLF001
     (msgspec.inspect.LiteralType, TypeWriter._literal),  # noqa: SLF001
@@ -446,18 +446,18 @@ def reflect(declaring: Any) -> Interface:
     if isinstance(origin, type):
         return _reflect(origin, typing.get_args(declaring))
     if not isinstance(declaring, type):
-        raise InterfaceError(f"{declaring!r} is no class: an interface is a class with methods")
+        raise InterfaceError(f"{declaring!r} is not a class: pass a class as the interface")
     return _reflect(declaring, ())
 
 
-@functools.lru_cache(maxsize=CLASSES_KEPT)
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
     methods = {
         name: _reflect_method(cls, name, found)
         for name, found in methods_of(cls, arguments).items()
     }
     if not methods:
-        raise InterfaceError(f"{cls.__name__} has no public methods: nothing could be called")
+        raise InterfaceError(f"{cls.__name__} has no public methods: an interface needs one")
     return Interface(cls.__name__, cls, methods)
 
 
@@ -475,20 +475,22 @@ def _reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
     is_async = found.is_async
     _check_streams(where, function, result_items, argument_items, is_async=is_async)
     if (result_items or argument_items) and (result_walk or argument_walks):
-        raise InterfaceError(f"{where} has a stream: it takes and gives no reference, then")
+        raise InterfaceError(f"{where} has both a stream and a reference: use two methods")
     is_oneway = hasattr(function, ONEWAY)
     if is_oneway and (argument_items or argument_walks or hints["return"] is not type(None)):
         result = _write(f"{where} -> return", TypeWriter(_write_target), hints["return"])
         raise InterfaceError(
-            f"{where} is one-way: it must return None, not {result}, and take no stream, nor a"
+            f"{where} is one-way: it must return None, not {result}, and take no stream or"
             " reference"
         )
     hints_sent = [
-        type(None) if place in argument_items else replaced(hint, _as_number)
+        type(None) if place in argument_items else replace_references(hint, _as_number)
         for place, (_, hint) in enumerate(parameters, 1)
     ]
     arguments = ArgumentsCodec(where, [p.name for p, _ in parameters], hints_sent)
-    returned = ResultCodec(where, None if result_items else replaced(hints["return"], _as_number))
+    returned = ResultCodec(
+        where, None if result_items else replace_references(hints["return"], _as_number)
+    )
     return MethodSignature(
         name=name,
         text=f"oneway {text}" if is_oneway else text,
@@ -508,7 +510,7 @@ def _reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
         argument_walks=argument_walks,
         roles=_roles(cls, function),
         has_buffers=any(map(may_be_large, hints_sent)),
-        gives_buffers=may_be_large(hints["return"]),
+        returns_buffers=may_be_large(hints["return"]),
     )
 
 
@@ -599,11 +601,13 @@ def _check_streams(
     """Raise `InterfaceError` if a method mixes blocking and async iterators."""
     is_generator = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
     if is_generator and result_items is None:
-        raise InterfaceError(f"{where} is a generator: annotate what it returns as an iterator")
-    waits = is_async or (result_items is not None and result_items.is_async)
+        raise InterfaceError(f"{where} is a generator: annotate its result as an iterator")
+    is_nonblocking = is_async or (result_items is not None and result_items.is_async)
     for items in (*argument_items.values(), *((result_items,) if result_items else ())):
-        if items.is_async != waits:
-            how, wanted = ("is awaited", "AsyncIterator") if waits else ("blocks", "Iterator")
+        if items.is_async != is_nonblocking:
+            how, wanted = (
+                ("is awaited", "AsyncIterator") if is_nonblocking else ("blocks", "Iterator")
+            )
             raise InterfaceError(f"{items.where}: this method {how}: annotate it {wanted}[...]")
 
 
@@ -616,13 +620,15 @@ def _parameters(
         raise InterfaceError(f"{where} has no self parameter")
     if found[0].kind is found[0].VAR_POSITIONAL:
         raise InterfaceError(
-            f"{where}(*{found[0].name}): a method needs a parameter for each value"
+            f"{where}(*{found[0].name}): declare each parameter by name; if a decorator hides"
+            " them, it must use functools.wraps"
         )
     for parameter in found[1:]:
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             stars = "*" if parameter.kind is parameter.VAR_POSITIONAL else "**"
             raise InterfaceError(
-                f"{where}({stars}{parameter.name}): an open list of arguments has no signature"
+                f"{where}({stars}{parameter.name}): variable arguments are not supported: use a"
+                " list or a dictionary"
             )
         if parameter.name not in hints:
             raise InterfaceError(f"{where}({parameter.name}): the parameter is not annotated")
@@ -631,12 +637,15 @@ def _parameters(
 
 def _write(where: str, writer: TypeWriter, hint: Any) -> str:
     if isinstance(hint, TypeVar) or getattr(hint, "__parameters__", None):
-        raise InterfaceError(f"{where}: {hint} leaves a type open; an interface names its types")
+        raise InterfaceError(
+            f"{where}: {hint} has an unbound type variable: give the interface its type arguments,"
+            " as in Store[int]"
+        )
     stream = StreamType.of(hint)
     try:
         if stream is not None:
             return f"Iterator[{writer.write(stream.item)}]"
-        return writer.write(replaced(hint, _as_marker))
+        return writer.write(replace_references(hint, _as_marker))
     except (UnsupportedType, TypeError) as error:
         raise InterfaceError(f"{where}: {error}") from error
 
@@ -681,7 +690,7 @@ def _declared(
 def _constructor_classes(exception: type[BaseException]) -> list[type]:
     """Return the supported classes in the annotations of an exception's `__init__` methods.
 
-    Most exceptions store these parameters in attributes that have no annotation of their own.
+    Most exceptions store these parameters in attributes that are not annotated.
     """
     found: list[type] = []
     for owner in exception.__mro__:
@@ -695,7 +704,9 @@ def _constructor_classes(exception: type[BaseException]) -> list[type]:
 
 def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
     if not (isinstance(exception, type) and issubclass(exception, Exception)):
-        raise InterfaceError(f"{where} declares {exception!r}, which is no exception class")
+        raise InterfaceError(
+            f"{where} declares {exception!r}, which is not a subclass of Exception"
+        )
     try:
         hints = typing.get_type_hints(exception, include_extras=True)
     except (NameError, TypeError) as error:
@@ -707,6 +718,9 @@ def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
     }
     for name, hint in fields.items():
         if walk_of(hint) is not None:
-            raise InterfaceError(f"{where} raises {exception.__name__}.{name}: no reference can be")
+            raise InterfaceError(
+                f"{where} raises {exception.__name__}.{name}: an exception cannot contain a"
+                " reference"
+            )
         _write(f"{where} raises {exception.__name__}.{name}", TypeWriter(_write_target), hint)
     return fields

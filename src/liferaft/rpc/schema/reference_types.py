@@ -18,18 +18,18 @@ from liferaft.rpc.wire.converters import Opaque
 from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.records import is_record
 
-Take = Callable[["ReferenceTarget", Any], Any]
+Replace = Callable[["ReferenceTarget", Any], Any]
 """Called with the declared type of each reference and its value; returns the replacement."""
 
-Walk = Callable[[Any, Take], Any]
+Walk = Callable[[Any, Replace], Any]
 """Returns a copy of a value in which the references are replaced."""
 
-CLASSES_KEPT: Final = 1_024
+CACHED_CLASSES_MAX: Final = 1_024
 """Maximum number of cached interfaces. Descriptions from servers create new ones."""
 
-_MANY: Final = (list, abc.Sequence, abc.Collection, abc.MutableSequence)
+_SEQUENCES: Final = (list, abc.Sequence, abc.Collection, abc.MutableSequence)
 _VALUE_BASES: Final = (enum.Enum, str, int, float, bytes, tuple)
-_MAPS: Final = (dict, abc.Mapping, abc.MutableMapping)
+_MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 
 
 class ReferenceTarget:
@@ -48,7 +48,7 @@ class ReferenceTarget:
     @staticmethod
     def of(hint: Any) -> "ReferenceTarget | None":
         """Return the declared type if the annotation is passed by reference, otherwise None."""
-        if typing.get_origin(hint) is abc.Callable and _is_closed(hint):
+        if typing.get_origin(hint) is abc.Callable and _has_parameter_list(hint):
             return _function_target(hint)
         if isinstance(hint, type) and typing.get_origin(hint) is None and hint not in CODECS:
             return _class_target(hint)
@@ -61,19 +61,19 @@ class Marker(Opaque):
     target: ReferenceTarget
 
 
-@functools.lru_cache(maxsize=CLASSES_KEPT)
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _class_target(cls: type) -> ReferenceTarget | None:
     if is_record(cls) or issubclass(cls, _VALUE_BASES) or not has_methods(cls):
         return None
     return ReferenceTarget(cls.__name__, cls, is_function=False)
 
 
-def _is_closed(hint: Any) -> bool:
+def _has_parameter_list(hint: Any) -> bool:
     parts = typing.get_args(hint)
     return len(parts) == 2 and isinstance(parts[0], list)
 
 
-@functools.lru_cache(maxsize=CLASSES_KEPT)
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _function_target_of(parameters: tuple[Any, ...], result: Any) -> ReferenceTarget:
     is_async = typing.get_origin(result) in AWAITABLES
     if is_async:
@@ -113,7 +113,7 @@ def walk_of(hint: Any) -> Walk | None:
     """
     target = ReferenceTarget.of(hint)
     if target is not None:
-        return lambda value, take: take(target, value)
+        return lambda value, replace: replace(target, value)
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
         return walk_of(arguments[0])
@@ -121,34 +121,34 @@ def walk_of(hint: Any) -> Walk | None:
     if not any(walks):
         return None
     if origin in (typing.Union, types.UnionType):
-        return _optional(hint, walks)
-    if origin in _MANY or (origin is tuple and arguments[-1] is Ellipsis):
+        return _optional_walk(hint, walks)
+    if origin in _SEQUENCES or (origin is tuple and arguments[-1] is Ellipsis):
         (walk, *_) = walks
         assert walk is not None
         collect = tuple if origin is tuple else list
-        return lambda value, take: collect(walk(each, take) for each in value)
+        return lambda value, replace: collect(walk(each, replace) for each in value)
     if origin is tuple:
-        return lambda value, take: tuple(
-            each if walk is None else walk(each, take)
+        return lambda value, replace: tuple(
+            each if walk is None else walk(each, replace)
             for each, walk in zip(value, walks, strict=True)
         )
-    if origin in _MAPS and walks[0] is None and walks[1] is not None:
+    if origin in _MAPPINGS and walks[0] is None and walks[1] is not None:
         return _map_walk(walks[1])
-    raise TypeError(f"{hint} has references where they cannot be")
+    raise TypeError(f"{hint}: references must be in lists, tuples or the values of dictionaries")
 
 
 def _map_walk(walk: Walk) -> Walk:
-    return lambda value, take: {key: walk(each, take) for key, each in value.items()}
+    return lambda value, replace: {key: walk(each, replace) for key, each in value.items()}
 
 
-def _optional(hint: Any, walks: list[Walk | None]) -> Walk:
+def _optional_walk(hint: Any, walks: list[Walk | None]) -> Walk:
     walk, *others = [each for each in walks if each is not None]
     if others or len(walks) != 2 or type(None) not in typing.get_args(hint):
-        raise TypeError(f"{hint}: what travels by reference can be left out, but nothing else")
-    return lambda value, take: None if value is None else walk(value, take)
+        raise TypeError(f"{hint}: a reference can form a union only with None")
+    return lambda value, replace: None if value is None else walk(value, replace)
 
 
-def replaced(hint: Any, replace: Callable[[ReferenceTarget], Any]) -> Any:
+def replace_references(hint: Any, replace: Callable[[ReferenceTarget], Any]) -> Any:
     """Return `hint` with each annotation of a reference replaced."""
     target = ReferenceTarget.of(hint)
     if target is not None:
@@ -157,8 +157,10 @@ def replaced(hint: Any, replace: Callable[[ReferenceTarget], Any]) -> Any:
         return hint
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin is typing.Annotated:
-        return replaced(arguments[0], replace)
-    parts = tuple(each if each is Ellipsis else replaced(each, replace) for each in arguments)
+        return replace_references(arguments[0], replace)
+    parts = tuple(
+        each if each is Ellipsis else replace_references(each, replace) for each in arguments
+    )
     if origin in (typing.Union, types.UnionType):
-        return typing.Union[parts]  # noqa: UP007 - of as many as there are
+        return typing.Union[parts]  # noqa: UP007 - of any length
     return origin[parts]

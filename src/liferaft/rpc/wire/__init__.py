@@ -1,9 +1,15 @@
 """The wire format: frame types, and the encoding of values as MessagePack.
 
-docs/reference/wire.md describes the format for other implementations. Where to find what:
+docs/reference/wire.md describes the format for other implementations. The modules:
 
 - `frames`: one class for each kind of frame (`Hello`, `Call`, `Reply` and so on)
 - `codec`: encodes and decodes frames, arguments, results and exceptions
+- `values`: the codec of one annotation; a value arrives unchanged or is refused
+- `converters`: the checks and conversions of `values`, one class for each kind of annotation
+- `records`: the fields of dataclasses, pydantic models and similar classes
+- `generics`: resolves the type variables of generic classes
+- `custom`: the codecs that users register with `liferaft.codec`
+- `exceptions`: the attributes, notes and causes of declared exceptions
 - `arrays`: NumPy arrays and other arrays of numbers
 - `buffers`: sends large buffers without copying them
 - `nesting`: refuses frames that are nested too deeply for the decoder

@@ -4,7 +4,7 @@ An array is sent as a MessagePack extension: the length of its description, the 
 type and shape, as MessagePack), padding, and the data. The decoder returns an extension without
 copying it, and the padding aligns the data for the processor.
 
-NumPy is imported only when an array is used. Elements can be numbers, dates and texts of fixed
+NumPy is imported only when an array is used. Elements can be numbers, dates and strings of fixed
 length, but not Python objects.
 """
 
@@ -27,8 +27,8 @@ ALIGNMENT: Final = 16
 
 _EXT_32: Final = 0xC9
 _HEAD: Final = Struct(">BIBH")
-_TOLD_BYTES: Final = 2
-_read_told: Final = msgspec.msgpack.Decoder(tuple[str, list[int]]).decode
+_LENGTH_BYTES: Final = 2
+_decode_description: Final = msgspec.msgpack.Decoder(tuple[str, list[int]]).decode
 _ELEMENT: Final = re.compile(
     r"[<>|=]?(b1|[iu][1248]|f[248]|c(8|16)|[Mm]8(\[\d*[a-zA-Zμ]+\])?|[SU]\d+)"
 )
@@ -39,16 +39,18 @@ def is_array_type(cls: object) -> bool:
     return isinstance(cls, type) and cls.__name__ == ARRAY_NAME and cls.__module__ == "numpy"
 
 
-def names_array(hint: Any) -> bool:
+def contains_array_type(hint: Any) -> bool:
     """Return whether an annotation is an array type or contains one."""
     if is_array_type(typing.get_origin(hint) or hint):
         return True
-    return any(names_array(part) for part in typing.get_args(hint) if not isinstance(part, list))
+    return any(
+        contains_array_type(part) for part in typing.get_args(hint) if not isinstance(part, list)
+    )
 
 
 def array_type() -> Any:
     """Return NumPy's array type; raises `ImportError` if NumPy is not installed."""
-    import numpy as np  # noqa: PLC0415 - only for those who have arrays
+    import numpy as np  # noqa: PLC0415 - NumPy is optional
 
     return np.ndarray
 
@@ -56,11 +58,14 @@ def array_type() -> Any:
 def flat_bytes(array: Any) -> memoryview:
     """Return the bytes of an array, row by row, without a copy if they are in this order.
 
-    Raises `TypeError` unless the elements are numbers, dates or texts of fixed length.
+    Raises `TypeError` unless the elements are numbers, dates or strings of fixed length.
     """
     if not _ELEMENT.fullmatch(array.dtype.str):
-        raise TypeError(f"an array of {array.dtype} cannot be sent: its elements are no values")
-    import numpy as np  # noqa: PLC0415 - as above
+        raise TypeError(
+            f"an array of {array.dtype} cannot be sent: its elements must be numbers, dates or"
+            " strings of fixed length"
+        )
+    import numpy as np  # noqa: PLC0415 - NumPy is optional
 
     data: memoryview = np.ascontiguousarray(array).reshape(-1).view("u1").data
     return data
@@ -72,11 +77,13 @@ def array_head(array: Any, offset: int) -> bytes:
     If the head starts `offset` bytes after the start of the frame, the data starts at a multiple of
     `ALIGNMENT`.
     """
-    told = msgspec.msgpack.encode((array.dtype.str, array.shape))
-    fixed_bytes = _HEAD.size + len(told)
+    description = msgspec.msgpack.encode((array.dtype.str, array.shape))
+    fixed_bytes = _HEAD.size + len(description)
     padding = -(offset + fixed_bytes) % ALIGNMENT
-    size_bytes = _TOLD_BYTES + len(told) + padding + array.nbytes
-    return _HEAD.pack(_EXT_32, size_bytes, EXTENSION, len(told)) + told + bytes(padding)
+    size_bytes = _LENGTH_BYTES + len(description) + padding + array.nbytes
+    return (
+        _HEAD.pack(_EXT_32, size_bytes, EXTENSION, len(description)) + description + bytes(padding)
+    )
 
 
 def is_array(value: object) -> bool:
@@ -105,10 +112,10 @@ def encode_array(value: object) -> object:
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
-def decode_array(wanted: Any, value: object) -> Any:
+def decode_array(hint: Any, value: object) -> Any:
     """Decode an array where the annotation has one; msgspec's `dec_hook`."""
-    if not is_array_type(typing.get_origin(wanted) or wanted):
-        raise NotImplementedError(f"the type {wanted} cannot be decoded")
+    if not is_array_type(typing.get_origin(hint) or hint):
+        raise NotImplementedError(f"the type {hint} cannot be decoded")
     return read_array(value)
 
 
@@ -118,9 +125,9 @@ def read_array(value: object) -> Any:
     It is copied only if it is not aligned. Raises `ValueError`.
     """
     if not isinstance(value, msgspec.msgpack.Ext) or value.code != EXTENSION:
-        raise ValueError("Expected an array, which is an extension")
+        raise ValueError("Expected an array, encoded as extension 1")
     element, shape, rest = _read_head(memoryview(value.data))
-    import numpy as np  # noqa: PLC0415 - as above
+    import numpy as np  # noqa: PLC0415 - NumPy is optional
 
     dtype = np.dtype(element)
     size_bytes = math.prod(shape) * dtype.itemsize
@@ -136,13 +143,15 @@ def read_array(value: object) -> Any:
 
 def _read_head(data: memoryview) -> tuple[str, list[int], memoryview]:
     """Return the element type, the shape, and the rest of the data."""
-    told_bytes = int.from_bytes(data[:_TOLD_BYTES], "big")
+    description_bytes = int.from_bytes(data[:_LENGTH_BYTES], "big")
     try:
-        element, shape = _read_told(data[_TOLD_BYTES : _TOLD_BYTES + told_bytes])
+        element, shape = _decode_description(
+            data[_LENGTH_BYTES : _LENGTH_BYTES + description_bytes]
+        )
     except msgspec.DecodeError as error:
         raise ValueError("Expected an array's element type and its shape") from error
     if not _ELEMENT.fullmatch(element):
-        raise ValueError(f"{element[:20]!r} is no element type of an array")
+        raise ValueError(f"{element[:20]!r} is not a supported element type")
     if any(size < 0 for size in shape):
-        raise ValueError("the shape of an array is not one")
-    return element, shape, data[_TOLD_BYTES + told_bytes :]
+        raise ValueError("the shape of an array has a negative size")
+    return element, shape, data[_LENGTH_BYTES + description_bytes :]

@@ -19,8 +19,14 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.errors import InvalidArgument
-from liferaft.rpc.wire.arrays import array_head, encode_array, flat_bytes, is_array, names_array
-from liferaft.rpc.wire.codec import encode, of_a_call
+from liferaft.rpc.wire.arrays import (
+    array_head,
+    contains_array_type,
+    encode_array,
+    flat_bytes,
+    is_array,
+)
+from liferaft.rpc.wire.codec import encode, mark_as_call_error
 from liferaft.rpc.wire.frames import Reply
 from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
 from liferaft.transport.frames import Gathered
@@ -29,33 +35,35 @@ LARGE_BYTES: Final = 256 * 1024
 """Smaller buffers are copied, because that is cheaper than the additional system calls."""
 
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
-_PLACE: Final = b"\xc4\x10\x9f\x1c\x83\x5e\x27\xb1\x60\x0a\xd2\x4b\x95\xee\x38"
-"""Start of a placeholder: a MessagePack binary of 16 bytes. No end of it is also its start, so that
-it can be found reliably. If a message contains the same bytes, another number is used."""
+_PLACEHOLDER: Final = b"\xc4\x10\x9f\x1c\x83\x5e\x27\xb1\x60\x0a\xd2\x4b\x95\xee\x38"
+"""Start of a placeholder: a MessagePack binary of 16 bytes. No suffix of it is also a prefix, so
+matches cannot overlap. If a message contains the same bytes, another number is used."""
 
 
 class LargeFrame(Gathered):
     """A frame with large buffers. `outline` is the encoded part with placeholders."""
 
-    __slots__ = ("_asides", "_place", "outline")
+    __slots__ = ("_large_buffers", "_placeholder", "outline")
 
-    def __init__(self, outline: bytes, place: bytes, asides: Sequence["_Aside"]) -> None:
+    def __init__(
+        self, outline: bytes, placeholder: bytes, large_buffers: Sequence["_LargeBuffer"]
+    ) -> None:
         self.outline = outline
-        self._place = place
-        self._asides = tuple(asides)
+        self._placeholder = placeholder
+        self._large_buffers = tuple(large_buffers)
         buffers: list[bytes | memoryview] = []
         start = offset = 0
-        for aside in self._asides:
-            stop = outline.index(place, start)
-            piece = outline[start:stop] + aside.head(offset + stop - start)
-            buffers += (piece, aside.data)
-            offset += len(piece) + len(aside.data)
-            start = stop + len(place)
+        for large in self._large_buffers:
+            stop = outline.index(placeholder, start)
+            piece = outline[start:stop] + large.head(offset + stop - start)
+            buffers += (piece, large.data)
+            offset += len(piece) + len(large.data)
+            start = stop + len(placeholder)
         super().__init__([*buffers, outline[start:]])
 
     def with_outline(self, outline: bytes) -> "LargeFrame":
         """Return a frame with the same buffers and another outline."""
-        return LargeFrame(outline, self._place, self._asides)
+        return LargeFrame(outline, self._placeholder, self._large_buffers)
 
 
 CallFrame = bytes | LargeFrame
@@ -78,13 +86,13 @@ def check_call(method: str, frame: CallFrame, frame_bytes_max: int) -> None:
         raise too_large(method, frame, frame_bytes_max)
     if len(frame) > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
         text = f"{method}: the arguments are nested more than {NESTING_MAX} deep"
-        raise of_a_call(InvalidArgument(text))
+        raise mark_as_call_error(InvalidArgument(text))
 
 
 def too_large(method: str, frame: CallFrame, frame_bytes_max: int) -> InvalidArgument:
     """Return the error for a call that exceeds the frame limit."""
-    text = f"the arguments make {len(frame)} bytes; {frame_bytes_max} are allowed"
-    return of_a_call(InvalidArgument(f"{method}: {text}"))
+    text = f"the arguments have {len(frame)} bytes; {frame_bytes_max} are allowed"
+    return mark_as_call_error(InvalidArgument(f"{method}: {text}"))
 
 
 def may_be_large(hint: Any) -> bool:
@@ -92,20 +100,20 @@ def may_be_large(hint: Any) -> bool:
     if hint in _BYTES_TYPES:
         return True
     is_union = typing.get_origin(hint) in (typing.Union, types.UnionType)
-    return names_array(hint) or (is_union and any(map(may_be_large, typing.get_args(hint))))
+    return contains_array_type(hint) or (is_union and any(map(may_be_large, typing.get_args(hint))))
 
 
-def set_aside(arguments: msgspec.Raw | tuple[Any, ...]) -> msgspec.Raw | tuple[Any, ...]:
-    """Mark the arguments that are large buffers, for `encode_apart`."""
+def mark_large_buffers(arguments: msgspec.Raw | tuple[Any, ...]) -> msgspec.Raw | tuple[Any, ...]:
+    """Mark the arguments that are large buffers, for `encode_without_copy`."""
     if isinstance(arguments, msgspec.Raw):
         return arguments
-    return tuple(_aside(_in_one_piece(value)) for value in arguments)
+    return tuple(_mark_if_large(_contiguous(value)) for value in arguments)
 
 
-def set_bytes_aside(
+def mark_large_bytes(
     arguments: msgspec.Raw | tuple[Any, ...],
 ) -> msgspec.Raw | tuple[Any, ...]:
-    """Mark the large `bytes` of a one-way call; returns the same object if there are none.
+    """Mark the large `bytes` of a one-way call; returns the same object if none is large.
 
     The client never learns when a one-way call was sent, so a buffer that can change is copied.
     """
@@ -113,41 +121,41 @@ def set_bytes_aside(
         for value in arguments:
             if type(value) is bytes and len(value) >= LARGE_BYTES:
                 return tuple(
-                    _aside(each) if type(each) is bytes else msgspec.Raw(encode(each))
+                    _mark_if_large(each) if type(each) is bytes else msgspec.Raw(encode(each))
                     for each in arguments
                 )
     return arguments
 
 
-def encode_apart(message: object) -> CallFrame:
+def encode_without_copy(message: object) -> CallFrame:
     """Return the frame of a message without copying its arrays and marked buffers.
 
-    Raises what encoding raises.
+    Raises the encoder's exceptions.
     """
     for number in itertools.count():
-        place = _PLACE + number.to_bytes(3, "big")
-        outline, asides = _encode(message, place)
-        if not asides:
+        placeholder = _PLACEHOLDER + number.to_bytes(3, "big")
+        outline, large_buffers = _encode(message, placeholder)
+        if not large_buffers:
             return outline
-        if outline.count(place) == len(asides):
-            return LargeFrame(outline, place, asides)
-    raise AssertionError("no message is so long that every number stands in it")
+        if outline.count(placeholder) == len(large_buffers):
+            return LargeFrame(outline, placeholder, large_buffers)
+    raise AssertionError("unreachable: a message cannot contain every placeholder")
 
 
 def encode_reply(number: int, result: Any) -> CallFrame:
     """Return the frame of a reply; a large result is copied if it may still change."""
-    result = _in_one_piece(result)
+    result = _contiguous(result)
     if not _is_large(result):
         return encode(Reply(number, result))
     if is_array(result):
-        if not _is_given_away(result):
+        if not _is_unshared(result):
             result = result.copy()
     elif type(result) is not bytes:
         result = bytes(result)
-    return encode_apart(Reply(number, _aside(result)))
+    return encode_without_copy(Reply(number, _mark_if_large(result)))
 
 
-class _Aside:
+class _LargeBuffer:
     """A large buffer, and the array to which it belongs, if any."""
 
     def __init__(self, data: memoryview, array: Any = None) -> None:
@@ -161,27 +169,27 @@ class _Aside:
         return array_head(self._array, offset)
 
 
-def _aside(value: Any) -> Any:
-    return _Aside(memoryview(value).cast("B")) if _is_large_bytes(value) else value
+def _mark_if_large(value: Any) -> Any:
+    return _LargeBuffer(memoryview(value).cast("B")) if _is_large_bytes(value) else value
 
 
-def _encode(message: object, place: bytes) -> tuple[bytes, list[_Aside]]:
-    asides: list[_Aside] = []
+def _encode(message: object, placeholder: bytes) -> tuple[bytes, list[_LargeBuffer]]:
+    large_buffers: list[_LargeBuffer] = []
 
     def hook(value: object) -> object:
-        if isinstance(value, _Aside):
-            aside = value
+        if isinstance(value, _LargeBuffer):
+            large = value
         elif is_array(value) and _is_large(value):
-            aside = _Aside(flat_bytes(value), value)
+            large = _LargeBuffer(flat_bytes(value), value)
         else:
             return encode_array(value)
-        asides.append(aside)
-        return msgspec.Raw(place)
+        large_buffers.append(large)
+        return msgspec.Raw(placeholder)
 
-    return msgspec.msgpack.Encoder(enc_hook=hook).encode(message), asides
+    return msgspec.msgpack.Encoder(enc_hook=hook).encode(message), large_buffers
 
 
-def _in_one_piece(value: Any) -> Any:
+def _contiguous(value: Any) -> Any:
     """Copy a memory view that is not contiguous, because it cannot be encoded."""
     is_scattered = isinstance(value, memoryview) and not value.c_contiguous
     return bytes(value) if is_scattered else value
@@ -195,7 +203,7 @@ def _is_large(value: Any) -> bool:
     return _is_large_bytes(value) or (is_array(value) and value.nbytes >= LARGE_BYTES)
 
 
-def _is_given_away(array: Any) -> bool:
+def _is_unshared(array: Any) -> bool:
     """Return whether no other code refers to the result, so that it cannot change.
 
     Called only by `encode_reply`, which a job's `encode` calls with the result of its method. If
@@ -210,23 +218,23 @@ def _is_given_away(array: Any) -> bool:
         return True  # it came from an argument of the call
     if not is_array(owner) or not owner.flags.owndata:
         return False
-    is_the_owner = owner is array
+    owns_data = owner is array
     del owner
     if sys.getrefcount(array) > _REFERENCES:
         return False
-    return is_the_owner or (
+    return owns_data or (
         array.base.base is None and sys.getrefcount(array.base) <= _REFERENCES_OF_BASE
     )
 
 
 def _count_references() -> int:
-    """Return the number of references to a result of which the method kept none."""
+    """Return the number of references to a result that the method has not kept."""
 
-    def is_given_away(value: object) -> int:
+    def is_unshared(value: object) -> int:
         return sys.getrefcount(value)
 
     def encode_reply(value: object) -> int:
-        return is_given_away(value)
+        return is_unshared(value)
 
     def encode(value: object) -> int:
         return encode_reply(value)

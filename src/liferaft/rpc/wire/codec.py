@@ -2,7 +2,7 @@
 
 Everything that comes from the network is checked here against the interface. Nothing is ever
 unpickled, evaluated or imported by a name from the network: an exception becomes a class that the
-interface declares, a class of liferaft.errors, or a `RemoteError`.
+interface declares, a built-in exception, a class of liferaft.errors, or a `RemoteError`.
 """
 
 import re
@@ -35,7 +35,7 @@ user's class may end in the same way."""
 
 encode = converters.encode
 
-_TRAVELLING: Final = (
+_CALL_ERRORS: Final = (
     errors.Refused,
     errors.InvalidArgument,
     errors.DeadlineExceeded,
@@ -44,9 +44,9 @@ _TRAVELLING: Final = (
 """Errors that keep their class on the way to the client. Others, such as `Unreachable`, describe
 calls that the server itself made, and would wrongly tell the client that nothing was executed."""
 
-OurErrorT = TypeVar("OurErrorT", bound=LiferaftError)
+ErrorT = TypeVar("ErrorT", bound=LiferaftError)
 
-_OURS: Final[Mapping[str, type[LiferaftError]]] = {
+_ERROR_CLASSES: Final[Mapping[str, type[LiferaftError]]] = {
     name: value
     for name, value in sorted(vars(errors).items())
     if isinstance(value, type) and issubclass(value, LiferaftError) and value is not RemoteError
@@ -56,11 +56,11 @@ _OURS: Final[Mapping[str, type[LiferaftError]]] = {
 def decode_frame(data: bytes) -> Frame:
     """Decode a frame; raises `ProtocolError` if it is invalid or nested too deeply."""
     if len(data) > NESTING_MAX and is_nested_too_deep(data):
-        raise ProtocolError(f"a frame that is nested more than {NESTING_MAX} deep")
+        raise ProtocolError(f"received a frame that is nested more than {NESTING_MAX} deep")
     try:
         return _decoder.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"a frame that cannot be read: {error}") from error
+        raise ProtocolError(f"received an invalid frame: {error}") from error
 
 
 class ArgumentsCodec:
@@ -84,7 +84,7 @@ class ArgumentsCodec:
         try:
             packed: tuple[Any, ...] = self._codec.pack(arguments)
         except ENCODING_ERRORS as error:
-            raise self.unfit(arguments, error) from error
+            raise self.error(arguments, error) from error
         return packed
 
     def encode(self, arguments: tuple[Any, ...]) -> msgspec.Raw:
@@ -92,7 +92,7 @@ class ArgumentsCodec:
         try:
             return msgspec.Raw(encode(self._codec.pack(arguments)))
         except ENCODING_ERRORS as error:
-            raise self.unfit(arguments, error) from error
+            raise self.error(arguments, error) from error
 
     def decode(self, data: msgspec.Raw | bytes) -> tuple[Any, ...]:
         """Decode the arguments; raises `InvalidArgument` with the name of the parameter."""
@@ -101,24 +101,26 @@ class ArgumentsCodec:
         except MemoryError:
             raise  # The arguments may be valid, and other replicas may execute the command.
         except (msgspec.ValidationError, converters.Mismatch) as error:
-            raise InvalidArgument(self._explain(str(error))) from error
+            raise InvalidArgument(self._with_parameter_name(str(error))) from error
         except Exception as error:  # the constructor of a user's class may raise anything
             raise InvalidArgument(f"{self._method}: {error}") from error
         return arguments
 
-    def unfit(self, arguments: tuple[Any, ...], cause: Exception) -> InvalidArgument:
+    def error(self, arguments: tuple[Any, ...], cause: Exception) -> InvalidArgument:
         """Return the error for arguments that cannot be encoded, with the name of the first one."""
         if isinstance(cause, converters.Mismatch):
-            return of_a_call(InvalidArgument(self._explain(str(cause))))
+            return mark_as_call_error(InvalidArgument(self._with_parameter_name(str(cause))))
         # The errors of the encoder have no position.
         for name, hint, argument in zip(self._names, self._types, arguments, strict=True):
             try:
                 encode(ValueCodec(hint).pack(argument))
             except ENCODING_ERRORS as error:
-                return of_a_call(InvalidArgument(f"{self._method}({name}): {_reason(error)}"))
-        return of_a_call(InvalidArgument(f"{self._method}: {cause}"))
+                return mark_as_call_error(
+                    InvalidArgument(f"{self._method}({name}): {_reason(error)}")
+                )
+        return mark_as_call_error(InvalidArgument(f"{self._method}: {cause}"))
 
-    def _explain(self, text: str) -> str:
+    def _with_parameter_name(self, text: str) -> str:
         found = _PATH.fullmatch(text)
         if found is None:
             return f"{self._method}: {text}"
@@ -153,9 +155,11 @@ def encode_failure(
     has_traceback: bool = True,
 ) -> bytes:
     """Return the `Failure` frame with which `error` is sent to the client of call `number`."""
-    if isinstance(error, _TRAVELLING) and declared_codec(error, declared) is None:
-        name = _travelling_name(error)
-        return encode(Failure(number, "liferaft", name, text_of(error), "", _hint(error)))
+    if isinstance(error, _CALL_ERRORS) and declared_codec(error, declared) is None:
+        name = _error_class_name(error)
+        return encode(
+            Failure(number, "liferaft", name, text_of(error), "", _encode_retry_after(error))
+        )
     return encode(failure_of(number, error, declared, has_traceback=has_traceback))
 
 
@@ -173,10 +177,10 @@ def encode_raised(
     """
     if not isinstance(error, errors.Refused | InvalidArgument) or declared_codec(error, declared):
         return encode_failure(number, error, declared, has_traceback=has_traceback)
-    if error.is_of_a_call:
+    if error.is_call_error:
         return encode(failure_of(number, error, (), has_traceback=has_traceback))
-    name = _travelling_name(error)
-    return encode(Failure(number, "raised", name, text_of(error), "", _hint(error)))
+    name = _error_class_name(error)
+    return encode(Failure(number, "raised", name, text_of(error), "", _encode_retry_after(error)))
 
 
 def encode_expired(number: int) -> bytes:
@@ -185,46 +189,48 @@ def encode_expired(number: int) -> bytes:
     It has its own kind, because a method may also raise the `SessionExpired` of a call that it
     made, and then the call was executed.
     """
-    text = "the session was idle for too long and its replies are forgotten"
+    text = "the session was idle for too long, and the server has deleted its replies"
     return encode(Failure(number, EXPIRED, "SessionExpired", text, "", NOTHING))
 
 
-def of_a_call(error: OurErrorT) -> OurErrorT:
-    """Mark an error as that of a call made by a stub, and return it; see `LiferaftError`."""
-    error.is_of_a_call = True
+def mark_as_call_error(error: ErrorT) -> ErrorT:
+    """Mark an error as raised by a stub for its call, and return it; see `LiferaftError`."""
+    error.is_call_error = True
     return error
 
 
 def decode_failure(failure: Failure, declared: Sequence[ExceptionCodec] = ()) -> BaseException:
     """Return the exception to raise in the client."""
     if failure.kind in ("liferaft", "raised", EXPIRED):
-        error = our_error(failure.type_name, failure.message)
+        error = error_by_name(failure.type_name, failure.message)
         if isinstance(error, errors.Overloaded):
-            error.retry_after = _read_hint(failure.fields)
-        if isinstance(error, _TRAVELLING):
-            return of_a_call(error)
+            error.retry_after = _decode_retry_after(failure.fields)
+        if isinstance(error, _CALL_ERRORS):
+            return mark_as_call_error(error)
     return exception_of(failure, declared)
 
 
-def our_error(name: str, message: str) -> LiferaftError | None:
-    """Return an error of the class `name` in liferaft.errors, or None if there is none."""
-    cls = _OURS.get(name)
+def error_by_name(name: str, message: str) -> LiferaftError | None:
+    """Return an error of the class `name` in liferaft.errors, or None for an unknown name."""
+    cls = _ERROR_CLASSES.get(name)
     return None if cls is None else cls(message)
 
 
-def _travelling_name(error: BaseException) -> str:
+def _error_class_name(error: BaseException) -> str:
     """Return the nearest class of liferaft.errors; the client does not know a user's subclass."""
-    return next(cls.__name__ for cls in type(error).__mro__ if _OURS.get(cls.__name__) is cls)
+    return next(
+        cls.__name__ for cls in type(error).__mro__ if _ERROR_CLASSES.get(cls.__name__) is cls
+    )
 
 
-def _hint(error: BaseException) -> msgspec.Raw:
+def _encode_retry_after(error: BaseException) -> msgspec.Raw:
     """Encode the delay before the next attempt, if the error has one."""
     if not isinstance(error, errors.Overloaded) or error.retry_after is None:
         return NOTHING
     return msgspec.Raw(encode([float(error.retry_after)]))
 
 
-def _read_hint(fields: msgspec.Raw) -> float | None:
+def _decode_retry_after(fields: msgspec.Raw) -> float | None:
     try:
         (seconds,) = msgspec.msgpack.decode(fields, type=tuple[float])
     except msgspec.DecodeError:

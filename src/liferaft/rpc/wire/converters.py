@@ -498,7 +498,7 @@ class _Record(Converter):
 
 
 def _make_struct(name: str, fields: list[Any], namespace: dict[str, Any], **options: Any) -> Any:
-    # Without `eq`, instances are hashable, so they can be keys whatever they contain.
+    # Without `eq`, instances are hashable, so all of them can be dictionary keys.
     return msgspec.defstruct(name, fields, namespace=namespace, kw_only=True, eq=False, **options)
 
 
@@ -595,10 +595,10 @@ class _Tagged(Converter):
 
     is_native = False
 
-    def __init__(self, member: Converter, compiler: "Compiler", namesakes: int) -> None:
+    def __init__(self, member: Converter, compiler: "Compiler", same_name_count: int) -> None:
         super().__init__(member.hint, compiler)
         self.name, self.parts = member.name, [member]
-        tag = f"{member.name}{namesakes + 1}" if namesakes else member.name
+        tag = f"{member.name}{same_name_count + 1}" if same_name_count else member.name
         name = f"Tagged_{''.join(filter(str.isalnum, tag))}"
         self._struct = compiler.tagged_structs.setdefault(
             (tag, str(member.hint)), _make_struct(name, [("value", Any)], {}, tag=tag)
@@ -753,7 +753,7 @@ class Untyped(Converter):
         return converter.unpack(decode(encode(packed)))
 
     def _class_named(self, name: str) -> type | None:
-        """Return the only class with this name: None if there is none, `object` for several."""
+        """Return the class with this name, None if it is unknown, or `object` if ambiguous."""
         found = {cls for cls in (*self._known, *CODECS) if cls.__name__ == name}
         return object if len(found) > 1 else next(iter(found), None)
 

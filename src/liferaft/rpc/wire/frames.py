@@ -1,7 +1,7 @@
 """The frames of the protocol: MessagePack arrays, the kind first. See docs/reference/wire.md.
 
 The network may lose, repeat or reorder any frame. Every exchange can therefore be repeated safely:
-the end that needs an answer repeats its question until the answer arrives.
+the sender repeats a request until its answer arrives.
 """
 
 from typing import Final

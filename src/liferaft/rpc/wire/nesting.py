@@ -76,7 +76,7 @@ def _is_deep_by_the_limit(data: bytes) -> bool:
     """Return whether `data` cannot be skipped with many levels of the stack left."""
     try:
         if len(data) > _COPIED_BYTES_MAX and _HAS_ONE_STACK:
-            _skip_deep_down(data, _SPARE_LEVELS)
+            _skip_at_depth(data, _SPARE_LEVELS)
         else:
             _skip(_spare() + data)
     except RecursionError:
@@ -131,10 +131,10 @@ def _is_deep(data: bytes | memoryview, levels: int) -> bool:
     """Return whether `data` has more than `levels` levels, by checking every value."""
     sizes = _SIZES_OF_SCALARS
     offset = 0
-    around = [repeat(None, 1)]
+    open_containers = [repeat(None, 1)]
     try:
-        while around:
-            for _ in around[-1]:
+        while open_containers:
+            for _ in open_containers[-1]:
                 first = data[offset]
                 if size := sizes[first]:
                     offset += size
@@ -143,21 +143,21 @@ def _is_deep(data: bytes | memoryview, levels: int) -> bool:
                 else:
                     head, count = _head_of_container(data, offset)
                     offset += head
-                    around.append(repeat(None, count))
+                    open_containers.append(repeat(None, count))
                     break
             else:
-                around.pop()
-            if len(around) > levels + 1:
+                open_containers.pop()
+            if len(open_containers) > levels + 1:
                 return True
     except IndexError:
         return False  # truncated data; the decoder reports it
     return False
 
 
-def _skip_deep_down(data: bytes, levels: int) -> None:
+def _skip_at_depth(data: bytes, levels: int) -> None:
     """Skip `data` after `levels` nested calls: like `_spare`, but without copying the data."""
     if levels:
-        _skip_deep_down(data, levels - 1)
+        _skip_at_depth(data, levels - 1)
     else:
         _skip(data)
 

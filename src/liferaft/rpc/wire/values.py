@@ -4,6 +4,7 @@
 `JsonCodec` is that of the HTTP gateway. Both are built once for an annotation, from `converters`.
 """
 
+import contextlib
 import functools
 import numbers
 from collections import abc
@@ -24,7 +25,7 @@ from liferaft.rpc.wire.converters import (
 )
 from liferaft.rpc.wire.custom import codec_of
 from liferaft.rpc.wire.nesting import is_deeper_than
-from liferaft.rpc.wire.records import attributes_of, field_names
+from liferaft.rpc.wire.records import attributes_of, field_names, is_model
 
 ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError)
 """The exceptions for a value that cannot be packed or encoded."""
@@ -102,6 +103,10 @@ def _compare(sent: Any, received: Any, path: str) -> None:
         return
     if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
         return  # These need not support `==`.
+    # pydantic's `==` compares the whole state and is faster, but it raises if a field is an array.
+    with contextlib.suppress(ValueError):
+        if is_model(cls) and sent == received:
+            return
     parts, received_parts = _parts_of(sent), _parts_of(received)
     if parts is not None and received_parts is not None:
         for step in parts | received_parts:
