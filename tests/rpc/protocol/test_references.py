@@ -363,9 +363,9 @@ async def test_a_late_reply_leaks_no_reference() -> None:
 async def test_an_invalid_reference_argument_is_not_exported() -> None:
     async with world() as here:
         for wrong in (3, None, "text", object()):
-            with pytest.raises(InvalidArgument, match="a Watcher is wanted"):
+            with pytest.raises(InvalidArgument, match="expected a Watcher"):
                 await here.bank.keep(wrong)  # type: ignore[arg-type]
-        with pytest.raises(InvalidArgument, match="is no function"):
+        with pytest.raises(InvalidArgument, match="is not callable"):
             await here.bank.apply(5, 5)  # type: ignore[arg-type]
         assert 0 == here.exports_of_caller
 

@@ -172,7 +172,7 @@ async def test_tokens_are_read_again_when_their_file_changes(
         path.write_text(f'{{"{READER}": ["read"')
         await (await here.as_(WRITER)).write("x")
         await here.close()
-    assert "the tokens from before stay" in caplog.text
+    assert "the previous tokens stay" in caplog.text
     assert READER not in caplog.text
 
 

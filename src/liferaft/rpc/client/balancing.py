@@ -115,7 +115,7 @@ class BalancedConnection:
             if given_back is None:
                 raise
             # These errors say that nothing was executed, which is true for the last server only.
-            raise OutcomeUnknown(f"{given_back}; and then: {error}") from error
+            raise OutcomeUnknown(f"{given_back}; the next server failed too: {error}") from error
 
     async def call_streaming(
         self,

@@ -77,7 +77,7 @@ class ClientConnection(CallDriver):
         interface: Interface,
         network: Network,
         random: Random,
-        object: str = "",  # noqa: A002 - what it is called on the wire
+        object: str = "",  # noqa: A002 - the name on the wire
         timeout: float | None = 10.0,
         timing: Timing | None = None,
         is_balanced: bool = False,

@@ -84,7 +84,7 @@ class SessionReferences:
         """Return the table of a session, from any thread; raises `NoSuchObject` if it is gone."""
         table = self._tables.get(session)
         if table is None:
-            raise NoSuchObject("the client is gone, and its references with it")
+            raise NoSuchObject("the client is gone, so its references are no longer valid")
         return table
 
     def target(self, session: bytes, name: str) -> Target:
@@ -96,7 +96,7 @@ class SessionReferences:
             return Target(RELEASES.methods, self._releases(session), {}, {})
         table = self._tables.get(session)
         if table is None:
-            raise NoSuchObject("the referenced object is gone: its lease ended, or its process")
+            raise NoSuchObject("the referenced object is gone: its lease or its process has ended")
         return table.find(int(digits)).target
 
     def attach(self, session: bytes, send: Callable[[CallFrame], None]) -> None:

@@ -210,7 +210,7 @@ class _Request(msgspec.Struct, eq=False):
         self.is_answered = True
         protocol, size_bytes = self.protocol, len(frame)
         if size_bytes > protocol.frame_bytes_max:
-            text = f"the result makes {size_bytes} bytes; {protocol.frame_bytes_max} are allowed"
+            text = f"the result has {size_bytes} bytes; {protocol.frame_bytes_max} are allowed"
             frame = encode_failure(self.call.number, ProtocolError(text))
         elif size_bytes > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
             text = f"the result is nested more than {NESTING_MAX} deep"

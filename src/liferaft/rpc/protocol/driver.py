@@ -375,7 +375,7 @@ class CallDriver:
         *,
         time_left: float | None = None,
         metadata: Mapping[str, str] | None = None,
-        object: str | None = None,  # noqa: A002 - what it is called on the wire
+        object: str | None = None,  # noqa: A002 - the name on the wire
     ) -> Any:
         """Make a call and return its result, or raise its exception.
 
@@ -385,7 +385,7 @@ class CallDriver:
 
         Raises `Unreachable` (or the reason why the call was not sent) or `DeadlineExceeded` when
         the time is up, and `OutcomeUnknown` and `StubClosed`. If the task is cancelled, the server
-        is told to cancel the call.
+        cancels the call too.
         """
         calls = self._calls
         loop = self._loop
@@ -702,7 +702,7 @@ class CallDriver:
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
         if len(self._calls.session.pending) >= UNANSWERED_MAX:
-            text = f"{UNANSWERED_MAX} calls of this stub are unanswered: wait for some"
+            text = f"{UNANSWERED_MAX} calls of this stub are unanswered; this one was not sent"
             raise mark_as_call_error(Overloaded(text))
         if time_left is not None and time_left <= 0:
             raise DeadlineExceeded(f"{method.name}: the deadline had passed before the call")

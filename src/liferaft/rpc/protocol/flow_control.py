@@ -86,8 +86,8 @@ class Sender:
 
     def offer(self, item: msgspec.Raw) -> None:
         """Add an encoded item; `has_room` must be True."""
-        assert self.has_room, "who offers an item waits for room"
-        assert not self.is_ended, "nothing comes after the end"
+        assert self.has_room, "the writer must wait until there is room"
+        assert not self.is_ended, "the stream has ended"
         if not self.is_closed:
             self._offered.append(item)
             size_bytes = len(memoryview(item))
@@ -108,7 +108,7 @@ class Sender:
     def take_credit(self, credit: Credit) -> None:
         """Process a credit. Late and repeated ones have no effect."""
         if credit.received > self._next_sequence:
-            raise ProtocolError("what was never sent is acknowledged")
+            raise ProtocolError("a credit acknowledges items that were never sent")
         if credit.until > self._until:
             self._until = credit.until
             self._interval = RESEND_FIRST
@@ -258,9 +258,9 @@ class Receiver:
         last_bytes = len(memoryview(chunk.items[-1])) if chunk.items else 0
         begun_below = self._arrived_bytes + self._early_bytes + _size(chunk) - last_bytes
         if chunk.items and begun_below >= self._until:
-            raise ProtocolError(f"a stream goes on beyond the {self._until} bytes it was allowed")
+            raise ProtocolError(f"a stream exceeds its credit of {self._until} bytes")
         if self._is_whole or not (chunk.items or chunk.is_last) or len(self._early) > CHUNK_BYTES:
-            raise ProtocolError("a stream goes on behind its end, or without items")
+            raise ProtocolError("a chunk has no items, or follows the end of its stream")
 
 
 class CallStreams:
@@ -277,12 +277,12 @@ class CallStreams:
         if isinstance(frame, Chunk):
             receiver = self.receivers.get(frame.channel)
             if receiver is None:
-                raise ProtocolError(f"channel {frame.channel} of a call carries nothing this way")
+                raise ProtocolError(f"channel {frame.channel} of a call accepts no chunks")
             receiver.take_chunk(frame)
         else:
             sender = self.senders.get(frame.channel)
             if sender is None:
-                raise ProtocolError(f"channel {frame.channel} of a call carries nothing that way")
+                raise ProtocolError(f"channel {frame.channel} of a call accepts no credit")
             sender.take_credit(frame)
 
     def frames(self, number: int, now: float) -> list[bytes]:

@@ -19,12 +19,12 @@ from liferaft.rpc.protocol.dispatch import RETRY_AFTER
 from liferaft.rpc.wire.buffers import CallFrame
 
 SESSION_KEPT_MIN: Final = 60.0
-"""Seconds for which a server keeps a session after its last call, whatever its limits are."""
+"""Seconds for which a server keeps a session after its last call, regardless of its limits."""
 ExecutionT = TypeVar("ExecutionT")
 
 
 class Action(enum.Enum):
-    """What the server does with a call that arrived."""
+    """The server's action for a call that arrived."""
 
     EXECUTE = enum.auto()
     WORKING = enum.auto()
@@ -288,7 +288,7 @@ REFUSALS_MAX: Final = 1_024
 class Refusals:
     """The refused calls of one connection, so that no copy of them is executed.
 
-    The client was told that nothing was executed, but the network may still deliver a copy of the
+    The refusal says that nothing was executed, but the network may still deliver a copy of the
     same frame. If the client itself calls again, the frame is a different one or arrives later.
     `clock` returns seconds.
     """

@@ -81,7 +81,7 @@ def _around(interceptor: Interceptor, proceed: Proceed) -> Proceed:
 
 
 class Connection(Protocol):
-    """What a stub needs: one connection, several, or one with interceptors.
+    """The interface below a stub: one connection, several, or one with interceptors.
 
     Parameters and exceptions are described at `liferaft.rpc.client.connection.ClientConnection`.
     """
@@ -291,7 +291,7 @@ class InterceptedConnection:
         metadata: Mapping[str, str] | None,
         send: Proceed,
     ) -> Awaitable[Any]:
-        assert isinstance(arguments, tuple), "takes_values says so"
+        assert isinstance(arguments, tuple), "`takes_values` is True"
         invocation = Invocation(
             self.interface.name,
             "",

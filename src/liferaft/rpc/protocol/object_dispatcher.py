@@ -81,7 +81,7 @@ class ServedInterceptors:
         values: tuple[Any, ...],
         *,
         interface: str,
-        object: str,  # noqa: A002 - what it is called on the wire
+        object: str,  # noqa: A002 - the name on the wire
         metadata: Mapping[str, str] | None,
         peer: str,
         run: Callable[[Callable[[], Any]], Awaitable[Any]],

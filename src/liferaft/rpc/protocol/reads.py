@@ -69,7 +69,9 @@ def view_suffix(reads: Reads) -> str:
         return View.WITHIN.value
     if reads not in _SUFFIXES:
         known = ", ".join(map(repr, get_args(ReadKind)))
-        raise ConfigurationError(f"reads is {reads!r}, but there are {known} and Within(seconds)")
+        raise ConfigurationError(
+            f"reads is {reads!r}: it must be one of {known} or Within(seconds)"
+        )
     return _SUFFIXES[reads]
 
 
@@ -90,13 +92,15 @@ def parse_reads(text: str) -> Reads:
         except ValueError as error:
             if isinstance(error, ConfigurationError):
                 raise
-            raise ConfigurationError(f"{text!r} has no number of seconds: within:0.5") from error
+            raise ConfigurationError(
+                f"{text!r} has no number of seconds, as in within:0.5"
+            ) from error
     for known in get_args(ReadKind):
         if text == known:
             found: ReadKind = known
             return found
     known_names = ", ".join(get_args(ReadKind))
-    raise ConfigurationError(f"reads are {text!r}, but there are {known_names} and within:SECONDS")
+    raise ConfigurationError(f"reads are {text!r}: use one of {known_names} or within:SECONDS")
 
 
 def bound_of(metadata: Mapping[str, str] | None) -> float:

@@ -1,7 +1,7 @@
 """Objects passed by reference: which ones the two ends of a session hold of each other.
 
 `ReferenceTable` numbers and counts them. It does not decide when the other end is gone, nor how it
-is told of released references: see `on_release` and `clear`.
+learns of released references: see `on_release` and `clear`.
 """
 
 import contextvars
@@ -203,7 +203,7 @@ class ReferenceTable:
         """Return the object with this number; raises `NoSuchObject`."""
         exported = self._exports.get(number)
         if exported is None:
-            raise NoSuchObject("the referenced object is gone: its lease ended, or its process")
+            raise NoSuchObject("the referenced object is gone: its lease or its process has ended")
         return exported
 
     def _export(self, target: ReferenceTarget, value: Any, out: list[int]) -> int:
@@ -255,7 +255,7 @@ class ReferenceTable:
     def not_taken(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
         """Stop counting the references in the arguments of a refused call.
 
-        The other end takes them back or sends them again, so it must not be told that they were
+        The other end takes them back or sends them again, so this end must not report them as
         released. Stubs that were made for them must still exist.
         """
         numbers: list[int] = []
@@ -381,12 +381,12 @@ def _check(value: object, target: ReferenceTarget, interface: Interface) -> None
     """Raise `InvalidArgument` if an object does not match its annotation."""
     if interface.is_function:
         if not callable(value):
-            raise InvalidArgument(f"{value!r} is no function: {_shown(interface)} is wanted")
+            raise InvalidArgument(f"{value!r} is not callable; expected {_shown(interface)}")
         return
     try:
         interface.check_implementation(value)
     except TypeError as error:
-        raise InvalidArgument(f"a {target.name} is wanted: {error}") from error
+        raise InvalidArgument(f"expected a {target.name}: {error}") from error
 
 
 def _shown(interface: Interface) -> str:

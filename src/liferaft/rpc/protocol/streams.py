@@ -107,7 +107,7 @@ class StreamReader(AsyncIterator[Any]):
         return items
 
     async def aclose(self) -> None:
-        """Stop reading. The writer is told."""
+        """Stop reading, and notify the writer."""
         self.close()
 
     def close(self) -> None:
@@ -261,7 +261,7 @@ class StreamedCall:
             self._failure = error
             if not self.outcome.done():
                 self._cancel_call()
-                self.outcome.set_result(ProtocolError("an argument's iterator broke"))
+                self.outcome.set_result(ProtocolError("an argument iterator failed"))
         else:
             sender.end()
             self.flush()
@@ -315,7 +315,7 @@ class ResultStream(AsyncIterator[Any]):
         return await self._reader.some(ITEMS_AT_ONCE_MAX)
 
     async def aclose(self) -> None:
-        """End the stream; the server is told. May be called again."""
+        """End the stream, and notify the server. May be called again."""
         self._call.cancel()
 
     async def __aenter__(self) -> Self:
@@ -352,7 +352,7 @@ class BlockingStream(Iterator[Any]):
         return self._items.pop()
 
     def close(self) -> None:
-        """End the stream; the server is told. May be called again."""
+        """End the stream, and notify the server. May be called again."""
         self._bridge.run(self._stream.aclose())
 
     def __enter__(self) -> Self:
@@ -527,7 +527,7 @@ class BlockingReader(Iterator[Any]):
         return self._items.pop()
 
     def close(self) -> None:
-        """Stop reading. The client is told."""
+        """Stop reading, and notify the client."""
         self._runner.call_soon(self._reader.close)
 
 
@@ -602,7 +602,7 @@ class _ReadAhead(AsyncIterator[Any]):
                 if self._is_closed or size_bytes >= CHUNK_BYTES or count >= ITEMS_AT_ONCE_MAX:
                     call_soon(self._paused, None)
                     return
-        except BaseException as error:  # noqa: BLE001 - whatever it raises is the call's outcome
+        except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
             call_soon(self._paused, error)
         else:
             call_soon(self._paused, StopAsyncIteration())

@@ -80,7 +80,7 @@ class Tokens:
         try:
             self._roles = _digested(_read(self._path))
         except ConfigurationError as error:
-            logger.warning("%s; the tokens from before stay", error)
+            logger.warning("%s; the previous tokens stay valid", error)
 
 
 def _digest(token: str) -> bytes:
@@ -95,7 +95,7 @@ def _digested(roles_by_token: Mapping[str, Collection[str]]) -> dict[bytes, Role
                 f"{TOKEN_CHARACTERS_MAX}, such as `liferaft certs token` makes"
             )
         if isinstance(roles, str):
-            raise ConfigurationError("the roles of a token are a list, not one text")
+            raise ConfigurationError("the roles of a token must be a list, not a string")
     return {_digest(token): frozenset(roles) for token, roles in roles_by_token.items()}
 
 

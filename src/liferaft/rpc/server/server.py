@@ -306,7 +306,7 @@ class Server:
             self._clients.pop(served, None)
 
     def warn(self, peer: str, what: str) -> None:
-        """Log a violation by a client, unless there were so many that they would fill the log."""
+        """Log a violation by a client, up to `WARNINGS_MAX` between two sweeps."""
         self._warnings += 1
         if self._warnings <= WARNINGS_MAX:
             logger.warning("%s: %s; its connection is closed", ascii(peer), ascii(what))
@@ -463,7 +463,7 @@ class ServedConnection:
 
     def _hello(self, frame: wire.Hello) -> None:
         if frame.protocol != wire.PROTOCOL_NAME or len(frame.session) != wire.SESSION_BYTES:
-            raise ProtocolError("the greeting is not liferaft's")
+            raise ProtocolError("the first frame is not a valid Hello")
         if frame.version != wire.PROTOCOL_VERSION:
             version = wire.PROTOCOL_VERSION
             self.end(f"this server speaks version {version} only", is_final=True)
