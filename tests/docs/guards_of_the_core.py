@@ -272,7 +272,7 @@ LOG = (
         21,
         "raft.election:become_leader",
         "NOOP, b",
-        "COMMAND, b",
+        "0, b",  # the value of COMMAND, which the module does not import
         "tests/raft/test_replication.py::test_the_no_op_is_applied_once_and_is_no_command",
     ),
 )

@@ -4,8 +4,9 @@
 unchanged frame. A query is answered when the leader has confirmed that it still leads. A node that
 does not lead redirects the client to the leader.
 
-`ReadOnlyDispatcher` serves the views for reading (docs/explanation/reads.md), which any node may
-answer.
+`ReadOnlyDispatcher` serves the read modes that any node may answer (docs/explanation/reads.md). A
+client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
+name is called a *view*.
 
 Stored replies are part of the replicated state. So if a reply is lost, the client gets it from the
 next leader, and the command is not executed twice (Raft dissertation, section 6.3).
@@ -56,32 +57,20 @@ READ_ONLY_VIEWS: Final = (View.FOLLOWER, View.WITHIN, View.STALE)
 _OVERLOADED: Final = "the leader's queue of commands is full: try again after a while"
 
 
-class _ObjectDispatcher:
-    """The part of `rpc.dispatch.Dispatcher` that is the same for an object and its views.
-
-    Replicated classes have no one-way methods, streams or references: `ReplicatedObject` refuses
-    them. And sessions are changed only by the log. So most events of a connection need no action.
-    """
-
-    def __init__(self, hosted: ReplicatedObject) -> None:
-        self.interface: Final[Interface] = hosted.interface
-        self.is_durable: Final = True
-        self._hosted = hosted
-
-    def _refusal_of(self, request: Request) -> Refused | None:
-        """Return why this client may not call this method, None if it may."""
-        method = self.interface.methods.get(request.call.method)
-        if method is None:
-            return NoSuchObject(f"{self._hosted.name} has no method {request.call.method}")
-        if method.roles and not is_allowed(method.roles, request.roles):
-            return PermissionDenied(denial(method.name, method.roles))
-        return None
+def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:
+    """Return why this client may not call this method, None if it may."""
+    method = hosted.interface.methods.get(request.call.method)
+    if method is None:
+        return NoSuchObject(f"{hosted.name} has no method {request.call.method}")
+    if method.roles and not is_allowed(method.roles, request.roles):
+        return PermissionDenied(denial(method.name, method.roles))
+    return None
 
 
 # Commands and linearizable queries.
 
 
-class ReplicatedDispatcher(_ObjectDispatcher):
+class ReplicatedDispatcher:
     """Answers commands and linearizable queries.
 
     `reads` is the way in which the leader confirms queries. With `LEASE` this is the dispatcher of
@@ -101,7 +90,9 @@ class ReplicatedDispatcher(_ObjectDispatcher):
         command_bytes_max: int,
         reads: ReadKind = ReadKind.QUORUM,
     ) -> None:
-        super().__init__(machine.objects[name])
+        self._hosted = machine.objects[name]
+        self.interface: Final[Interface] = self._hosted.interface
+        self.is_durable: Final = True
         self._reads = reads
         self._kind = "lease" if reads is ReadKind.LEASE else "linearizable"
         self._machine = machine
@@ -136,7 +127,7 @@ class ReplicatedDispatcher(_ObjectDispatcher):
 
     def dispatch(self, request: Request) -> None:
         """Answer a query after the leader's confirmation, and a command after it is applied."""
-        refusal = self._refusal_of(request)
+        refusal = _refusal_of(self._hosted, request)
         if refusal is not None:
             request.refuse(refusal)
         elif request.call.method not in self._hosted.queries:
@@ -278,10 +269,10 @@ class _Opening:
             self.lost(leader)
 
 
-# Views for reading.
+# Queries that any node may answer.
 
 
-class ReadOnlyDispatcher(_ObjectDispatcher):
+class ReadOnlyDispatcher:
     """Answers queries for one of `READ_ONLY_VIEWS` on any node, without sessions.
 
     A query may be repeated on any node, and nothing else is executed. So the log contains nothing
@@ -292,7 +283,9 @@ class ReadOnlyDispatcher(_ObjectDispatcher):
     """
 
     def __init__(self, hosted: ReplicatedObject, view: View, driver: Driver) -> None:
-        super().__init__(hosted)
+        self._hosted = hosted
+        self.interface: Final[Interface] = self._hosted.interface
+        self.is_durable: Final = True
         self._view = view
         self._kind = view.value.removeprefix(VIEW_MARK)
         self._driver = driver
@@ -308,7 +301,7 @@ class ReadOnlyDispatcher(_ObjectDispatcher):
     def dispatch(self, request: Request) -> None:
         """Answer a query now or after the leader's confirmation; refuse a command."""
         method = request.call.method
-        refusal = self._refusal_of(request)
+        refusal = _refusal_of(self._hosted, request)
         if refusal is None and method not in self._hosted.queries:
             refusal = ReadOnly(
                 f"{method} is a command of {self._hosted.name}, and this stub only reads: connect"
