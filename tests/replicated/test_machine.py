@@ -385,7 +385,7 @@ def test_an_entry_that_carries_no_call_ends_the_node_with_a_declared_error() -> 
         CommandKind.CALL, session=ALICE, wall_now=100.0, reading=0, seed=7, frame=b"\x97\x06"
     )
 
-    with pytest.raises(InvariantViolated, match="carries no call"):
+    with pytest.raises(InvariantViolated, match="contains no valid call"):
         machine_after([log.opening(ALICE), Entry(1, 2, EntryKind.COMMAND, data)])
 
 
