@@ -110,6 +110,7 @@ def test_a_short_output_into_a_closed_pipe_causes_no_message(words: str) -> None
         ("member lst", "Did you mean list? See `liferaft member --help`."),
         ("member list a --jsn", "Did you mean --json? See `liferaft member list --help`."),
         ("node --idd n1", "Did you mean --id "),
+        ("demo extra", "Unexpected argument: extra."),
         ("node", "--id is missing"),
         ("call {address} add --txt milk", "did you mean text?"),
         ("call {address} add milk --timeot 1", "did you mean timeout?"),

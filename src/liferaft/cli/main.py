@@ -141,16 +141,18 @@ def _run(arguments: Sequence[str]) -> int:
 
 def _usage_message(app: "App", arguments: Sequence[str], error: "CycloptsError") -> str:
     """Describe an invalid command line, with the nearest valid word and the help to read."""
-    from cyclopts import MissingArgumentError, UnknownCommandError  # noqa: PLC0415 - as above
+    from cyclopts import exceptions  # noqa: PLC0415 - an optional extra
 
     words, apps, rest = app.parse_commands(arguments)
     message = message_of(error)
-    if isinstance(error, UnknownCommandError):
+    if isinstance(error, exceptions.UnknownCommandError):
         # cyclopts truncates its list of commands, and never suggests --help or --version.
         nearest = difflib.get_close_matches(rest[0], list(apps[-1]), n=1)
         message = f'Unknown command "{rest[0]}".'
         message += f" Did you mean {nearest[0]}?" if nearest else ""
-    elif isinstance(error, MissingArgumentError):
+    elif isinstance(error, exceptions.UnusedCliTokensError):
+        message = f"Unexpected argument: {' '.join(error.unused_tokens or ())}."
+    elif isinstance(error, exceptions.MissingArgumentError):
         # cyclopts uses these words also for an option that is missing altogether.
         message = message.replace("requires an argument", "is missing or has no value")
     return f"{message} See `{' '.join(('liferaft', *words))} --help`."

@@ -7,6 +7,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+import pydantic
 import pytest
 
 import liferaft
@@ -20,6 +21,10 @@ NUMBERS = itertools.count()
 @dataclass
 class Order:
     price: float
+
+
+class Tags(pydantic.BaseModel):
+    ids: set[int]
 
 
 class Shop:
@@ -81,6 +86,7 @@ def test_a_change_by_a_query_is_not_attributed_to_the_next_command() -> None:
 @pytest.mark.parametrize(
     ("one", "other", "report"),
     [
+        ([Tags(ids={0, 8}), 1], [Tags(ids={8, 0}), 2], "S.a[1] differs|n1: 1|n2: 2"),
         ([1, 2], [1], "S.a[1] differs|n1: 2|n2: missing"),
         ({0: 0, 1: 5}, {0: 0, 2: 5}, "S.a differs|n1: {1: 5}|n2: {2: 5}"),
         ({1: 0, 2: 0}, {2: 0, 1: 0}, "the order of S.a differs|n1: [1, 2]|n2: [2, 1]"),

@@ -9,6 +9,7 @@ import dataclasses
 import pickle
 from collections.abc import Callable, Mapping
 from enum import Enum
+from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -18,7 +19,7 @@ from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.state.digest import has_custom_state
+from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.rpc.wire.frames import Call
 
 COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -84,8 +85,10 @@ class ReplicaChecker:
         """Compare a node's state with that of the first node that reached this moment."""
         if self._has_failed:
             return
-        # pickle serves as a fast deep copy. These bytes never leave the process.
-        copy = pickle.dumps(state)
+        try:
+            copy = pickle.dumps(state)  # a fast deep copy; these bytes never leave the process
+        except (pickle.PicklingError, TypeError, AttributeError):
+            return  # possible for a class with a codec; the comparison at the end of the run remains
         if (entry.index, moment) not in self._copies:
             self._copies[entry.index, moment] = node_id, copy
             self._copies_bytes += len(copy)
@@ -172,13 +175,16 @@ def _difference(path: str, one: Any, other: Any) -> Difference | None:
 
 
 def _is_equal(one: object, other: object) -> bool:
+    if one is _MISSING or other is _MISSING:
+        return False
     if isinstance(one, (set, frozenset)):
         return one == other
     try:
         # Unlike ==, the encoding includes the order of dictionaries, and NaN equals NaN.
         return msgspec.msgpack.encode(one) == msgspec.msgpack.encode(other)
     except (TypeError, OverflowError):
-        return repr(one) == repr(other) or pickle.dumps(one) == pickle.dumps(other)
+        # Models and classes with a codec need the slower encoding that the nodes use.
+        return len({encoded_state("the object", SimpleNamespace(v=v)) for v in (one, other)}) == 1
 
 
 def _parts(path: str, value: Any) -> dict[str, object] | None:
