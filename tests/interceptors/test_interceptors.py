@@ -66,21 +66,23 @@ class WorkObject:
 
 @contextlib.asynccontextmanager
 async def working(
-    *, at_host: Sequence[Interceptor] = (), at_caller: Sequence[Interceptor] = ()
+    *, at_server: Sequence[Interceptor] = (), at_client: Sequence[Interceptor] = ()
 ) -> AsyncIterator[tuple[Work, WorkObject, CalleeStub]]:
     network, work = MemoryNetwork(), WorkObject()
-    host = await liferaft.aserve(work, Work, "memory:host", network=network, interceptors=at_host)
-    stub = await liferaft.aconnect(Work, "memory:host", network=network, interceptors=at_caller)
+    server = await liferaft.aserve(
+        work, Work, "memory:host", network=network, interceptors=at_server
+    )
+    stub = await liferaft.aconnect(Work, "memory:host", network=network, interceptors=at_client)
     try:
-        yield stub, work, host
+        yield stub, work, server
     finally:
         await liferaft.aclose(stub)
-        await host.astop()
+        await server.astop()
 
 
 async def test_each_call_is_logged_with_attributes(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    async with working(at_host=[log_calls()]) as (stub, _, _):
+    async with working(at_server=[log_calls()]) as (stub, _, _):
         await stub.do("hunter2")
         with pytest.raises(RemoteError):
             await stub.do("wrong")
@@ -97,7 +99,7 @@ async def test_each_call_is_logged_with_attributes(caplog: pytest.LogCaptureFixt
 async def test_a_cancelled_call_is_logged_as_such(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     logger = logging.getLogger("tests.calls")
-    async with working(at_caller=[log_calls(logger)]) as (stub, work, _):
+    async with working(at_client=[log_calls(logger)]) as (stub, work, _):
         call = asyncio.ensure_future(stub.hang())
         await work.hanging.wait()
         call.cancel()
@@ -109,8 +111,8 @@ async def test_a_cancelled_call_is_logged_as_such(caplog: pytest.LogCaptureFixtu
 async def test_calls_are_counted_and_timed() -> None:
     registry = CollectorRegistry()
     async with working(
-        at_host=[measure("server", registry=registry)],
-        at_caller=[measure("client", registry=registry)],
+        at_server=[measure("server", registry=registry)],
+        at_client=[measure("client", registry=registry)],
     ) as (stub, work, _):
         for _ in range(3):
             await stub.do("x")
@@ -136,18 +138,19 @@ async def test_the_spans_of_client_and_server_belong_to_one_trace() -> None:
     exporter, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(exporter))
     async with working(
-        at_host=[trace("server", provider=provider)], at_caller=[trace("client", provider=provider)]
+        at_server=[trace("server", provider=provider)],
+        at_client=[trace("client", provider=provider)],
     ) as (stub, _, _):
         await stub.do("hunter2")
         with pytest.raises(RemoteError):
             await stub.do("wrong")
 
-    host, caller, failed_host, failed_caller = exporter.get_finished_spans()
-    assert ["SERVER", "CLIENT"] == [host.kind.name, caller.kind.name]
-    assert "Work/do" == host.name == caller.name
-    assert context_of(host).trace_id == context_of(caller).trace_id
-    assert host.parent is not None
-    assert host.parent.span_id == context_of(caller).span_id
+    server, client, failed_host, failed_caller = exporter.get_finished_spans()
+    assert ["SERVER", "CLIENT"] == [server.kind.name, client.kind.name]
+    assert "Work/do" == server.name == client.name
+    assert context_of(server).trace_id == context_of(client).trace_id
+    assert server.parent is not None
+    assert server.parent.span_id == context_of(client).span_id
     assert "hunter2" not in str([span.to_json() for span in exporter.get_finished_spans()])
     for span in (failed_host, failed_caller):
         assert span.attributes is not None
@@ -190,7 +193,7 @@ async def test_traces_are_complete_over_a_leaky_socket() -> None:
 
 
 async def test_calls_above_the_rate_are_refused_with_retry_after() -> None:
-    async with working(at_host=[rate_limit(10, burst=3)]) as (stub, work, _):
+    async with working(at_server=[rate_limit(10, burst=3)]) as (stub, work, _):
         assert [1, 2, 3] == [await stub.do("x") for _ in range(3)]
         with pytest.raises(Overloaded, match="the limit is 10 calls per second") as refused:
             await stub.do("x")
@@ -202,7 +205,7 @@ async def test_calls_above_the_rate_are_refused_with_retry_after() -> None:
 
 async def test_each_key_has_a_separate_limit() -> None:
     limit = rate_limit(1, key=lambda call: call.method)
-    async with working(at_host=[limit]) as (stub, _, _):
+    async with working(at_server=[limit]) as (stub, _, _):
         await stub.do("x")
         await stub.look()
         with pytest.raises(Overloaded):
@@ -210,7 +213,7 @@ async def test_each_key_has_a_separate_limit() -> None:
 
 
 async def test_a_refused_call_is_repeated_after_the_requested_pause() -> None:
-    async with working(at_host=[rate_limit(1)], at_caller=[retry(5, random=Random(1))]) as (
+    async with working(at_server=[rate_limit(1)], at_client=[retry(5, random=Random(1))]) as (
         stub,
         work,
         _,
@@ -225,7 +228,9 @@ async def test_a_refused_call_is_repeated_after_the_requested_pause() -> None:
 
 async def test_clients_with_the_same_retry_after_wait_for_different_times() -> None:
     async def waited(seed: int) -> float:
-        async with working(at_host=[rate_limit(1)], at_caller=[retry(2, random=Random(seed))]) as (
+        async with working(
+            at_server=[rate_limit(1)], at_client=[retry(2, random=Random(seed))]
+        ) as (
             stub,
             _,
             _,
@@ -241,7 +246,7 @@ async def test_clients_with_the_same_retry_after_wait_for_different_times() -> N
 
 
 async def test_no_attempt_is_made_past_the_deadline() -> None:
-    async with working(at_host=[rate_limit(0.01)], at_caller=[retry(5, random=Random(1))]) as (
+    async with working(at_server=[rate_limit(0.01)], at_client=[retry(5, random=Random(1))]) as (
         stub,
         _,
         _,
@@ -262,18 +267,18 @@ async def test_the_number_of_attempts_is_limited() -> None:
         attempts += 1
         raise Overloaded("never")
 
-    async with working(at_host=[refuse], at_caller=[retry(4, random=Random(1))]) as (stub, _, _):
+    async with working(at_server=[refuse], at_client=[retry(4, random=Random(1))]) as (stub, _, _):
         with pytest.raises(Overloaded):
             await stub.do("x")
     assert 4 == attempts
 
 
 async def test_a_call_that_may_have_been_executed_is_not_repeated() -> None:
-    async with working(at_caller=[retry(3, random=Random(1))]) as (stub, work, host):
+    async with working(at_client=[retry(3, random=Random(1))]) as (stub, work, server):
         call = asyncio.ensure_future(stub.hang())
         await work.hanging.wait()
-        await host.astop()
-        await host.astart()
+        await server.astop()
+        await server.astart()
 
         with pytest.raises(OutcomeUnknown):
             await call
@@ -285,7 +290,7 @@ async def test_an_unknown_outcome_is_raised_even_if_the_last_attempt_was_refused
     async def fail(invocation: Invocation, proceed: Proceed) -> int:
         raise outcomes.pop(0)
 
-    async with working(at_caller=[retry(2, random=Random(1)), fail]) as (stub, _, _):
+    async with working(at_client=[retry(2, random=Random(1)), fail]) as (stub, _, _):
         with pytest.raises(OutcomeUnknown, match="restarted") as raised:
             await stub.look()
     assert isinstance(raised.value.__cause__, Overloaded)
@@ -305,14 +310,14 @@ async def test_a_call_with_streams_is_not_repeated() -> None:
         for number in range(10):
             yield number
 
-    async with working(at_host=[refuse_once], at_caller=[retry(3)]) as (stub, _, _):
+    async with working(at_server=[refuse_once], at_client=[retry(3)]) as (stub, _, _):
         with pytest.raises(Overloaded):
             await stub.total(numbers())
         assert 45 == await stub.total(numbers())
 
 
 async def test_a_call_is_not_repeated_after_its_deadline() -> None:
-    async with working(at_caller=[retry(3, random=Random(1))]) as (stub, _, _):
+    async with working(at_client=[retry(3, random=Random(1))]) as (stub, _, _):
         with pytest.raises(DeadlineExceeded), liferaft.deadline(1):
             await stub.hang()
 

@@ -181,9 +181,9 @@ async def test_the_client_supports_calls_streams_and_errors(package: Path, loss:
     network = LeakyNetwork(SystemNetwork(), seed=4, outgoing=leak, incoming=leak)
     async with await liferaft.aserve(
         ThingsObject(), Things, "127.0.0.1:0", name="things", network=network
-    ) as host:
+    ) as server:
         calls = "20" if loss else "200"
-        await run(package, "client.test.mjs", LIFERAFT_ADDRESS=host.address, LIFERAFT_CALLS=calls)
+        await run(package, "client.test.mjs", LIFERAFT_ADDRESS=server.address, LIFERAFT_CALLS=calls)
 
 
 @contextmanager
@@ -198,9 +198,11 @@ def silent_address() -> Iterator[str]:
 @pytest.mark.slow
 @pytest.mark.processes
 async def test_the_client_skips_an_unresponsive_address(package: Path) -> None:
-    async with await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0", name="things") as host:
+    async with await liferaft.aserve(
+        ThingsObject(), Things, "127.0.0.1:0", name="things"
+    ) as server:
         with silent_address() as silent:
-            addresses = f"{silent},{host.address}"
+            addresses = f"{silent},{server.address}"
             await run(package, "failover.test.mjs", LIFERAFT_ADDRESSES=addresses)
 
 
@@ -211,8 +213,8 @@ async def test_the_client_stays_connected_while_it_sends_a_large_call(package: P
     network = LeakyNetwork(SystemNetwork(), seed=4, incoming=slow)
     async with await liferaft.aserve(
         ThingsObject(), Things, "127.0.0.1:0", name="things", network=network
-    ) as host:
-        await run(package, "slow.test.mjs", LIFERAFT_ADDRESS=host.address)
+    ) as server:
+        await run(package, "slow.test.mjs", LIFERAFT_ADDRESS=server.address)
 
 
 @pytest.mark.slow
@@ -236,9 +238,9 @@ async def test_the_client_opens_a_new_session_after_its_session_expired(package:
 
     async with await liferaft.aserve(
         ThingsObject(), Things, "127.0.0.1:0", name="things", interceptors=[forget]
-    ) as host:
-        sessions = host._dispatchers["things"]._sessions._sessions
-        await run(package, "expired.test.mjs", LIFERAFT_ADDRESS=host.address)
+    ) as server:
+        sessions = server._dispatchers["things"]._sessions._sessions
+        await run(package, "expired.test.mjs", LIFERAFT_ADDRESS=server.address)
 
 
 @pytest.mark.slow
@@ -252,23 +254,23 @@ async def test_the_client_gets_its_pending_replies_and_leaves_a_draining_server(
         is_called.set()
         return await proceed(call)
 
-    hosts = [
+    servers = [
         await liferaft.aserve(
             ThingsObject(), Things, "127.0.0.1:0", name="things", interceptors=[tell]
         )
         for _ in range(2)
     ]
-    addresses = ",".join(host.address for host in hosts)
+    addresses = ",".join(server.address for server in servers)
     calls = asyncio.ensure_future(run(package, "draining.test.mjs", LIFERAFT_ADDRESSES=addresses))
     told = asyncio.ensure_future(is_called.wait())
     await asyncio.wait((told, calls), return_when=asyncio.FIRST_COMPLETED)
 
-    await hosts[0].astop(drain=60)
+    await servers[0].astop(drain=60)
     await calls
     await told
 
-    assert not hosts[0]._dispatchers["things"].is_missed(0), "the client must send Goodbye"
-    await hosts[1].astop()
+    assert not servers[0]._dispatchers["things"].is_missed(0), "the client must send Goodbye"
+    await servers[1].astop()
 
 
 @pytest.mark.slow
@@ -299,11 +301,11 @@ async def test_the_client_sends_certificate_token_and_metadata(
         ),
         tokens=liferaft.Tokens.from_file(tmp_path / "tokens.json"),
         interceptors=[tell_trace],
-    ) as host:
+    ) as server:
         await run(
             package,
             "security.test.mjs",
-            LIFERAFT_ADDRESS=host.address,
+            LIFERAFT_ADDRESS=server.address,
             LIFERAFT_CERTIFICATES=str(tmp_path),
             LIFERAFT_TOKEN=token,
         )

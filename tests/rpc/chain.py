@@ -61,8 +61,8 @@ async def main(addresses: list[str]) -> None:
     """Serve until the input ends."""
     workers = [await liferaft.aconnect(Worker, address) for address in addresses]
     object_ = Between(workers[0]) if workers else FarWorker()
-    async with await liferaft.aserve(object_, Worker, "127.0.0.1:0", threads=1) as host:
-        print(host.address, flush=True)  # noqa: T201 - the parent process reads the address
+    async with await liferaft.aserve(object_, Worker, "127.0.0.1:0", threads=1) as server:
+        print(server.address, flush=True)  # noqa: T201 - the parent process reads the address
         await asyncio.to_thread(sys.stdin.read)
     for worker in workers:
         await liferaft.aclose(worker)

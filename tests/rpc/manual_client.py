@@ -32,7 +32,7 @@ def deliver(calls: OutgoingCalls[Any], frames: list[bytes], now: float) -> None:
     protocol.receive(frames, now)
 
 
-class Hand:
+class ManualClient:
     """Drives one client protocol step by step, and collects the frames that it sends."""
 
     def __init__(self, metadata: dict[str, str] | None = None) -> None:

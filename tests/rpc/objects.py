@@ -79,7 +79,7 @@ class CounterObject:
         self.poked += 1
 
 
-class Host:
+class RestartableServer:
     """One server with one object, that can be stopped and restarted at the same address."""
 
     def __init__(
@@ -103,7 +103,7 @@ class Host:
         self._memory = memory
         self._threads = threads
 
-    async def start(self) -> "Host":
+    async def start(self) -> "RestartableServer":
         self.dispatcher = ObjectDispatcher(
             self._implementation,
             Interface.of(self._interface),
@@ -123,14 +123,14 @@ class Host:
 
 
 @contextlib.asynccontextmanager
-async def hosted(
+async def serving(
     network: Network, implementation: Any, interface: type, **how: Any
-) -> AsyncIterator[Host]:
-    host = await Host(network, implementation, interface, **how).start()
+) -> AsyncIterator[RestartableServer]:
+    server = await RestartableServer(network, implementation, interface, **how).start()
     try:
-        yield host
+        yield server
     finally:
-        await host.stop()
+        await server.stop()
 
 
 def connection_to(

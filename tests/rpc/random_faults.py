@@ -46,14 +46,14 @@ def leaky(inside: MemoryNetwork, seed: int, random: Random) -> LeakyNetwork:
 @contextlib.asynccontextmanager
 async def random_faults(
     network: LeakyNetwork,
-    host: CalleeStub,
+    server: CalleeStub,
     random: Random,
     *,
     pause: float,
     before_restart: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[None]:
     """Interrupt the network or restart the server about every `pause` seconds; then repair all."""
-    failure = asyncio.create_task(_inject_faults(network, host, random, pause, before_restart))
+    failure = asyncio.create_task(_inject_faults(network, server, random, pause, before_restart))
     try:
         yield
     finally:
@@ -61,13 +61,13 @@ async def random_faults(
         with contextlib.suppress(asyncio.CancelledError):
             await failure
         network.heal_all()
-        if not host.is_running:
-            await host.astart()
+        if not server.is_running:
+            await server.astart()
 
 
 async def _inject_faults(
     network: LeakyNetwork,
-    host: CalleeStub,
+    server: CalleeStub,
     random: Random,
     pause: float,
     before_restart: Callable[[], None],
@@ -76,9 +76,9 @@ async def _inject_faults(
         await asyncio.sleep(random.expovariate(1 / pause))
         if random.random() < 0.5:
             before_restart()
-            await host.astop()
+            await server.astop()
             await asyncio.sleep(random.choice((0.0, 0.5, 5.0)))
-            await host.astart()
+            await server.astart()
         else:
             outgoing, incoming = random.choice(((True, True), (True, False), (False, True)))
             network.cut_all(outgoing=outgoing, incoming=incoming)

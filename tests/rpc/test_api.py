@@ -100,27 +100,27 @@ pytestmark = pytest.mark.usefixtures("no_resources_left")
 
 def test_a_stub_calls_the_served_object() -> None:
     with (
-        liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host,
-        liferaft.connect(Todo, host.address) as todo,  # type: ignore[attr-defined] # stubs are context managers
+        liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server,
+        liferaft.connect(Todo, server.address) as todo,  # type: ignore[attr-defined] # stubs are context managers
     ):
         first = todo.add("milk")
         second = todo.add(priority=2, text="eggs")
 
         assert [Item(1, "milk"), Item(2, "eggseggs")] == [first, second] == todo.items()
-        assert 3 == host.calls_served
+        assert 3 == server.calls_served
 
 
 def test_an_exception_declared_for_the_interface_keeps_its_class() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
         with pytest.raises(NotFound, match="no milk"):
             todo.find("milk")
         liferaft.close(todo)
 
 
 def test_a_one_way_call_is_sent_before_the_next_call_of_the_thread() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", is_serial=True) as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", is_serial=True) as server:
+        todo = liferaft.connect(Todo, server.address)
         counts = []
         todo.items()
         for _ in range(100):
@@ -133,8 +133,8 @@ def test_a_one_way_call_is_sent_before_the_next_call_of_the_thread() -> None:
 
 def test_a_one_way_call_that_cannot_be_sent_raises() -> None:
     network = SystemNetwork(frame_bytes_max=4096)
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", network=network) as host:
-        todo = liferaft.connect(Todo, host.address, network=network)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", network=network) as server:
+        todo = liferaft.connect(Todo, server.address, network=network)
         with pytest.raises(InvalidArgument, match="4096 are allowed"):
             todo.note("milk" * 1024)
         liferaft.close(todo)
@@ -143,8 +143,8 @@ def test_a_one_way_call_that_cannot_be_sent_raises() -> None:
 
 
 def test_a_slow_blocking_method_does_not_delay_others() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", threads=2) as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", threads=2) as server:
+        todo = liferaft.connect(Todo, server.address)
         with ThreadPoolExecutor(1) as pool:
             waiting = pool.submit(todo.wait)
             todo.add("milk")
@@ -156,8 +156,8 @@ def test_a_slow_blocking_method_does_not_delay_others() -> None:
 
 
 def test_threads_can_share_a_stub() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
         with ThreadPoolExecutor(8) as pool:
             ids = list(pool.map(lambda n: todo.add(str(n)).id, range(200)))
         liferaft.close(todo)
@@ -166,8 +166,8 @@ def test_threads_can_share_a_stub() -> None:
 
 
 def test_a_closed_stub_raises_and_can_be_closed_again() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
         liferaft.close(todo)
         liferaft.close(todo)
         with pytest.raises(liferaft.StubClosed):
@@ -181,16 +181,16 @@ def test_connecting_without_a_server_raises_and_leaves_no_resources() -> None:
 
 def test_serving_on_a_port_in_use_raises_and_leaves_no_resources() -> None:
     with (
-        liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host,
+        liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server,
         pytest.raises(liferaft.AddressError, match="in use"),
     ):
-        liferaft.serve(TodoList(), Todo, host.address)
+        liferaft.serve(TodoList(), Todo, server.address)
 
 
 def test_a_deadline_limits_a_blocking_call() -> None:
     object_ = TodoList()
-    with liferaft.serve(object_, Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(object_, Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
         with liferaft.deadline(0.1), pytest.raises(liferaft.DeadlineExceeded):
             todo.wait()
         object_.gate.set()
@@ -198,17 +198,17 @@ def test_a_deadline_limits_a_blocking_call() -> None:
 
 
 def test_the_repr_and_the_methods_of_a_stub() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
         shown = repr(todo)
         methods = [name for name in dir(type(todo)) if not name.startswith("_")]
         liferaft.close(todo)
 
-    assert f"<Todo stub at {host_address(shown)}>" == shown
+    assert f"<Todo stub at {server_address(shown)}>" == shown
     assert ["add", "find", "items", "note", "note_count", "open_gate", "wait"] == methods
 
 
-def host_address(shown: str) -> str:
+def server_address(shown: str) -> str:
     return shown.split(" at ")[1][:-1]
 
 
@@ -221,8 +221,8 @@ def test_a_stub_is_an_instance_of_its_interface() -> None:
         def items(self) -> list[Item]:
             return []
 
-    with liferaft.serve(TodoObject(), PlainTodo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(PlainTodo, host.address)
+    with liferaft.serve(TodoObject(), PlainTodo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(PlainTodo, server.address)
         is_instance = isinstance(todo, PlainTodo)
         items = todo.items()
         liferaft.close(todo)
@@ -231,11 +231,11 @@ def test_a_stub_is_an_instance_of_its_interface() -> None:
 
 
 def test_a_stopped_server_can_be_started_again() -> None:
-    host = liferaft.serve(TodoList(), Todo, "127.0.0.1:0")
-    host.stop()
-    was_running = host.is_running
-    with host:
-        todo = liferaft.connect(Todo, host.address)
+    server = liferaft.serve(TodoList(), Todo, "127.0.0.1:0")
+    server.stop()
+    was_running = server.is_running
+    with server:
+        todo = liferaft.connect(Todo, server.address)
         item = todo.add("milk")
         liferaft.close(todo)
 
@@ -244,8 +244,8 @@ def test_a_stopped_server_can_be_started_again() -> None:
 
 def test_async_methods_are_served_on_the_running_loop() -> None:
     async def scene() -> None:
-        async with await liferaft.aserve(CounterObject(), Counter, "127.0.0.1:0") as host:
-            counter = await liferaft.aconnect(Counter, host.address)
+        async with await liferaft.aserve(CounterObject(), Counter, "127.0.0.1:0") as server:
+            counter = await liferaft.aconnect(Counter, server.address)
             threads = [thread.name for thread in threading.enumerate()]
             values = await asyncio.gather(*[counter.increment() for _ in range(50)])
             await liferaft.aclose(counter)
@@ -280,8 +280,8 @@ class Outer(Protocol):
 
 
 def test_a_blocking_call_on_the_event_loop_thread_raises_instead_of_deadlocking() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
 
         class OuterObject:
             def ask(self) -> int:
@@ -290,8 +290,8 @@ def test_a_blocking_call_on_the_event_loop_thread_raises_instead_of_deadlocking(
                 except ConfigurationError:
                     return -1
 
-        with liferaft.serve(OuterObject(), Outer, "127.0.0.1:0", threads=0) as outer_host:
-            outer = liferaft.connect(Outer, outer_host.address)
+        with liferaft.serve(OuterObject(), Outer, "127.0.0.1:0", threads=0) as outer_server:
+            outer = liferaft.connect(Outer, outer_server.address)
             answer = outer.ask()
             liferaft.close(outer)
         liferaft.close(todo)
@@ -322,9 +322,9 @@ def _bytes_of_hello() -> bytes:
 def test_invalid_data_closes_only_its_own_connection(
     hostile: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        todo = liferaft.connect(Todo, host.address)
-        name, port = host.address.split(":")
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        todo = liferaft.connect(Todo, server.address)
+        name, port = server.address.split(":")
         with caplog.at_level(logging.WARNING), socket.create_connection((name, int(port))) as raw:
             raw.settimeout(10)
             raw.sendall(hostile)
@@ -340,13 +340,13 @@ def test_invalid_data_closes_only_its_own_connection(
 
 
 def test_an_incomplete_frame_does_not_prevent_the_server_from_stopping() -> None:
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as host:
-        name, port = host.address.split(":")
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0") as server:
+        name, port = server.address.split(":")
         with socket.create_connection((name, int(port))) as raw:
             raw.sendall(b"\x00\x00\x01\x00half")
-            todo = liferaft.connect(Todo, host.address)
+            todo = liferaft.connect(Todo, server.address)
             item = todo.add("milk")
             liferaft.close(todo)
-            host.stop()
+            server.stop()
 
     assert 1 == item.id

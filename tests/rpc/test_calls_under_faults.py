@@ -23,7 +23,7 @@ from tests.rpc.random_faults import QUIET, leaky, random_faults
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
-CALLERS = 4
+CLIENTS = 4
 ROUNDS = 25
 
 
@@ -61,7 +61,7 @@ class Scene:
             sessions_max=choose((2, 1_000)),
         )
         self.balance: Balance = choose(("failover", "round-robin", "least-pending"))
-        self.at_host: list[Interceptor] = choose(([], [], [rate_limit(20, burst=3)]))
+        self.at_server: list[Interceptor] = choose(([], [], [rate_limit(20, burst=3)]))
         self.executed: Counter[int] = Counter()
         self.made = 0
         self.answered: set[int] = set()
@@ -69,7 +69,7 @@ class Scene:
         self.harmful: set[int] = set()
 
     async def run(self) -> None:
-        hosts = [
+        servers = [
             await liferaft.aserve(
                 RegisterObject(self.executed),
                 Register,
@@ -77,18 +77,18 @@ class Scene:
                 network=self.inside,
                 limits=self.limits,
                 memory=self.memory,
-                interceptors=self.at_host,
+                interceptors=self.at_server,
             )
             for name in "ab"
         ]
         async with (
-            random_faults(self.outside, hosts[0], self.random, pause=12.0),
-            random_faults(self.outside, hosts[1], self.random, pause=12.0),
+            random_faults(self.outside, servers[0], self.random, pause=12.0),
+            random_faults(self.outside, servers[1], self.random, pause=12.0),
         ):
-            await asyncio.gather(*(self.call_at_random() for _ in range(CALLERS)))
+            await asyncio.gather(*(self.call_at_random() for _ in range(CLIENTS)))
         await asyncio.sleep(QUIET)
-        for host in hosts:
-            await host.astop()
+        for server in servers:
+            await server.astop()
 
     async def connect(self) -> Register:
         interceptors = self.random.choice(([], [], [retry(3, random=self.random)]))

@@ -56,14 +56,14 @@ def in_a_forked_child(work: Callable[[], str]) -> str:
 
 
 def test_a_stub_connects_again_in_a_forked_child() -> None:
-    with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
-        stub = liferaft.connect(Adder, host.address)
+    with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as server:
+        stub = liferaft.connect(Adder, server.address)
         assert 3 == stub.add(1, 2)
 
         def use_it() -> str:
             assert 30 == stub.add(10, 20)
             liferaft.close(stub)
-            anew = liferaft.connect(Adder, host.address)
+            anew = liferaft.connect(Adder, server.address)
             total = anew.add(3, 4)
             liferaft.close(anew)
             return f"{total}"
@@ -86,22 +86,22 @@ def test_a_loop_from_before_the_fork_does_nothing() -> None:
 
 
 def test_a_forked_child_does_not_affect_the_server_of_its_parent() -> None:
-    with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
+    with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as server:
 
         def stop_it() -> str:
-            host.stop()
+            server.stop()
             return "stopped"
 
         assert "stopped" == in_a_forked_child(stop_it)
         with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as other:
-            stub = liferaft.connect(Adder, f"{host.address},{other.address}")
+            stub = liferaft.connect(Adder, f"{server.address},{other.address}")
             assert 3 == stub.add(1, 2)
             liferaft.close(stub)
 
 
 async def test_an_async_stub_connects_again_in_a_forked_child() -> None:
-    async with liferaft.serve(AdderObject(), AsyncAdder, "127.0.0.1:0") as host:
-        stub = await liferaft.aconnect(AsyncAdder, host.address)
+    async with liferaft.serve(AdderObject(), AsyncAdder, "127.0.0.1:0") as server:
+        stub = await liferaft.aconnect(AsyncAdder, server.address)
 
         def use_it() -> str:
             loop = asyncio.new_event_loop()
@@ -114,11 +114,11 @@ async def test_an_async_stub_connects_again_in_a_forked_child() -> None:
 
 
 async def test_a_blocking_stub_works_inside_a_running_loop_as_in_a_notebook() -> None:
-    with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as host:
-        stub = liferaft.connect(Adder, host.address)
+    with liferaft.serve(AdderObject(), Adder, "127.0.0.1:0") as server:
+        stub = liferaft.connect(Adder, server.address)
         assert 3 == stub.add(1, 2)
         liferaft.close(stub)
-        awaited = await liferaft.aconnect(AsyncAdder, host.address)
+        awaited = await liferaft.aconnect(AsyncAdder, server.address)
         assert 3 == await awaited.add(1, 2)
         await liferaft.aclose(awaited)
 

@@ -52,7 +52,7 @@ async def test_an_idle_stub_keeps_its_connection_and_its_references(
     leak = Leak(loss=0.1, duplicate=0.1, delay_max=0.1)
     inside = MemoryNetwork()
     network = LeakyNetwork(inside, seed=seed, outgoing=leak, incoming=leak)
-    hosts = [
+    servers = [
         await liferaft.aserve(BankObject(), Bank, f"memory:{name}", network=inside) for name in "ab"
     ]
     bank = await liferaft.aconnect(Bank, "memory:a,memory:b", network=network, timeout=100)
@@ -67,5 +67,5 @@ async def test_an_idle_stub_keeps_its_connection_and_its_references(
 
     assert transports == network.transports
     await liferaft.aclose(bank)
-    for host in hosts:
-        await host.astop()
+    for server in servers:
+        await server.astop()

@@ -26,7 +26,7 @@ from tests.rpc.random_faults import EXPECTED_ERRORS, QUIET, leaky, random_faults
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
-CALLERS = 3
+CLIENTS = 3
 CALLS = 40
 SLOTS = 4
 
@@ -102,11 +102,11 @@ class Scene:
         self.answered = 0
         self.wrong: list[int] = []
         self.hub = HubObject(self.executed)
-        self.host: CalleeStub
-        self.callers = [HubCaller(self, number) for number in range(CALLERS)]
+        self.server: CalleeStub
+        self.clients = [HubClient(self, number) for number in range(CLIENTS)]
 
     async def run(self) -> None:
-        self.host = await liferaft.aserve(
+        self.server = await liferaft.aserve(
             self.hub,
             Hub,
             "memory:hub",
@@ -115,9 +115,9 @@ class Scene:
             callback_interceptors=self.interceptors(),
         )
         async with random_faults(
-            self.outside, self.host, self.random, pause=15.0, before_restart=self.hub.slots.clear
+            self.outside, self.server, self.random, pause=15.0, before_restart=self.hub.slots.clear
         ):
-            await asyncio.gather(*(caller.run() for caller in self.callers))
+            await asyncio.gather(*(client.run() for client in self.clients))
 
     def interceptors(self) -> list[Interceptor]:
         async def moody(invocation: Invocation, proceed: Proceed) -> Any:
@@ -134,16 +134,16 @@ class Scene:
         self.hub.slots.clear()  # only now: a cancelled call may have been in transit
         gc.collect()  # errors refer to their frames, and these to references
         await asyncio.sleep(QUIET)
-        held = [caller.references.export_count for caller in self.callers]
-        (dispatcher,) = self.host._dispatchers.values()
+        held = [client.references.export_count for client in self.clients]
+        (dispatcher,) = self.server._dispatchers.values()
         held += [table.export_count for table in dispatcher.references._tables.values()]
         assert not any(held)
-        for caller in self.callers:
-            await liferaft.aclose(caller.stub)
-        await self.host.astop()
+        for client in self.clients:
+            await liferaft.aclose(client.stub)
+        await self.server.astop()
 
 
-class HubCaller:
+class HubClient:
     """A client that sends and fetches references at random."""
 
     def __init__(self, scene: Scene, number: int) -> None:

@@ -41,7 +41,7 @@ class Library(msgspec.Struct, frozen=True):
     """A measured library: its package, the kind of its server, and the client function."""
 
     package: str
-    server_process: str
+    server_kind: str
     client: Client
     in_flight_max: int = 1_000_000
 
@@ -121,7 +121,7 @@ async def bench_rpc(
             with ExitStack() as stack:
                 if is_pinned and lanes == 1:
                     stack.enter_context(one_core())
-                kinds = dict.fromkeys(each.server_process for each in taking_part)
+                kinds = dict.fromkeys(each.server_kind for each in taking_part)
                 ports = {kind: stack.enter_context(server_process(kind))[0] for kind in kinds}
                 results += await _in_turns(taking_part, ports, load)
     return results
@@ -132,7 +132,7 @@ async def _in_turns(
 ) -> list[Measurement]:
     """Return the median of `ROUNDS` rounds for each library."""
     rounds = [
-        [await library.client(ports[library.server_process], load) for library in libraries]
+        [await library.client(ports[library.server_kind], load) for library in libraries]
         for _ in range(ROUNDS)
     ]
     return [

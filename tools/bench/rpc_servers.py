@@ -174,8 +174,8 @@ async def _serve_liferaft(until_ended: UntilEnded) -> None:
     limits = Limits(connections_max=5_000)
     async with await aserve(
         OrderBook(), Orders, f"{HOST}:0", name="Orders", limits=limits
-    ) as server_process:
-        _print_port(int(str(server_process.address).rpartition(":")[2]))
+    ) as server:
+        _print_port(int(str(server.address).rpartition(":")[2]))
         await until_ended()
 
 

@@ -374,7 +374,7 @@ class CoreWorld:
         """Pass the new node to the observers."""
         assert machine.process is not None
         for observer in self._observers:
-            observer.born(machine.node_id, machine.process.core, lambda: self.scheduler.now)
+            observer.node_started(machine.node_id, machine.process.core, lambda: self.scheduler.now)
 
     def before_turn(self, machine: Machine) -> None:
         """Record the state of a node before one in `SAMPLED` turns."""

@@ -97,7 +97,7 @@ class TraceDigest:
         self._encode = msgspec.msgpack.Encoder().encode
         self._waiting = bytearray()
 
-    def born(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
+    def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Add the start of a node."""
         del now
         self.add((node_id, core.current_term, core.last_index))

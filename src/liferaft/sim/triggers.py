@@ -68,7 +68,7 @@ SECONDS_MAX: Final = 2.0
 class Trigger:
     """Acts right after the first turn of a node for which `is_due` returns true.
 
-    `pulled` is set when it has acted, when it is replaced, or when the node has ended.
+    `fired` is set when it has acted, when it is replaced, or when the node has ended.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Trigger:
     ) -> None:
         self.is_due: Final = is_due
         self.act: Final = act
-        self.pulled: Final = asyncio.Event()
+        self.fired: Final = asyncio.Event()
 
 
 class Triggers:
@@ -87,17 +87,17 @@ class Triggers:
     def __init__(self) -> None:
         self._waiting: dict[NodeId, Trigger] = {}
 
-    def pull(self, node_id: NodeId, trigger: Trigger) -> None:
+    def fire_if_due(self, node_id: NodeId, trigger: Trigger) -> None:
         """Add a trigger for a node, and replace the one before."""
         before, self._waiting[node_id] = self._waiting.get(node_id), trigger
         if before is not None:
-            before.pulled.set()
+            before.fired.set()
 
-    async def wait_pulled(self, node_id: NodeId, trigger: Trigger) -> None:
+    async def wait_fired(self, node_id: NodeId, trigger: Trigger) -> None:
         """Wait until a trigger has acted, or drop it after `SECONDS_MAX`."""
         try:
             async with asyncio.timeout(SECONDS_MAX):
-                await trigger.pulled.wait()
+                await trigger.fired.wait()
         except TimeoutError:
             if self._waiting.get(node_id) is trigger:
                 del self._waiting[node_id]
@@ -106,7 +106,7 @@ class Triggers:
         """Drop the trigger of a node that has ended."""
         trigger = self._waiting.pop(node_id, None)
         if trigger is not None:
-            trigger.pulled.set()
+            trigger.fired.set()
 
     def turn(self, node_id: NodeId, events: Sequence[Event], effects: Sequence[Effect]) -> None:
         """Check one turn of a node, and act if it is the one that its trigger waits for."""
@@ -114,4 +114,4 @@ class Triggers:
         if trigger is not None and trigger.is_due(events, effects):
             del self._waiting[node_id]
             trigger.act(node_id)
-            trigger.pulled.set()
+            trigger.fired.set()

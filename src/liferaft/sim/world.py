@@ -264,7 +264,7 @@ class World:
         self._supervisors[node_id] = asyncio.create_task(self._supervise(node_id, node))
         if node.is_running:
             for observer in self._observers:
-                observer.born(node_id, node.driver.core, lambda: running_loop().true_time)
+                observer.node_started(node_id, node.driver.core, lambda: running_loop().true_time)
         return True
 
     def _make_node(self, node_id: NodeId) -> Node:
@@ -474,8 +474,8 @@ class World:
             self.crash(node_id)
 
         trigger = Trigger(is_due, crash)
-        self.triggers.pull(node_id, trigger)
-        await self.triggers.wait_pulled(node_id, trigger)
+        self.triggers.fire_if_due(node_id, trigger)
+        await self.triggers.wait_fired(node_id, trigger)
 
     def reset_disk_latency(self, node_id: NodeId) -> None:
         """Reset the latency of a node's disk."""

@@ -71,10 +71,10 @@ class Service:
     def __init__(self) -> None:
         self.network = MemoryNetwork()
         self.workers = {name: WorkerObject(name) for name in "abc"}
-        self.hosts: dict[str, CalleeStub] = {}
+        self.servers: dict[str, CalleeStub] = {}
 
     async def start(self, name: str) -> None:
-        self.hosts[name] = await liferaft.aserve(
+        self.servers[name] = await liferaft.aserve(
             self.workers[name], Worker, f"memory:{name}", network=self.network
         )
 
@@ -86,8 +86,8 @@ class Service:
     async def __aexit__(self, *_: object) -> None:
         for worker in self.workers.values():
             worker.go.set()
-        for host in self.hosts.values():
-            await host.astop()
+        for server in self.servers.values():
+            await server.astop()
 
 
 async def until_all_are_bound(stub: Worker) -> None:
@@ -136,7 +136,7 @@ async def test_calls_avoid_a_stopped_server_and_use_it_again_after_its_restart(
         stub = await liferaft.aconnect(Worker, ADDRESSES, balance=balance, network=service.network)
         await until_all_are_bound(stub)
 
-        await service.hosts["b"].astop()
+        await service.servers["b"].astop()
         assert {"a", "c"} == {await stub.name() for _ in range(12)}
         await service.start("b")
         await until_all_are_bound(stub)
@@ -156,7 +156,7 @@ async def test_an_idempotent_call_is_retried_on_another_server() -> None:
             if name != first:
                 worker.go.set()
 
-        await service.hosts[first].astop()
+        await service.servers[first].astop()
 
         assert await call in set("abc") - {first}
         await liferaft.aclose(stub)
@@ -168,7 +168,7 @@ async def test_an_unknown_outcome_stays_unknown_when_the_retry_is_refused() -> N
 
     async with Service() as service:
         for name in "bc":
-            await service.hosts[name].astop()
+            await service.servers[name].astop()
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
         )
@@ -176,7 +176,7 @@ async def test_an_unknown_outcome_stays_unknown_when_the_retry_is_refused() -> N
             call = asyncio.ensure_future(stub.hold_again())
             await asyncio.sleep(0.1)
             if is_refused:
-                service.hosts["b"] = await liferaft.aserve(
+                service.servers["b"] = await liferaft.aserve(
                     service.workers["b"],
                     Worker,
                     "memory:b",
@@ -184,11 +184,11 @@ async def test_an_unknown_outcome_stays_unknown_when_the_retry_is_refused() -> N
                     interceptors=[refuse],
                 )
                 await asyncio.sleep(5)
-            await service.hosts["a"].astop()
+            await service.servers["a"].astop()
             with pytest.raises(OutcomeUnknown, match="come later" if is_refused else "no listener"):
                 await call
             assert service.workers["a"].held
-            await service.hosts["b"].astop()
+            await service.servers["b"].astop()
             await service.start("a")
             await asyncio.sleep(5)
         await liferaft.aclose(stub)
@@ -204,7 +204,7 @@ async def test_a_call_that_is_not_idempotent_is_not_retried() -> None:
         await asyncio.sleep(0.1)
         (first,) = [name for name, worker in service.workers.items() if worker.held]
 
-        await service.hosts[first].astop()
+        await service.servers[first].astop()
         await service.start(first)
 
         with pytest.raises(OutcomeUnknown):
@@ -218,8 +218,8 @@ async def test_without_any_server_a_call_waits_for_one_until_its_deadline() -> N
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
         )
-        for host in service.hosts.values():
-            await host.astop()
+        for server in service.servers.values():
+            await server.astop()
         with pytest.raises(Unreachable), liferaft.deadline(2):
             await stub.name()
 
@@ -236,7 +236,7 @@ async def test_a_waiting_call_goes_to_the_first_server_that_becomes_available() 
         stub = await liferaft.aconnect(Worker, ADDRESSES, balance="round-robin", network=leaky)
         leaky.cut_all()
         await asyncio.sleep(60)
-        calls = [asyncio.ensure_future(stub.name()) for _ in service.hosts]
+        calls = [asyncio.ensure_future(stub.name()) for _ in service.servers]
         await asyncio.sleep(0.5)
 
         leaky.heal(parse_address("memory:c"))
@@ -257,8 +257,8 @@ async def test_without_any_server_a_call_with_streams_waits_for_one_until_its_de
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
         )
-        for host in service.hosts.values():
-            await host.astop()
+        for server in service.servers.values():
+            await server.astop()
         await asyncio.sleep(1)
         with pytest.raises(Unreachable), liferaft.deadline(2):
             await stub.total(numbers_below(4))
@@ -281,8 +281,8 @@ async def test_a_stream_that_waits_for_a_server_ends_with_its_stub() -> None:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network
         )
-        for host in service.hosts.values():
-            await host.astop()
+        for server in service.servers.values():
+            await server.astop()
         await asyncio.sleep(1)
         numbers = stub.count(4)
         first = asyncio.ensure_future(anext(numbers))
@@ -300,8 +300,8 @@ async def test_a_stream_waits_for_a_server_until_its_timeout() -> None:
         stub = await liferaft.aconnect(
             Worker, ADDRESSES, balance="round-robin", network=service.network, timeout=60
         )
-        for host in service.hosts.values():
-            await host.astop()
+        for server in service.servers.values():
+            await server.astop()
         await asyncio.sleep(1)
         began_at = asyncio.get_running_loop().time()
         connection = core_of(stub).connection

@@ -33,11 +33,11 @@ from liferaft.transport.memory import MemoryNetwork, MemoryTransport
 from tests.rpc.objects import (
     Counter,
     CounterObject,
-    Host,
     NotFound,
+    RestartableServer,
     connected,
     connection_to,
-    hosted,
+    serving,
 )
 
 # Skips the idle cycles that looptime runs before each step of time: 10 times faster.
@@ -46,7 +46,7 @@ pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 async def test_a_call_returns_the_result_of_the_method() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         await counter.increment()
 
         assert 6 == await counter.increment(by=5)
@@ -54,7 +54,7 @@ async def test_a_call_returns_the_result_of_the_method() -> None:
 
 async def test_calls_in_flight_are_answered_out_of_order() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         slow = asyncio.ensure_future(counter.hang())
         fast = await counter.increment()
         is_slow_done = slow.done()
@@ -65,7 +65,7 @@ async def test_calls_in_flight_are_answered_out_of_order() -> None:
 
 async def test_a_declared_exception_keeps_its_class_and_fields() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         with pytest.raises(NotFound, match="no milk") as caught:
             await counter.find("milk")
 
@@ -74,7 +74,7 @@ async def test_a_declared_exception_keeps_its_class_and_fields() -> None:
 
 async def test_an_undeclared_exception_arrives_as_remote_error_with_its_traceback() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         with pytest.raises(RemoteError) as caught:
             await counter.fail("broken")
 
@@ -85,7 +85,7 @@ async def test_an_undeclared_exception_arrives_as_remote_error_with_its_tracebac
 
 async def test_a_wrong_argument_is_named_and_nothing_is_executed() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter), connected(network, Counter) as counter:
+    async with serving(network, object_, Counter), connected(network, Counter) as counter:
         with pytest.raises(InvalidArgument, match=r"Counter\.increment\(by\): Expected `int`"):
             await counter.increment("one")
 
@@ -94,7 +94,7 @@ async def test_a_wrong_argument_is_named_and_nothing_is_executed() -> None:
 
 async def test_an_argument_that_cannot_be_encoded_is_named_at_the_client() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         with pytest.raises(InvalidArgument, match=r"Counter\.increment\(by\)"):
             await counter.increment(object())
 
@@ -105,7 +105,7 @@ async def test_arguments_too_large_for_a_frame_are_refused_at_the_client() -> No
     network = MemoryNetwork()
     limits = Limits(frame_bytes_max=1000)
     async with (
-        hosted(network, CounterObject(), Counter, limits=limits),
+        serving(network, CounterObject(), Counter, limits=limits),
         connected(network, Counter) as counter,
     ):
         with pytest.raises(InvalidArgument, match="1000 are allowed"):
@@ -118,7 +118,7 @@ async def test_a_result_too_large_for_a_frame_is_an_error_for_that_call_only() -
     network = MemoryNetwork()
     limits = Limits(frame_bytes_max=600)
     async with (
-        hosted(network, CounterObject(), Counter, limits=limits),
+        serving(network, CounterObject(), Counter, limits=limits),
         connected(network, Counter) as counter,
     ):
         with pytest.raises(RemoteError, match="600 are allowed"):
@@ -161,7 +161,7 @@ async def test_an_unresponsive_address_delays_the_first_call_only_briefly() -> N
     addresses = "memory:gone,memory:gone-too,memory:host"
     began = asyncio.get_running_loop().time()
     async with (
-        hosted(network, CounterObject(), Counter),
+        serving(network, CounterObject(), Counter),
         connected(network, Counter, addresses) as counter,
     ):
         assert 1 == await counter.increment()
@@ -190,7 +190,7 @@ async def test_a_value_nested_too_deeply_fails_only_its_own_call() -> None:
     """Otherwise the server would close the connection, and the client would repeat the call."""
     network = MemoryNetwork()
     deep = await NestObject().build(900)
-    async with hosted(network, NestObject(), Nest), connected(network, Nest) as nest:
+    async with serving(network, NestObject(), Nest), connected(network, Nest) as nest:
         with pytest.raises(InvalidArgument, match="nested more than 256 deep"):
             await nest.measure(deep)
         with pytest.raises(RemoteError, match="nested more than 256 deep"):
@@ -201,7 +201,7 @@ async def test_a_value_nested_too_deeply_fails_only_its_own_call() -> None:
 
 async def test_a_oneway_call_is_executed_and_not_answered() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter), connected(network, Counter) as counter:
+    async with serving(network, object_, Counter), connected(network, Counter) as counter:
         await counter.increment()
         await counter.poke()
         await counter.increment()
@@ -222,7 +222,7 @@ async def test_ten_thousand_calls_are_each_executed_once_despite_loss_and_duplic
                 await counter.increment()
             return 1250
 
-    async with hosted(network, object_, Counter):
+    async with serving(network, object_, Counter):
         acknowledged = await asyncio.gather(*[increment_often(seed) for seed in range(8)])
 
     assert (10_000, 10_000) == (sum(acknowledged), object_.count)
@@ -235,7 +235,7 @@ async def test_reordering_and_lost_connections_never_run_a_call_twice(seed: int)
     object_ = CounterObject()
     chance = Random(seed)
     async with (
-        hosted(network, object_, Counter),
+        serving(network, object_, Counter),
         connected(network, Counter, timeout=600.0) as counter,
     ):
         calls = []
@@ -252,38 +252,38 @@ async def test_reordering_and_lost_connections_never_run_a_call_twice(seed: int)
 
 async def test_a_call_that_was_in_flight_when_the_server_restarted_has_an_unknown_outcome() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    host = await Host(network, object_, Counter).start()
+    server = await RestartableServer(network, object_, Counter).start()
     async with connected(network, Counter) as counter:
         await counter.increment()
         under_way = asyncio.ensure_future(counter.hang())
         await asyncio.sleep(0.1)
         # The server stops without notice, so its answers are lost.
-        for served in list(host.server._transports):
+        for served in list(server.server._transports):
             served.transport.abort()
-        await host.stop()
-        host = await host.start()
+        await server.stop()
+        server = await server.start()
         with pytest.raises(OutcomeUnknown, match="hang may have been executed"):
             await under_way
 
         assert 2 == await counter.increment()
-    await host.stop()
+    await server.stop()
 
 
 async def test_an_idempotent_call_is_sent_again_to_the_restarted_server() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
-    host = await Host(network, CounterObject(), Counter).start()
+    server = await RestartableServer(network, CounterObject(), Counter).start()
     async with connected(leaky, Counter) as counter:
         await counter.increment()
         leaky.set(incoming=Leak(loss=1.0))
         under_way = asyncio.ensure_future(counter.value())
         await asyncio.sleep(0.1)
-        await host.stop()
+        await server.stop()
         leaky.set(incoming=Leak())
-        host = await host.start()
+        server = await server.start()
 
         assert 1 == await under_way
-    await host.stop()
+    await server.stop()
 
 
 async def test_calls_wait_for_a_server_that_starts_later() -> None:
@@ -291,7 +291,7 @@ async def test_calls_wait_for_a_server_that_starts_later() -> None:
     async with connected(network, Counter) as counter:
         waiting = asyncio.ensure_future(counter.increment())
         await asyncio.sleep(2)
-        async with hosted(network, CounterObject(), Counter):
+        async with serving(network, CounterObject(), Counter):
             assert 1 == await waiting
 
 
@@ -299,7 +299,7 @@ async def test_the_default_timeout_bounds_a_call() -> None:
     network = MemoryNetwork()
     loop = asyncio.get_running_loop()
     async with (
-        hosted(network, CounterObject(), Counter),
+        serving(network, CounterObject(), Counter),
         connected(network, Counter, timeout=3.0) as counter,
     ):
         begin = loop.time()
@@ -311,7 +311,7 @@ async def test_the_default_timeout_bounds_a_call() -> None:
 
 async def test_the_ambient_deadline_bounds_a_call_and_stops_it_at_the_server() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter), connected(network, Counter) as counter:
+    async with serving(network, object_, Counter), connected(network, Counter) as counter:
         with deadline(0.5), pytest.raises(DeadlineExceeded):
             await counter.hang()
         await counter.increment()
@@ -321,7 +321,7 @@ async def test_the_ambient_deadline_bounds_a_call_and_stops_it_at_the_server() -
 
 async def test_a_deadline_that_has_passed_sends_nothing() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter), connected(network, Counter) as counter:
+    async with serving(network, object_, Counter), connected(network, Counter) as counter:
         with deadline(0.0), pytest.raises(DeadlineExceeded, match="had passed before"):
             await counter.increment()
 
@@ -336,7 +336,7 @@ async def test_a_deadline_bounds_nested_calls_over_two_servers() -> None:
     """The client's deadline of 0.5 s also limits the inner call, whose own timeout is 60 s."""
     network, object_ = MemoryNetwork(), CounterObject()
     async with (
-        hosted(network, object_, Counter, address="memory:back"),
+        serving(network, object_, Counter, address="memory:back"),
         connected(network, Counter, "memory:back", timeout=60.0) as back,
     ):
 
@@ -344,7 +344,7 @@ async def test_a_deadline_bounds_nested_calls_over_two_servers() -> None:
             async def ask(self) -> None:
                 await back.hang()
 
-        async with hosted(network, FrontObject(), Front), connected(network, Front) as front:
+        async with serving(network, FrontObject(), Front), connected(network, Front) as front:
             with deadline(0.5), pytest.raises(DeadlineExceeded):
                 await front.ask()
             await asyncio.sleep(0.5)
@@ -354,7 +354,7 @@ async def test_a_deadline_bounds_nested_calls_over_two_servers() -> None:
 
 async def test_cancelling_a_call_cancels_the_method_on_the_server() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter), connected(network, Counter) as counter:
+    async with serving(network, object_, Counter), connected(network, Counter) as counter:
         await counter.increment()
         call = asyncio.ensure_future(counter.hang())
         await asyncio.sleep(0.1)
@@ -373,7 +373,7 @@ OtherCounter.__name__ = "Counter"
 
 async def test_a_mismatch_names_the_method_and_both_signatures() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         connection = connection_to(network, OtherCounter)
         with pytest.raises(InterfaceMismatch) as caught:
             await connection.wait_bound()
@@ -388,7 +388,10 @@ async def test_a_mismatch_names_the_method_and_both_signatures() -> None:
 async def test_calls_to_a_server_with_a_mismatched_interface_fail_at_once() -> None:
     network = MemoryNetwork()
     loop = asyncio.get_running_loop()
-    async with hosted(network, CounterObject(), Counter), connected(network, OtherCounter) as other:
+    async with (
+        serving(network, CounterObject(), Counter),
+        connected(network, OtherCounter) as other,
+    ):
         with pytest.raises(InterfaceMismatch):
             await other.increment("x")
 
@@ -397,7 +400,7 @@ async def test_calls_to_a_server_with_a_mismatched_interface_fail_at_once() -> N
 
 async def test_the_error_for_an_unknown_object_lists_the_served_objects() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         connection = connection_to(network, Counter, object="Todo")
         with pytest.raises(NoSuchObject, match=r"no object 'Todo'.*it has Counter"):
             await connection.wait_bound()
@@ -434,9 +437,9 @@ async def test_a_call_that_was_never_sent_says_that_nothing_was_executed() -> No
 async def test_the_next_address_is_tried_when_a_server_does_not_answer() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
-    silent = await Host(network, CounterObject(), Counter, address="memory:a").start()
+    silent = await RestartableServer(network, CounterObject(), Counter, address="memory:a").start()
     async with (
-        hosted(network, CounterObject(), Counter, address="memory:b"),
+        serving(network, CounterObject(), Counter, address="memory:b"),
         connected(leaky, Counter, "memory:a,memory:b") as counter,
     ):
         await counter.increment()
@@ -460,7 +463,7 @@ async def test_calls_that_time_out_cause_no_extra_connection_attempts() -> None:
 
 async def test_a_closed_stub_is_refused_at_once() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         async with connected(network, Counter) as counter:
             await counter.increment()
         with pytest.raises(StubClosed):
@@ -469,7 +472,7 @@ async def test_a_closed_stub_is_refused_at_once() -> None:
 
 async def test_closing_ends_the_calls_in_flight() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         async with connected(network, Counter) as counter:
             call = asyncio.ensure_future(counter.hang())
             await asyncio.sleep(0.1)
@@ -483,7 +486,7 @@ async def test_a_session_dropped_during_a_disconnection_expires_and_is_replaced(
     memory = Memory(sessions_max=1, session_idle_max=5.0)
     object_ = CounterObject()
     async with (
-        hosted(network, object_, Counter, memory=memory),
+        serving(network, object_, Counter, memory=memory),
         connected(leaky, Counter, timeout=200.0) as counter,
     ):
         await counter.increment()
@@ -505,7 +508,7 @@ async def test_a_session_dropped_during_a_disconnection_expires_and_is_replaced(
 async def test_too_many_calls_in_flight_are_refused() -> None:
     network, limits = MemoryNetwork(), Limits(in_flight_max=2)
     async with (
-        hosted(network, CounterObject(), Counter, limits=limits),
+        serving(network, CounterObject(), Counter, limits=limits),
         connected(network, Counter) as counter,
     ):
         hanging = [asyncio.ensure_future(counter.hang()) for _ in range(2)]
@@ -522,7 +525,7 @@ async def test_too_many_calls_in_flight_are_refused() -> None:
 async def test_an_idle_connection_stays_up_and_a_dead_server_is_noticed() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         connection = connection_to(leaky, Counter)
         await connection.wait_bound()
         await asyncio.sleep(300)
@@ -537,7 +540,7 @@ async def test_an_idle_connection_stays_up_and_a_dead_server_is_noticed() -> Non
 async def test_a_call_costs_no_timer_of_its_own() -> None:
     """A thousand concurrent calls share one timer."""
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         connection = connection_to(network, Counter)
         await connection.wait_bound()
         hang = connection.interface.methods["hang"]
@@ -557,7 +560,7 @@ async def test_a_malformed_frame_closes_its_connection_with_one_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         await counter.increment()
         transport = await network.connect(parse_address("memory:host"))
 
@@ -580,20 +583,20 @@ async def test_a_malformed_frame_closes_its_connection_with_one_warning(
 
 async def test_a_silent_connection_is_dropped(caplog: pytest.LogCaptureFixture) -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter) as host:
+    async with serving(network, CounterObject(), Counter) as server:
         await network.connect(parse_address("memory:host"))
         await asyncio.sleep(1)
-        before = host.server.connection_count
+        before = server.server.connection_count
         with caplog.at_level(logging.ERROR, "liferaft.rpc"):
             await asyncio.sleep(5)
 
-        assert (1, 0) == (before, host.server.connection_count)
+        assert (1, 0) == (before, server.server.connection_count)
 
 
 async def test_closing_client_and_server_releases_all_resources() -> None:
     network = MemoryNetwork()
     before = asyncio.all_tasks()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         await counter.increment()
         call = asyncio.ensure_future(counter.hang())
         await asyncio.sleep(0.1)
@@ -608,7 +611,7 @@ async def test_a_client_refuses_calls_beyond_its_limit_of_unanswered_calls(
 ) -> None:
     monkeypatch.setattr(driving_module, "UNANSWERED_MAX", 2)
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter), connected(network, Counter) as counter:
+    async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         calls = [asyncio.ensure_future(counter.hang()) for _ in range(2)]
         await asyncio.sleep(0.1)
         with pytest.raises(Overloaded, match="unanswered") as refused:

@@ -89,17 +89,17 @@ class TwoServers:
         self.inside = MemoryNetwork()
         self.network = LeakyNetwork(self.inside, seed=1)
         self.houses = {name: HouseObject(name) for name in "ab"}
-        self.hosts: dict[str, CalleeStub] = {}
+        self.servers: dict[str, CalleeStub] = {}
         self.stub: House
 
     async def start(self, name: str) -> None:
-        self.hosts[name] = await liferaft.aserve(
+        self.servers[name] = await liferaft.aserve(
             self.houses[name], House, f"memory:{name}", network=self.inside
         )
 
     async def drain(self, name: str, seconds: float = 60.0) -> "asyncio.Task[None]":
         """Begin to drain a server, and return after its clients have been notified."""
-        stopping = asyncio.ensure_future(self.hosts[name].astop(drain=seconds))
+        stopping = asyncio.ensure_future(self.servers[name].astop(drain=seconds))
         await asyncio.sleep(0.1)
         return stopping
 
@@ -116,8 +116,8 @@ async def two_servers() -> AsyncIterator[TwoServers]:
         yield here
     finally:
         await liferaft.aclose(here.stub)
-        for host in here.hosts.values():
-            await host.astop()
+        for server in here.servers.values():
+            await server.astop()
 
 
 async def test_a_call_made_while_a_server_is_drained_goes_to_the_next_at_once() -> None:
@@ -182,7 +182,7 @@ async def test_an_idempotent_call_moves_to_the_next_server_when_the_drain_times_
         again = asyncio.ensure_future(here.stub.name_again(50))
         await asyncio.sleep(0.1)
         began_at = asyncio.get_running_loop().time()
-        await here.hosts["a"].astop(drain=2)
+        await here.servers["a"].astop(drain=2)
 
         with pytest.raises(OutcomeUnknown, match="name may have been executed"):
             await once
@@ -195,7 +195,7 @@ async def test_a_server_restarted_during_a_drain_gets_only_pending_idempotent_ca
         first = connection_of(here.stub)
         again = asyncio.ensure_future(here.stub.name_again(1))
         await asyncio.sleep(0.1)
-        await here.hosts["a"].astop(drain=0.5)
+        await here.servers["a"].astop(drain=0.5)
         await here.start("a")
 
         assert "a" == await again
@@ -372,7 +372,7 @@ async def test_a_client_that_connects_to_a_stopping_server_moves_to_the_next(
 ) -> None:
     """One read can contain both frames: `Bound`, and `Leaving` from the stopping server."""
     inside = MemoryNetwork()
-    hosts = [
+    servers = [
         await liferaft.aserve(HouseObject(name), House, f"memory:{name}", network=inside)
         for name in "ab"
     ]
@@ -388,5 +388,5 @@ async def test_a_client_that_connects_to_a_stopping_server_moves_to_the_next(
     assert connection_of(stub).is_bound
     assert "b" == await stub.name()
     await liferaft.aclose(stub)
-    for host in hosts:
-        await host.astop()
+    for server in servers:
+        await server.astop()

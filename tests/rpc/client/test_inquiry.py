@@ -19,7 +19,7 @@ from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
-from tests.rpc.objects import Counter, CounterObject, connection_to, hosted
+from tests.rpc.objects import Counter, CounterObject, connection_to, serving
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -69,7 +69,7 @@ async def replicas(
 
 
 @contextlib.asynccontextmanager
-async def caller(leaky: LeakyNetwork, addresses: str) -> AsyncIterator[tuple[Any, Any]]:
+async def client(leaky: LeakyNetwork, addresses: str) -> AsyncIterator[tuple[Any, Any]]:
     connection = connection_to(leaky, Counter, addresses)
     try:
         yield connection, CallerStubCreator(INTERFACE).create(connection)
@@ -112,11 +112,11 @@ async def test_an_inquiry_ends_at_once_after_an_invalid_redirect_or_a_reset() ->
 
 async def test_an_inquiry_closes_its_connection() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter, address="memory:a") as host:
+    async with serving(network, CounterObject(), Counter, address="memory:a") as server:
         await inquirer(network).find_server(A, SESSION)
         await asyncio.sleep(0.1)
 
-        assert 0 == host.server.connection_count
+        assert 0 == server.server.connection_count
 
 
 async def test_an_inquiry_to_a_silent_server_times_out_after_a_second() -> None:
@@ -145,7 +145,7 @@ async def test_the_client_leaves_a_silent_server_when_another_serves_its_object(
     loop = asyncio.get_running_loop()
     async with (
         replicas(network, {A: None, B: C, C: None}),
-        caller(leaky, "memory:a,memory:b,memory:c") as (connection, counter),
+        client(leaky, "memory:a,memory:b,memory:c") as (connection, counter),
     ):
         await counter.increment()
         leaky.cut(A)
@@ -162,7 +162,7 @@ async def test_the_client_stays_with_a_silent_server_while_no_other_serves_its_o
     leaky = LeakyNetwork(network, seed=1)
     async with (
         replicas(network, {A: None, B: A, C: A}) as found,
-        caller(leaky, "memory:a,memory:b,memory:c") as (_, counter),
+        client(leaky, "memory:a,memory:b,memory:c") as (_, counter),
     ):
         await counter.increment()
         leaky.cut(A)
@@ -182,7 +182,7 @@ async def test_the_client_ignores_the_inquiry_if_its_server_responds_again() -> 
     leaky = LeakyNetwork(network, seed=1)
     async with (
         replicas(network, {A: None, B: C, C: None}) as found,
-        caller(leaky, "memory:a,memory:b") as (connection, counter),
+        client(leaky, "memory:a,memory:b") as (connection, counter),
     ):
         await counter.increment()
         found[B].thinks_for = ANSWER_WITHIN / 2
@@ -203,7 +203,7 @@ async def test_many_calls_cause_no_more_inquiries_than_one() -> None:
     leaky = LeakyNetwork(network, seed=1)
     async with (
         replicas(network, {A: None, B: A}) as found,
-        caller(leaky, "memory:a,memory:b") as (_, counter),
+        client(leaky, "memory:a,memory:b") as (_, counter),
     ):
         await counter.increment()
         leaky.cut(A)
@@ -222,7 +222,7 @@ async def test_no_inquiry_is_made_while_the_server_responds() -> None:
     network = MemoryNetwork()
     async with (
         replicas(network, {A: None, B: A}) as found,
-        caller(LeakyNetwork(network, seed=1), "memory:a,memory:b") as (_, counter),
+        client(LeakyNetwork(network, seed=1), "memory:a,memory:b") as (_, counter),
     ):
         call = asyncio.ensure_future(counter.hang())
         await asyncio.sleep(10)
@@ -236,7 +236,7 @@ async def test_a_server_with_high_latency_gets_more_time_to_respond() -> None:
     far = LeakyNetwork(network, seed=1, outgoing=Leak(delay_min=0.35, delay_max=0.35))
     async with (
         replicas(network, {A: None, B: A}) as found,
-        caller(far, "memory:a,memory:b") as (_, counter),
+        client(far, "memory:a,memory:b") as (_, counter),
     ):
         for _ in range(5):
             await counter.increment()
@@ -251,7 +251,7 @@ async def test_no_inquiry_is_made_while_the_server_answers_other_calls() -> None
     network = MemoryNetwork()
     async with (
         replicas(network, {A: None, B: A}),
-        caller(LeakyNetwork(network, seed=1), "memory:a,memory:b") as (connection, counter),
+        client(LeakyNetwork(network, seed=1), "memory:a,memory:b") as (connection, counter),
     ):
         call = asyncio.ensure_future(counter.hang())
         for _ in range(100):
@@ -266,7 +266,7 @@ async def test_an_idle_connection_makes_no_inquiry() -> None:
     leaky = LeakyNetwork(network, seed=1)
     async with (
         replicas(network, {A: None, B: A}) as found,
-        caller(leaky, "memory:a,memory:b") as (_, counter),
+        client(leaky, "memory:a,memory:b") as (_, counter),
     ):
         await counter.increment()
         leaky.cut(A)
@@ -280,9 +280,9 @@ async def test_no_inquiry_is_made_if_the_session_is_not_replicated() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
     async with (
-        hosted(network, CounterObject(), Counter, address="memory:a"),
+        serving(network, CounterObject(), Counter, address="memory:a"),
         replicas(network, {B: None}) as found,
-        caller(leaky, "memory:a,memory:b") as (_, counter),
+        client(leaky, "memory:a,memory:b") as (_, counter),
     ):
         await counter.increment()
         leaky.cut(A)

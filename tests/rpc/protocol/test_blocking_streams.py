@@ -63,8 +63,8 @@ def feed_object() -> FeedObject:
 @pytest.fixture(params=[0, 2], ids=["on the loop", "on threads"])
 def feed(feed_object: FeedObject, request: pytest.FixtureRequest) -> Iterator[Feed]:
     threads: int = request.param
-    with liferaft.serve(feed_object, Feed, "127.0.0.1:0", threads=threads) as host:
-        stub = liferaft.connect(Feed, host.address)
+    with liferaft.serve(feed_object, Feed, "127.0.0.1:0", threads=threads) as server:
+        stub = liferaft.connect(Feed, server.address)
         try:
             yield stub
         finally:
@@ -105,8 +105,8 @@ def test_a_method_that_blocks_the_loop_cannot_wait_for_an_argument_stream(feed: 
 
 def test_the_thread_of_an_argument_stream_ends_with_the_stream(feed_object: FeedObject) -> None:
     before = set(threading.enumerate())
-    with liferaft.serve(feed_object, Feed, "127.0.0.1:0") as host:
-        feed = liferaft.connect(Feed, host.address)
+    with liferaft.serve(feed_object, Feed, "127.0.0.1:0") as server:
+        feed = liferaft.connect(Feed, server.address)
         feed.total(iter(range(10)))
         liferaft.close(feed)
     for thread in set(threading.enumerate()) - before:

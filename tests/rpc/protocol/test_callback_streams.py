@@ -133,13 +133,13 @@ class Scene:
         self.outside = network or self.inside
         self.is_open = Open()
         self.feed = FeedObject(self.is_open)
-        self.host: CalleeStub
+        self.server: CalleeStub
         self.reader: Reader
         self._timeout = timeout
 
     async def __aenter__(self) -> Self:
         implementation = ReaderObject(self.is_open)
-        self.host = await liferaft.aserve(
+        self.server = await liferaft.aserve(
             implementation, Reader, "memory:reader", network=self.inside
         )
         await self.connect()
@@ -152,8 +152,8 @@ class Scene:
 
     async def __aexit__(self, *_: object) -> None:
         await liferaft.aclose(self.reader)
-        if self.host.is_running:
-            await self.host.astop()
+        if self.server.is_running:
+            await self.server.astop()
 
     @property
     def open_calls(self) -> int:
@@ -204,8 +204,8 @@ async def test_a_server_restart_ends_its_callback_streams() -> None:
         reading = asyncio.ensure_future(here.reader.read(here.feed, 10**6, 1.0))
         await asyncio.sleep(5.0)
         assert 1 == here.is_open.count["count"]
-        await here.host.astop()
-        await here.host.astart()
+        await here.server.astop()
+        await here.server.astart()
         with pytest.raises(OutcomeUnknown):
             await reading
 
@@ -250,7 +250,7 @@ class RunWithFaults(Scene):
                 return await super().connect()
 
     async def run(self) -> None:
-        async with random_faults(self.leaky, self.host, self.random, pause=10.0):
+        async with random_faults(self.leaky, self.server, self.random, pause=10.0):
             await asyncio.gather(*(self.read_at_random() for _ in range(3)))
         await asyncio.sleep(QUIET)
         gc.collect()  # tracebacks keep iterators alive

@@ -9,40 +9,40 @@ from liferaft.rpc.protocol.retransmission import travel_time
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
-from tests.rpc.manual_client import INCREMENT, VALUE, Hand
+from tests.rpc.manual_client import INCREMENT, VALUE, ManualClient
 
 
 def test_connection_metadata_is_merged_with_call_metadata() -> None:
-    hand = Hand({"within": "1.0"})
-    hand.bind()
-    hand.call()
-    hand.protocol.call(
+    client = ManualClient({"within": "1.0"})
+    client.bind()
+    client.call()
+    client.protocol.call(
         INCREMENT, (1,), now=0.0, deadline=None, waiter="w", metadata={"trace": "7", "within": "9"}
     )
-    calls = [frame for frame in hand.sent() if isinstance(frame, wire.Call)]
+    calls = [frame for frame in client.sent() if isinstance(frame, wire.Call)]
 
     assert [{"within": "1.0"}, {"trace": "7", "within": "1.0"}] == [c.metadata for c in calls]
 
 
 def test_an_unsent_call_is_reported_as_not_executed_after_any_connection_failure() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.protocol.connection_lost(ConnectionLost("it broke"))
-    hand.call(deadline=1.0)
+    client = ManualClient()
+    client.bind()
+    client.protocol.connection_lost(ConnectionLost("it broke"))
+    client.call(deadline=1.0)
 
-    hand.pass_time(1.0)
+    client.pass_time(1.0)
 
-    ((_, outcome),) = hand.protocol.answers
+    ((_, outcome),) = client.protocol.answers
     assert type(outcome) is Unreachable
     assert "it broke" in str(outcome)
 
 
 def test_an_unanswered_call_is_sent_again_under_its_number_at_growing_intervals() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call(deadline=100.0)
-    hand.sent()
-    calls = [(at, f) for at, f in hand.pass_time(2.0) if isinstance(f, wire.Call)]
+    client = ManualClient()
+    client.bind()
+    client.call(deadline=100.0)
+    client.sent()
+    calls = [(at, f) for at, f in client.pass_time(2.0) if isinstance(f, wire.Call)]
 
     assert [0.25, 0.75, 1.25, 1.75] == [at for at, _ in calls]
     assert {1} == {call.number for _, call in calls}
@@ -50,88 +50,88 @@ def test_an_unanswered_call_is_sent_again_under_its_number_at_growing_intervals(
 
 
 def test_a_working_frame_lengthens_the_retransmission_interval() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call()
-    hand.sent()
-    hand.give(wire.Working(1))
-    calls = [at for at, f in hand.pass_time(2.4) if isinstance(f, wire.Call)]
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.sent()
+    client.give(wire.Working(1))
+    calls = [at for at, f in client.pass_time(2.4) if isinstance(f, wire.Call)]
 
     assert [2.0] == calls
 
 
 def test_the_retransmission_interval_grows_for_an_unexpectedly_slow_server() -> None:
     """With the old interval, every call would be repeated, and no round trip could be measured."""
-    hand = Hand()
-    hand.bind()
-    hand.call()
-    hand.sent()
-    before = first_repeat(hand)
-    hand.give(wire.Working(1))
-    hand.call()
-    hand.sent()
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.sent()
+    before = first_repeat(client)
+    client.give(wire.Working(1))
+    client.call()
+    client.sent()
 
-    assert 2 * before == pytest.approx(first_repeat(hand))
+    assert 2 * before == pytest.approx(first_repeat(client))
 
 
-def first_repeat(hand: Hand) -> float:
+def first_repeat(client: ManualClient) -> float:
     """Advance the time until a call is sent again, and return the elapsed time."""
-    began = hand.now
-    while not any(isinstance(frame, wire.Call) for frame in hand.sent()):
-        due = hand.protocol.deadline()
+    began = client.now
+    while not any(isinstance(frame, wire.Call) for frame in client.sent()):
+        due = client.protocol.deadline()
         assert due is not None
-        hand.now = max(hand.now, due)
-        hand.protocol.time_passed(hand.now)
-    return hand.now - began
+        client.now = max(client.now, due)
+        client.protocol.time_passed(client.now)
+    return client.now - began
 
 
 def test_a_duplicate_reply_is_delivered_once() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call()
-    hand.give(wire.Reply(1, msgspec.Raw(b"\x01")), wire.Reply(1, msgspec.Raw(b"\x01")))
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.give(wire.Reply(1, msgspec.Raw(b"\x01")), wire.Reply(1, msgspec.Raw(b"\x01")))
 
-    assert 1 == len(hand.outcomes())
+    assert 1 == len(client.outcomes())
 
 
 def test_a_call_is_acknowledged_with_the_next_one() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call()
-    hand.give(wire.Reply(1, msgspec.Raw(b"\x01")))
-    hand.sent()
-    hand.call()
-    [call] = hand.sent()
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.give(wire.Reply(1, msgspec.Raw(b"\x01")))
+    client.sent()
+    client.call()
+    [call] = client.sent()
 
     assert isinstance(call, wire.Call)
     assert (2, 2) == (call.number, call.acked_below)
 
 
 def test_a_deadline_ends_a_sent_call_with_a_cancel() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call(deadline=0.1)
-    hand.sent()
-    sent = hand.pass_time(0.2)
+    client = ManualClient()
+    client.bind()
+    client.call(deadline=0.1)
+    client.sent()
+    sent = client.pass_time(0.2)
 
     assert [(0.1, wire.Cancel(1))] == sent
-    assert [DeadlineExceeded] == [type(outcome) for outcome in hand.outcomes()]
+    assert [DeadlineExceeded] == [type(outcome) for outcome in client.outcomes()]
 
 
 def test_a_deadline_ends_a_call_that_was_never_sent_with_the_reason() -> None:
-    hand = Hand()
-    hand.call(deadline=0.1)
-    hand.protocol.connection_lost(NoLeader("none"))
-    hand.pass_time(0.2)
+    client = ManualClient()
+    client.call(deadline=0.1)
+    client.protocol.connection_lost(NoLeader("none"))
+    client.pass_time(0.2)
 
-    assert [NoLeader] == [type(outcome) for outcome in hand.outcomes()]
+    assert [NoLeader] == [type(outcome) for outcome in client.outcomes()]
 
 
 def test_a_call_moves_to_another_connection_without_affecting_other_calls() -> None:
-    here, there = Hand(), Hand()
-    for hand in (here, there):
-        hand.bind()
-        hand.call(VALUE)
+    here, there = ManualClient(), ManualClient()
+    for client in (here, there):
+        client.bind()
+        client.call(VALUE)
     moved, stays = here.call(VALUE), here.call(VALUE)
     here.protocol.session.settle(moved.number)
     there.call(VALUE)
@@ -149,16 +149,16 @@ def test_a_call_moves_to_another_connection_without_affecting_other_calls() -> N
 
 
 def test_a_call_is_not_sent_again_while_a_large_answer_is_arriving() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call()
-    hand.sent()
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.sent()
     for _ in range(20):
-        hand.protocol.bytes_received(hand.now)
-        assert [] == hand.pass_time(hand.now + 0.4)
+        client.protocol.bytes_received(client.now)
+        assert [] == client.pass_time(client.now + 0.4)
 
-    assert hand.protocol.disconnect is None
-    sent = hand.pass_time(hand.now + 2.0)
+    assert client.protocol.disconnect is None
+    sent = client.pass_time(client.now + 2.0)
     assert wire.Call in {type(frame) for _, frame in sent}
 
 
@@ -166,47 +166,53 @@ def test_retransmission_of_a_large_call_is_delayed_by_size_until_receipt_is_conf
     size_bytes = 10 * BYTES_PER_SECOND_MIN
     left = []
     for has_arrived in (False, True):
-        hand = Hand()
-        hand.bind()
-        call = hand.call()
+        client = ManualClient()
+        client.bind()
+        call = client.call()
         call.frame = bytes(size_bytes)
         assert size_bytes / 2**20 == travel_time(call.frame)
         if has_arrived:
-            hand.now = 1.0
-            hand.give(wire.Working(call.number))
+            client.now = 1.0
+            client.give(wire.Working(call.number))
         call.resend_at = 1000.0
-        left.append(hand.left_at(50.0))
+        left.append(client.left_at(50.0))
 
     assert [13.0, 4.0] == left
 
 
 def test_the_timeout_of_a_large_stream_item_grows_with_its_size() -> None:
-    hand = Hand()
-    hand.bind()
+    client = ManualClient()
+    client.bind()
     streams = CallStreams(sending=(1,), receiving=())
-    call = hand.protocol.call(
-        INCREMENT, (1,), now=hand.now, deadline=None, waiter="w", streams=streams, silence_max=100.0
+    call = client.protocol.call(
+        INCREMENT,
+        (1,),
+        now=client.now,
+        deadline=None,
+        waiter="w",
+        streams=streams,
+        silence_max=100.0,
     )
     streams.senders[1].offer(msgspec.Raw(encode(bytes(10 * BYTES_PER_SECOND_MIN))))
-    hand.protocol.send_streams(call, hand.now)
+    client.protocol.send_streams(call, client.now)
 
-    assert 13 == round(hand.left_at(50.0) or 0)
+    assert 13 == round(client.left_at(50.0) or 0)
 
 
 def test_the_transfer_time_of_a_large_call_restarts_only_on_a_new_connection() -> None:
-    hand = Hand()
-    hand.protocol.call(INCREMENT, (1,), now=0.0, deadline=None, waiter="w")
-    (call,) = hand.protocol.session.pending.values()
-    hand.bind()
-    hand.give(wire.Working(call.number))
+    client = ManualClient()
+    client.protocol.call(INCREMENT, (1,), now=0.0, deadline=None, waiter="w")
+    (call,) = client.protocol.session.pending.values()
+    client.bind()
+    client.give(wire.Working(call.number))
     begun = [call.begun_at]
     assert call.has_arrived
-    hand.now = 3.0
-    hand.give(wire.Pong())
-    hand.pass_time(5.0)
+    client.now = 3.0
+    client.give(wire.Pong())
+    client.pass_time(5.0)
     begun.append(call.begun_at)
-    hand.protocol.connection_lost(Unreachable("lost"))
-    hand.bind()
+    client.protocol.connection_lost(Unreachable("lost"))
+    client.bind()
     begun.append(call.begun_at)
 
     assert [0.0, 0.0, 5.0] == begun
@@ -215,36 +221,36 @@ def test_the_transfer_time_of_a_large_call_restarts_only_on_a_new_connection() -
 
 
 def test_a_queued_call_above_the_server_limit_fails_after_the_handshake() -> None:
-    hand = Hand()
-    hand.protocol.call(
+    client = ManualClient()
+    client.protocol.call(
         INCREMENT, msgspec.Raw(encode(["x" * 2000])), now=0.0, deadline=None, waiter="w"
     )
-    hand.bind()
+    client.bind()
 
-    assert [InvalidArgument] == [type(outcome) for outcome in hand.outcomes()]
+    assert [InvalidArgument] == [type(outcome) for outcome in client.outcomes()]
 
 
 def test_arguments_above_the_server_limit_are_not_sent() -> None:
-    hand = Hand()
-    hand.bind()
+    client = ManualClient()
+    client.bind()
     with pytest.raises(InvalidArgument, match="1000 are allowed"):
-        hand.protocol.call(
+        client.protocol.call(
             INCREMENT, msgspec.Raw(encode(["x" * 2000])), now=0.0, deadline=None, waiter="w"
         )
 
-    assert [] == hand.sent()
+    assert [] == client.sent()
 
 
 def test_the_reply_to_a_retransmitted_call_gives_no_round_trip_sample() -> None:
     """Karn's algorithm: the answer may belong to either copy, so it gives no round-trip time."""
-    hand = Hand()
-    hand.bind()
-    hand.call()
-    hand.pass_time(0.3)
-    hand.give(wire.Reply(1, msgspec.Raw(b"\x01")))
-    hand.call()
+    client = ManualClient()
+    client.bind()
+    client.call()
+    client.pass_time(0.3)
+    client.give(wire.Reply(1, msgspec.Raw(b"\x01")))
+    client.call()
 
-    assert 0.25 == hand.protocol.session.pending[2].interval
+    assert 0.25 == client.protocol.session.pending[2].interval
 
 
 def turned_away(number: int) -> wire.Failure:
@@ -253,28 +259,28 @@ def turned_away(number: int) -> wire.Failure:
 
 
 def test_a_call_sent_once_and_refused_was_not_executed() -> None:
-    hand = Hand()
-    hand.bind()
-    hand.call(deadline=5.0)
-    hand.give(turned_away(1))
+    client = ManualClient()
+    client.bind()
+    client.call(deadline=5.0)
+    client.give(turned_away(1))
 
-    assert [turned_away(1)] == [outcome for _, outcome in hand.protocol.answers]
+    assert [turned_away(1)] == [outcome for _, outcome in client.protocol.answers]
 
 
 def test_a_retransmitted_call_is_retried_after_a_refusal() -> None:
     """In simulation seed 1506 (five nodes), the copy at the first leader was executed later."""
-    hand = Hand()
-    hand.bind()
-    hand.call(deadline=5.0)
-    hand.sent()
-    hand.now = hand.protocol.deadline() or 0.0
-    hand.protocol.time_passed(hand.now)
-    repeats = hand.sent()
-    hand.give(turned_away(1))
-    answers = list(hand.protocol.answers)
-    hand.now += 1.0
-    hand.protocol.time_passed(hand.now)
+    client = ManualClient()
+    client.bind()
+    client.call(deadline=5.0)
+    client.sent()
+    client.now = client.protocol.deadline() or 0.0
+    client.protocol.time_passed(client.now)
+    repeats = client.sent()
+    client.give(turned_away(1))
+    answers = list(client.protocol.answers)
+    client.now += 1.0
+    client.protocol.time_passed(client.now)
 
     assert [1] == [frame.number for frame in repeats if isinstance(frame, wire.Call)]
     assert [] == answers
-    assert [1] == [frame.number for frame in hand.sent() if isinstance(frame, wire.Call)]
+    assert [1] == [frame.number for frame in client.sent() if isinstance(frame, wire.Call)]

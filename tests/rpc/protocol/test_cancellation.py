@@ -69,8 +69,8 @@ async def waited(event: threading.Event) -> bool:
 
 async def test_a_blocking_method_sees_the_cancellation_and_frees_its_thread() -> None:
     worker = Worker()
-    async with await liferaft.aserve(worker, Work, "127.0.0.1:0", threads=1) as host:
-        stub = await liferaft.aconnect(Work, host.address)
+    async with await liferaft.aserve(worker, Work, "127.0.0.1:0", threads=1) as server:
+        stub = await liferaft.aconnect(Work, server.address)
         call = asyncio.ensure_future(stub.toil())
         await waited(worker.begun)
         call.cancel()
@@ -83,8 +83,8 @@ async def test_a_blocking_method_sees_the_cancellation_and_frees_its_thread() ->
 
 async def test_a_blocking_method_sees_that_its_deadline_has_passed() -> None:
     worker = Worker()
-    async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as host:
-        stub = await liferaft.aconnect(Work, host.address)
+    async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as server:
+        stub = await liferaft.aconnect(Work, server.address)
         with pytest.raises(DeadlineExceeded), liferaft.deadline(0.05):
             await stub.toil()
 
@@ -94,11 +94,11 @@ async def test_a_blocking_method_sees_that_its_deadline_has_passed() -> None:
 
 async def test_stopping_a_server_cancels_its_blocking_methods() -> None:
     worker = Worker()
-    async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as host:
-        stub = await liferaft.aconnect(Work, host.address)
+    async with await liferaft.aserve(worker, Work, "127.0.0.1:0") as server:
+        stub = await liferaft.aconnect(Work, server.address)
         call = asyncio.ensure_future(stub.toil())
         await waited(worker.begun)
-        await host.astop()
+        await server.astop()
         call.cancel()
         await asyncio.wait([call])
         await liferaft.aclose(stub)
@@ -214,8 +214,8 @@ class TallyObject:
 
 async def test_a_blocking_generator_sees_that_its_reader_left() -> None:
     tally = TallyObject()
-    async with await liferaft.aserve(tally, Tally, "127.0.0.1:0") as host:
-        stub = await liferaft.aconnect(Tally, host.address)
+    async with await liferaft.aserve(tally, Tally, "127.0.0.1:0") as server:
+        stub = await liferaft.aconnect(Tally, server.address)
         numbers = stub.count()
         assert 1 == await anext(numbers)
         await numbers.aclose()  # type: ignore[attr-defined] # a stub's stream has it

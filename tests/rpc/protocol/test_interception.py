@@ -100,14 +100,14 @@ class Recorder:
 
 @contextlib.asynccontextmanager
 async def sums_at(
-    network: Network, *, at_host: list[Interceptor], at_caller: list[Interceptor], **how: Any
+    network: Network, *, at_server: list[Interceptor], at_client: list[Interceptor], **how: Any
 ) -> AsyncIterator[tuple[Sums, SumsObject]]:
     implementation = SumsObject()
     async with await liferaft.aserve(
-        implementation, Sums, "memory:host", network=network, interceptors=at_host, **how
+        implementation, Sums, "memory:host", network=network, interceptors=at_server, **how
     ):
         stub = await liferaft.aconnect(
-            Sums, "memory:host", network=network, interceptors=at_caller, timeout=60
+            Sums, "memory:host", network=network, interceptors=at_client, timeout=60
         )
         try:
             yield stub, implementation
@@ -118,8 +118,8 @@ async def sums_at(
 async def test_a_call_passes_through_all_interceptors_in_order() -> None:
     events: list[str] = []
     outer, inner = Recorder("outer", events), Recorder("inner", events)
-    host = Recorder("host", events)
-    async with sums_at(MemoryNetwork(), at_host=[host], at_caller=[outer, inner]) as (stub, _):
+    server = Recorder("host", events)
+    async with sums_at(MemoryNetwork(), at_server=[server], at_client=[outer, inner]) as (stub, _):
         assert 5 == await stub.add(2, other=3)
 
     assert [
@@ -129,22 +129,22 @@ async def test_a_call_passes_through_all_interceptors_in_order() -> None:
     assert ("Sums", "add", (2, 3), False) == (
         told.interface, told.method, told.arguments, told.is_idempotent,
     )  # fmt: skip
-    assert ("Sums", (2, 3)) == (host.seen[0].object, host.seen[0].arguments)
+    assert ("Sums", (2, 3)) == (server.seen[0].object, server.seen[0].arguments)
 
 
 async def test_metadata_travels_to_the_server_and_not_back() -> None:
     async def mark(invocation: Invocation, proceed: Proceed) -> Any:
         return await proceed(invocation.replace(metadata={"user": "somebody"}))
 
-    host = Recorder("host", [])
-    async with sums_at(MemoryNetwork(), at_host=[host], at_caller=[mark]) as (stub, _):
+    server = Recorder("host", [])
+    async with sums_at(MemoryNetwork(), at_server=[server], at_client=[mark]) as (stub, _):
         await stub.add(1)
         await stub.total(stub.upwards(0))
         await stub.tell("x")
         await asyncio.sleep(0.1)
 
-    assert {"somebody"} == {told.metadata["user"] for told in host.seen}
-    assert ["add", "tell", "total", "upwards"] == sorted(told.method for told in host.seen)
+    assert {"somebody"} == {told.metadata["user"] for told in server.seen}
+    assert ["add", "tell", "total", "upwards"] == sorted(told.method for told in server.seen)
 
 
 async def test_an_interceptor_can_change_answer_or_refuse_a_call_and_see_its_error() -> None:
@@ -161,7 +161,7 @@ async def test_an_interceptor_can_change_answer_or_refuse_a_call_and_see_its_err
 
     events: list[str] = []
     async with sums_at(
-        MemoryNetwork(), at_host=[meddle], at_caller=[Recorder("caller", events)]
+        MemoryNetwork(), at_server=[meddle], at_client=[Recorder("caller", events)]
     ) as (stub, sums):
         assert [42, 107] == [await stub.add(0), await stub.add(1, 7)]
         with pytest.raises(Overloaded, match="no more") as refused:
@@ -176,12 +176,12 @@ async def test_an_interceptor_can_change_answer_or_refuse_a_call_and_see_its_err
 async def test_a_retransmitted_call_is_intercepted_once() -> None:
     leak = Leak(loss=0.3, duplicate=0.4, delay_max=0.05)
     network = LeakyNetwork(MemoryNetwork(), seed=11, outgoing=leak, incoming=leak)
-    host, caller = Recorder("host", []), Recorder("caller", [])
-    async with sums_at(network, at_host=[host], at_caller=[caller]) as (stub, sums):
+    server, client = Recorder("host", []), Recorder("caller", [])
+    async with sums_at(network, at_server=[server], at_client=[client]) as (stub, sums):
         for number in range(40):
             assert number == await stub.add(number)
 
-    assert 40 == sums.added == len(host.seen) == len(caller.seen)
+    assert 40 == sums.added == len(server.seen) == len(client.seen)
 
 
 async def test_a_call_refused_by_an_interceptor_is_not_executed_despite_duplicates() -> None:
@@ -196,7 +196,7 @@ async def test_a_call_refused_by_an_interceptor_is_not_executed_despite_duplicat
 
     leak = Leak(duplicate=0.5, delay_max=0.02)
     network = LeakyNetwork(MemoryNetwork(), seed=4, outgoing=leak, incoming=leak)
-    async with sums_at(network, at_host=[refuse_half], at_caller=[]) as (stub, sums):
+    async with sums_at(network, at_server=[refuse_half], at_client=[]) as (stub, sums):
         answers = [
             answer
             for _ in range(40)
@@ -212,8 +212,8 @@ async def test_interceptors_wrap_a_stream_until_it_ends() -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(),
-        at_host=[Recorder("host", events)],
-        at_caller=[Recorder("caller", events)],
+        at_server=[Recorder("host", events)],
+        at_client=[Recorder("caller", events)],
     ) as (stub, _):
         numbers = stub.upwards(0)
         first = await anext(numbers)
@@ -228,7 +228,7 @@ async def test_interceptors_wrap_a_stream_until_it_ends() -> None:
 
 async def test_argument_streams_pass_through_interceptors() -> None:
     async with sums_at(
-        MemoryNetwork(), at_host=[Recorder("host", [])], at_caller=[Recorder("caller", [])]
+        MemoryNetwork(), at_server=[Recorder("host", [])], at_client=[Recorder("caller", [])]
     ) as (stub, _):
         assert 499500 == await stub.total(stub.upwards(0))
 
@@ -238,8 +238,8 @@ async def test_an_abandoned_stream_ends_on_the_server(how: str) -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(),
-        at_host=[Recorder("host", events)],
-        at_caller=[Recorder("caller", events)],
+        at_server=[Recorder("host", events)],
+        at_client=[Recorder("caller", events)],
     ) as (stub, sums):
         numbers = stub.endless()
         await anext(numbers)
@@ -261,7 +261,7 @@ async def test_a_stream_error_goes_to_the_reader_and_not_to_the_loop_exception_h
 
     told: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
-    async with sums_at(MemoryNetwork(), at_host=[], at_caller=[passing]) as (stub, _):
+    async with sums_at(MemoryNetwork(), at_server=[], at_client=[passing]) as (stub, _):
         with liferaft.deadline(1):
             numbers = stub.endless()
         await asyncio.sleep(2)
@@ -277,7 +277,7 @@ async def test_closing_a_stub_ends_a_stream_that_an_interceptor_delays() -> None
     async def never(_: Invocation, __: Proceed) -> Any:
         await asyncio.get_running_loop().create_future()
 
-    async with sums_at(MemoryNetwork(), at_host=[], at_caller=[never]) as (stub, _):
+    async with sums_at(MemoryNetwork(), at_server=[], at_client=[never]) as (stub, _):
         first = asyncio.ensure_future(anext(stub.upwards(0)))
         given_up = stub.upwards(0)
         await given_up.aclose()  # type: ignore[attr-defined]
@@ -293,7 +293,7 @@ async def test_a_stream_cannot_be_begun_twice() -> None:
         await proceed(invocation)
         return await proceed(invocation)
 
-    async with sums_at(MemoryNetwork(), at_host=[], at_caller=[twice]) as (stub, _):
+    async with sums_at(MemoryNetwork(), at_server=[], at_client=[twice]) as (stub, _):
         assert [1, 2] == [await stub.add(1), await stub.add(2)]
         numbers = stub.upwards(0)
         assert 1000 == len([number async for number in numbers])
@@ -311,7 +311,7 @@ async def test_an_argument_that_is_a_stream_cannot_be_read_twice(side: str) -> N
             await proceed(invocation)
         return result
 
-    sides: dict[str, list[Interceptor]] = {"at_host": [], "at_caller": [], f"at_{side}": [twice]}
+    sides: dict[str, list[Interceptor]] = {"at_server": [], "at_client": [], f"at_{side}": [twice]}
     async with sums_at(MemoryNetwork(), **sides) as (stub, _):
         assert 499500 == await stub.total(stub.upwards(0))
 
@@ -322,14 +322,14 @@ async def test_a_server_sends_a_stream_once() -> None:
         with pytest.raises(ConfigurationError, match="cannot be made again"):
             await proceed(invocation)
 
-    async with sums_at(MemoryNetwork(), at_host=[twice], at_caller=[]) as (stub, _):
+    async with sums_at(MemoryNetwork(), at_server=[twice], at_client=[]) as (stub, _):
         assert list(range(1000)) == [number async for number in stub.upwards(0)]
 
 
 async def test_cancelling_a_call_cancels_the_intercepted_method() -> None:
     events: list[str] = []
     async with sums_at(
-        MemoryNetwork(), at_host=[Recorder("host", events)], at_caller=[Recorder("caller", [])]
+        MemoryNetwork(), at_server=[Recorder("host", events)], at_client=[Recorder("caller", [])]
     ) as (stub, _):
         call = asyncio.ensure_future(stub.hang())
         await asyncio.sleep(0.1)
@@ -353,7 +353,10 @@ async def test_one_deadline_covers_all_attempts() -> None:
     async def refuse(invocation: Invocation, proceed: Proceed) -> Any:
         raise Overloaded("never")
 
-    async with sums_at(MemoryNetwork(), at_host=[refuse], at_caller=[again_and_again]) as (stub, _):
+    async with sums_at(MemoryNetwork(), at_server=[refuse], at_client=[again_and_again]) as (
+        stub,
+        _,
+    ):
         with pytest.raises(liferaft.DeadlineExceeded), liferaft.deadline(2.2):
             await stub.add(1)
 
@@ -376,9 +379,9 @@ def test_interceptors_apply_to_blocking_methods_and_stubs() -> None:
         def count(self, to: int) -> Iterator[int]:
             yield from range(to)
 
-    at_host, at_caller = [Recorder("host", events)], [Recorder("caller", events)]
-    with liferaft.serve(DoublesObject(), Doubles, "127.0.0.1:0", interceptors=at_host) as host:
-        stub = liferaft.connect(Doubles, host.address, interceptors=at_caller)
+    at_server, at_client = [Recorder("host", events)], [Recorder("caller", events)]
+    with liferaft.serve(DoublesObject(), Doubles, "127.0.0.1:0", interceptors=at_server) as server:
+        stub = liferaft.connect(Doubles, server.address, interceptors=at_client)
         assert 14 == stub.double(7)
         assert [0, 1, 2] == list(stub.count(3))
         liferaft.close(stub)

@@ -29,7 +29,7 @@ class Clock:
         return 0.0
 
 
-def hosting(*names: str) -> Server:
+def server_with(*names: str) -> Server:
     server = Server(Address("memory", "here"), network=MemoryNetwork(), random=Random(1))
     for name in names:
         server.host(name, ObjectDispatcher(Clock(), Interface.of(Clock)))
@@ -80,11 +80,11 @@ def test_an_invalid_read_consistency_is_refused(text: str) -> None:
 
 
 def test_views_are_not_listed() -> None:
-    assert ["Clock"] == hosting("Clock", "Clock@stale", "_own").object_names
+    assert ["Clock"] == server_with("Clock", "Clock@stale", "_own").object_names
 
 
 def test_the_view_of_a_single_object_is_found_without_the_object_name() -> None:
-    server = hosting("Clock", "Clock@stale", "_own")
+    server = server_with("Clock", "Clock@stale", "_own")
 
     assert "Clock@stale" == server.find("@stale")[0]
     assert "Clock" == server.find("")[0]
@@ -92,9 +92,9 @@ def test_the_view_of_a_single_object_is_found_without_the_object_name() -> None:
 
 def test_with_several_objects_a_view_needs_the_object_name() -> None:
     with pytest.raises(NoSuchObject, match="has Clock, Watch: choose one by name"):
-        hosting("Clock", "Clock@stale", "Watch").find("@stale")
+        server_with("Clock", "Clock@stale", "Watch").find("@stale")
 
 
 def test_a_server_without_views_reports_that_it_has_none() -> None:
     with pytest.raises(NoSuchObject, match=r"there is no object 'Clock@stale' .* it has Clock"):
-        hosting("Clock").find("@stale")
+        server_with("Clock").find("@stale")

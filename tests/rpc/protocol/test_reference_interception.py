@@ -91,12 +91,12 @@ async def _passing(invocation: Invocation, proceed: Proceed) -> Any:
 async def test_calls_of_references_go_through_the_interceptors_of_their_stub(
     network: Network,
 ) -> None:
-    at_host, at_caller, implementation = Seen(), Seen(), BankObject()
+    at_server, at_client, implementation = Seen(), Seen(), BankObject()
     async with await liferaft.aserve(
-        implementation, Bank, "memory:bank", network=network, interceptors=[at_host]
+        implementation, Bank, "memory:bank", network=network, interceptors=[at_server]
     ):
         bank = await liferaft.aconnect(
-            Bank, "memory:bank", network=network, interceptors=[at_caller], timeout=60
+            Bank, "memory:bank", network=network, interceptors=[at_client], timeout=60
         )
         account = await bank.account("ada")
         assert [3, 10] == [await account.pay(3), await account.pay(7)]
@@ -108,10 +108,10 @@ async def test_calls_of_references_go_through_the_interceptors_of_their_stub(
         await liferaft.aclose(bank)
 
     pays = ["Account.pay", "Account.pay", "Account.payments"]
-    assert ["Bank.account", *pays, "Bank.total", "Account.note"] == at_caller.names()
-    assert {"ada"} == {call.metadata["user"] for call in at_host.calls}
-    assert at_caller.names() == at_host.names()
-    assert {"Bank", "Bank#1"} == {call.object for call in at_host.calls}
+    assert ["Bank.account", *pays, "Bank.total", "Account.note"] == at_client.names()
+    assert {"ada"} == {call.metadata["user"] for call in at_server.calls}
+    assert at_client.names() == at_server.names()
+    assert {"Bank", "Bank#1"} == {call.object for call in at_server.calls}
 
 
 async def test_references_with_and_without_interceptors_are_independent() -> None:
@@ -129,9 +129,9 @@ async def test_references_with_and_without_interceptors_are_independent() -> Non
 
 async def test_a_reference_with_interceptors_is_released_like_any_other() -> None:
     """Interceptors do not see the messages with which the two sides release the reference."""
-    network, seen, at_host = MemoryNetwork(), Seen(), Seen()
+    network, seen, at_server = MemoryNetwork(), Seen(), Seen()
     async with await liferaft.aserve(
-        BankObject(), Bank, "memory:bank", network=network, interceptors=[at_host]
+        BankObject(), Bank, "memory:bank", network=network, interceptors=[at_server]
     ):
         bank = await liferaft.aconnect(
             Bank, "memory:bank", network=network, interceptors=[seen], timeout=60
@@ -148,7 +148,7 @@ async def test_a_reference_with_interceptors_is_released_like_any_other() -> Non
         assert 1 == await (await bank.account("bob")).pay(1)
         await liferaft.aclose(bank)
 
-    assert [*["Bank.account"] * 4, "Account.pay"] == at_host.names()
+    assert [*["Bank.account"] * 4, "Account.pay"] == at_server.names()
 
 
 class Purse(Protocol):
@@ -192,17 +192,17 @@ async def test_callbacks_pass_through_the_callback_interceptors_of_both_sides() 
         return 2 * number
 
     network = MemoryNetwork()
-    around, at_host, at_caller, purse = Seen(), Seen(), Seen(), PurseObject()
+    around, at_server, at_client, purse = Seen(), Seen(), Seen(), PurseObject()
     async with await liferaft.aserve(
         ShopObject(),
         Shop,
         "memory:shop",
         network=network,
         interceptors=[around],
-        callback_interceptors=[at_host],
+        callback_interceptors=[at_server],
     ):
         shop = await liferaft.aconnect(
-            Shop, "memory:shop", network=network, callback_interceptors=[at_caller]
+            Shop, "memory:shop", network=network, callback_interceptors=[at_client]
         )
         assert 10 == await shop.buy(purse, 7)
         assert 8 == await shop.apply(double, 4)
@@ -211,10 +211,10 @@ async def test_callbacks_pass_through_the_callback_interceptors_of_both_sides() 
 
     assert ["thanks"] == purse.notes
     assert ["Shop.buy", "Shop.apply"] == around.names()
-    assert {"Purse.told", "Purse.take", "Purse.coins"} < set(at_host.names())
-    assert 4 == len(at_host.calls)
-    assert sorted(at_host.names()) == sorted(at_caller.names())
-    assert {"ada"} == {call.metadata["user"] for call in at_caller.calls}, "it has travelled"
+    assert {"Purse.told", "Purse.take", "Purse.coins"} < set(at_server.names())
+    assert 4 == len(at_server.calls)
+    assert sorted(at_server.names()) == sorted(at_client.names())
+    assert {"ada"} == {call.metadata["user"] for call in at_client.calls}, "it has travelled"
 
 
 async def test_a_copy_of_a_callback_that_was_refused_is_not_executed() -> None:
@@ -285,14 +285,14 @@ async def test_references_in_a_refused_call_are_released_on_both_sides(
     network = MemoryNetwork()
     async with await liferaft.aserve(
         ShopObject(), Shop, "memory:shop", network=network, interceptors=[refuse]
-    ) as host:
+    ) as server:
         shop = await liferaft.aconnect(Shop, "memory:shop", network=network, timeout=60)
         with pytest.raises(error):
             await shop.buy(PurseObject(), 7)
         gc.collect()
         await asyncio.sleep(1)
         connection = connection_of(shop)
-        (dispatcher,) = host._dispatchers.values()
+        (dispatcher,) = server._dispatchers.values()
         tables = [connection.references, *dispatcher.references._tables.values()]
 
         assert [True] * 2 == [table.is_empty for table in tables]

@@ -160,19 +160,21 @@ class WatcherObject:
 class World:
     """A bank server and one client."""
 
-    def __init__(self, network: Network, bank: Bank, host: CalleeStub, object: BankObject) -> None:  # noqa: A002
+    def __init__(
+        self, network: Network, bank: Bank, server: CalleeStub, target: BankObject
+    ) -> None:
         self.network = network
         self.bank = bank
-        self.host = host
-        self.object = object
+        self.server = server
+        self.object = target
 
     @property
-    def exports_of_host(self) -> int:
-        (dispatcher,) = self.host._dispatchers.values()
+    def exports_of_server(self) -> int:
+        (dispatcher,) = self.server._dispatchers.values()
         return sum(table.export_count for table in dispatcher.references._tables.values())
 
     @property
-    def exports_of_caller(self) -> int:
+    def exports_of_client(self) -> int:
         connection = connection_of(self.bank)
         count: int = connection.references.export_count
         return count
@@ -188,13 +190,13 @@ async def world(
 ) -> AsyncIterator[World]:
     inside = inside or MemoryNetwork()
     implementation = BankObject()
-    host = await liferaft.aserve(implementation, Bank, "memory:bank", network=inside)
+    server = await liferaft.aserve(implementation, Bank, "memory:bank", network=inside)
     bank = await liferaft.aconnect(Bank, "memory:bank", network=outside or inside, timeout=60)
     try:
-        yield World(inside, bank, host, implementation)
+        yield World(inside, bank, server, implementation)
     finally:
         await liferaft.aclose(bank)
-        await host.astop()
+        await server.astop()
 
 
 async def test_a_returned_object_stays_on_the_server_and_is_called_by_reference() -> None:
@@ -276,14 +278,14 @@ async def test_a_stored_reference_accepts_later_calls_and_one_way_calls() -> Non
 async def test_an_unused_reference_is_released() -> None:
     async with world() as here:
         account: Any = await here.bank.open("ada")
-        assert 1 == here.exports_of_host
+        assert 1 == here.exports_of_server
         await here.bank.watch([WatcherObject()])
         await asyncio.sleep(0.1)
-        assert 1 == here.exports_of_host  # the watcher released its argument
+        assert 1 == here.exports_of_server  # the watcher released its argument
 
         del account
         await here.settle()
-        assert (0, 0) == (here.exports_of_host, here.exports_of_caller)
+        assert (0, 0) == (here.exports_of_server, here.exports_of_client)
 
 
 async def test_closing_a_stub_releases_its_reference_at_once() -> None:
@@ -292,7 +294,7 @@ async def test_closing_a_stub_releases_its_reference_at_once() -> None:
         await liferaft.aclose(account)
         await asyncio.sleep(0.1)
 
-        assert 0 == here.exports_of_host
+        assert 0 == here.exports_of_server
         with pytest.raises(StubClosed, match="closed"):
             await account.deposit(1)
 
@@ -308,7 +310,7 @@ async def test_a_reference_sent_again_during_its_release_stays_valid() -> None:
             assert await (await opening).deposit(1)
             del opening
         await here.settle()
-        assert 0 == here.exports_of_host
+        assert 0 == here.exports_of_server
 
 
 async def test_references_survive_a_connection_that_loses_repeats_and_reorders() -> None:
@@ -326,8 +328,8 @@ async def test_references_survive_a_connection_that_loses_repeats_and_reorders()
         del account
         await here.settle()
         await asyncio.sleep(5)
-        assert 1 == here.exports_of_caller
-        assert 0 == here.exports_of_host
+        assert 1 == here.exports_of_client
+        assert 0 == here.exports_of_server
 
 
 async def test_a_cancelled_call_leaks_no_reference() -> None:
@@ -340,7 +342,7 @@ async def test_a_cancelled_call_leaks_no_reference() -> None:
         await asyncio.sleep(0.1)
         await here.settle()
 
-        assert (0, 0) == (here.exports_of_host, here.exports_of_caller)
+        assert (0, 0) == (here.exports_of_server, here.exports_of_client)
 
 
 async def test_a_late_reply_leaks_no_reference() -> None:
@@ -357,7 +359,7 @@ async def test_a_late_reply_leaks_no_reference() -> None:
         await here.settle()
 
         assert "ada" in here.object.accounts
-        assert 0 == here.exports_of_host
+        assert 0 == here.exports_of_server
 
 
 async def test_an_invalid_reference_argument_is_not_exported() -> None:
@@ -367,21 +369,21 @@ async def test_an_invalid_reference_argument_is_not_exported() -> None:
                 await here.bank.keep(wrong)  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match="is not callable"):
             await here.bank.apply(5, 5)  # type: ignore[arg-type]
-        assert 0 == here.exports_of_caller
+        assert 0 == here.exports_of_client
 
 
 async def test_a_server_that_restarts_has_forgotten_all_references() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
         await here.bank.keep(WatcherObject())
-        await here.host.astop()
-        await here.host.astart()
+        await here.server.astop()
+        await here.server.astart()
 
         await here.bank.find("ada")
         with pytest.raises(NoSuchObject, match="has forgotten it") as refused:
             await account.deposit(1)
         assert refused.value.is_call_error
-        assert 0 == here.exports_of_caller
+        assert 0 == here.exports_of_client
         assert await (await here.bank.open("ada")).deposit(5)
 
 
@@ -393,8 +395,8 @@ async def test_callbacks_work_after_a_server_restart() -> None:
 
     async with world() as here:
         assert [2, 4, 6] == [await here.bank.apply(double, number) for number in (1, 2, 3)]
-        await here.host.astop()
-        await here.host.astart()
+        await here.server.astop()
+        await here.server.astart()
         await here.bank.find("ada")
 
         assert [8, 10, 12] == [await here.bank.apply(double, number) for number in (4, 5, 6)]
@@ -411,8 +413,8 @@ async def test_a_callback_from_before_a_server_restart_ends_and_answers_no_new_c
     async with world() as here:
         call = asyncio.ensure_future(here.bank.apply(stubborn, 1))
         await begun.wait()
-        await here.host.astop()
-        await here.host.astart()
+        await here.server.astop()
+        await here.server.astart()
         with pytest.raises(OutcomeUnknown):
             await call
 
@@ -425,8 +427,8 @@ async def test_closing_a_stub_waits_for_callbacks_from_before_a_server_restart()
     async with world() as here:
         call = asyncio.ensure_future(here.bank.apply(_stubborn(begun, ended), 1))
         await begun.wait()
-        await here.host.astop()
-        await here.host.astart()
+        await here.server.astop()
+        await here.server.astart()
         with pytest.raises(OutcomeUnknown):
             await call
         assert not ended.is_set()
@@ -503,10 +505,10 @@ async def test_references_exchanged_by_two_clients_are_released_when_both_close(
 async def test_a_call_on_a_reference_is_not_sent_to_a_restarted_server() -> None:
     async with world() as here:
         account = await here.bank.open("ada")
-        await here.host.astop()
+        await here.server.astop()
         call = asyncio.ensure_future(account.deposit(1))
         await asyncio.sleep(0.1)
-        await here.host.astart()
+        await here.server.astart()
 
         with pytest.raises((NoSuchObject, OutcomeUnknown, liferaft.Unreachable)):
             await call
@@ -518,10 +520,10 @@ async def test_a_call_with_a_server_reference_as_argument_is_not_sent_to_a_resta
 ):
     async with world() as here:
         account = await here.bank.open("ada")
-        await here.host.astop()
+        await here.server.astop()
         call = asyncio.ensure_future(here.bank.is_own(account))
         await asyncio.sleep(0.1)
-        await here.host.astart()
+        await here.server.astart()
 
         with pytest.raises(liferaft.Unreachable, match="forgotten the references"):
             await call
@@ -534,19 +536,19 @@ async def test_a_call_that_was_not_sent_takes_its_references_to_a_server_that_re
     watcher = WatcherObject()
     async with world() as here:
         await here.bank.keep(WatcherObject())
-        await here.host.astop()
+        await here.server.astop()
         calls = [
             asyncio.ensure_future(here.bank.apply(double, 3)),
             asyncio.ensure_future(here.bank.watch([watcher, watcher])),
             asyncio.ensure_future(here.bank.same(watcher, WatcherObject())),
         ]
         await asyncio.sleep(0.1)
-        await here.host.astart()
+        await here.server.astart()
 
         assert [6, [10, 20], False] == await asyncio.gather(*calls)
         assert ["opened", "opened"] == watcher.seen
         await here.settle()
-        assert (0, 0) == (here.exports_of_caller, here.exports_of_host)
+        assert (0, 0) == (here.exports_of_client, here.exports_of_server)
 
 
 async def test_a_reference_returned_to_its_owner_is_not_released_before_it_arrives() -> None:
@@ -561,7 +563,7 @@ async def test_a_reference_returned_to_its_owner_is_not_released_before_it_arriv
             assert await here.bank.is_own(await here.bank.open("ada"))
         await asyncio.sleep(10)
 
-        assert 0 == here.exports_of_caller
+        assert 0 == here.exports_of_client
 
 
 async def test_a_malformed_callback_closes_the_connection_with_one_warning(
@@ -569,7 +571,7 @@ async def test_a_malformed_callback_closes_the_connection_with_one_warning(
 ) -> None:
     call = wire.Call(1, 1, "#1", "saw", -1.0, msgspec.Raw(encode([])))
     async with world() as here:
-        server: Any = here.host._server
+        server: Any = here.server._server
         (served,) = server._transports
         with caplog.at_level(logging.WARNING):
             served.send(encode(call))
@@ -616,13 +618,13 @@ async def test_closing_a_client_releases_its_references() -> None:
         await liferaft.aclose(here.bank)
         await asyncio.sleep(0.1)
 
-        assert 0 == here.exports_of_host
+        assert 0 == here.exports_of_server
         with pytest.raises(StubClosed):
             await account.deposit(1)
         with pytest.raises(StubClosed, match="the client is gone"):
             await here.object.kept.saw("x", AccountObject("x"))
         gc.collect()
-        assert held() is None or here.exports_of_caller == 1
+        assert held() is None or here.exports_of_client == 1
 
 
 async def test_the_lease_of_a_client_that_went_silent_ends() -> None:
@@ -631,11 +633,11 @@ async def test_the_lease_of_a_client_that_went_silent_ends() -> None:
     async with world(outside, inside) as here:
         account = await here.bank.open("ada")
         await here.bank.keep(WatcherObject())
-        assert (1, 1) == (here.exports_of_host, here.exports_of_caller)
+        assert (1, 1) == (here.exports_of_server, here.exports_of_client)
 
         outside.set(outgoing=Leak(loss=1.0), incoming=Leak(loss=1.0))
         await asyncio.sleep(SERVER_LEASE * 1.5)
-        assert (0, 0) == (here.exports_of_host, here.exports_of_caller)
+        assert (0, 0) == (here.exports_of_server, here.exports_of_client)
 
         outside.set(outgoing=Leak(), incoming=Leak())
         assert 5 == await (await here.bank.open("ada")).deposit(5)
@@ -668,7 +670,7 @@ async def test_a_client_starts_over_after_a_long_disconnection() -> None:
         outside.set(outgoing=Leak(), incoming=Leak())
         again = await here.bank.open("ada")
 
-        assert 0 == here.exports_of_caller
+        assert 0 == here.exports_of_client
         with pytest.raises(NoSuchObject, match="has forgotten it"):
             await account.deposit(1)
         assert 7 == await again.deposit(7)
@@ -694,13 +696,13 @@ def test_creating_and_dropping_many_references_leaks_none() -> None:
     class Maker(Protocol):
         def make(self) -> Account2: ...
 
-    with liferaft.serve(MakerObject(), Maker, "127.0.0.1:0", threads=0) as host:
-        maker = liferaft.connect(Maker, host.address)
+    with liferaft.serve(MakerObject(), Maker, "127.0.0.1:0", threads=0) as server:
+        maker = liferaft.connect(Maker, server.address)
         for _ in range(100_000):
             assert maker.make() is not None
         gc.collect()
         maker.make().ping()
-        (dispatcher,) = host._dispatchers.values()
+        (dispatcher,) = server._dispatchers.values()
         (table,) = dispatcher.references._tables.values()
         assert table.export_count < 100
         assert len(connection_of(maker).references._counts) < 100
@@ -745,8 +747,8 @@ class ListenerObject:
 def test_blocking_objects_are_called_back_while_their_client_waits() -> None:
     said: list[str] = []
     listener = ListenerObject()
-    with liferaft.serve(RadioObject(), Radio, "127.0.0.1:0") as host:
-        radio = liferaft.connect(Radio, host.address)
+    with liferaft.serve(RadioObject(), Radio, "127.0.0.1:0") as server:
+        radio = liferaft.connect(Radio, server.address)
         assert 20 == radio.play(listener, said.append)
         liferaft.close(radio)
 
@@ -759,8 +761,8 @@ def test_a_blocking_callback_on_the_event_loop_raises_an_error_with_advice() -> 
         async def play(self, listener: Listener, after: Callable[[str], None]) -> int:
             return listener.heard(1)
 
-    with liferaft.serve(Impatient(), Radio, "127.0.0.1:0") as host:
-        radio = liferaft.connect(Radio, host.address)
+    with liferaft.serve(Impatient(), Radio, "127.0.0.1:0") as server:
+        radio = liferaft.connect(Radio, server.address)
         with pytest.raises(RemoteError, match="would wait for itself"):
             radio.play(ListenerObject(), print)
         liferaft.close(radio)

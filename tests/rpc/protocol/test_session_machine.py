@@ -45,7 +45,7 @@ REPLIES_MAX, REPLY_BYTES_MAX = 2, 200
 REMEMBERED = 40
 
 
-class Host:
+class ModelServer:
     """Executes calls. `increment(n)` returns n, so each reply identifies its call."""
 
     def __init__(self, incarnation: bytes, executed: Multiset[int]) -> None:
@@ -135,10 +135,10 @@ class SessionMachine(RuleBasedStateMachine):
             new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
         )
         self.executed: Multiset[int] = Multiset()
-        self.host = Host(b"1" * 16, self.executed)
-        self.hosts = 1
-        self.to_host: list[tuple[int, bytes]] = []
-        self.to_caller: list[bytes] = []
+        self.server = ModelServer(b"1" * 16, self.executed)
+        self.servers = 1
+        self.to_server: list[tuple[int, bytes]] = []
+        self.to_client: list[bytes] = []
         self.sent: list[tuple[int, bytes]] = []
         self.made: dict[int, float] = {}
         self.cancelled: set[int] = set()
@@ -148,7 +148,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     def _open(self) -> None:
         self.transport += 1
-        self.to_caller.clear()
+        self.to_client.clear()
         self.protocol.connection_opened(self.now)
         self._take()
 
@@ -156,7 +156,7 @@ class SessionMachine(RuleBasedStateMachine):
         """Execute the outputs of the protocol, as its driver does."""
         protocol = self.protocol
         outgoing = [(self.transport, joined(frame)) for frame in protocol.outgoing]
-        self.to_host += outgoing
+        self.to_server += outgoing
         self.sent = (self.sent + outgoing)[-REMEMBERED:]
         protocol.outgoing.clear()
         for call, outcome in protocol.answers:
@@ -170,14 +170,14 @@ class SessionMachine(RuleBasedStateMachine):
             protocol.connection_lost(reason)
             self._open()
 
-    def _deliver_to_host(self, position: int) -> None:
-        transport, data = self.to_host[position % len(self.to_host)]
-        answers = self.host.receive(transport, decode_frame(data), self.now)
+    def _deliver_to_server(self, position: int) -> None:
+        transport, data = self.to_server[position % len(self.to_server)]
+        answers = self.server.receive(transport, decode_frame(data), self.now)
         if transport == self.transport:
-            self.to_caller += answers
+            self.to_client += answers
 
-    def _deliver_to_caller(self, position: int) -> None:
-        deliver(self.protocol, [self.to_caller[position % len(self.to_caller)]], self.now)
+    def _deliver_to_client(self, position: int) -> None:
+        deliver(self.protocol, [self.to_client[position % len(self.to_client)]], self.now)
         self._take()
 
     # The client.
@@ -220,26 +220,26 @@ class SessionMachine(RuleBasedStateMachine):
 
     # The network and the server.
 
-    @precondition(lambda self: self.to_host)
+    @precondition(lambda self: self.to_server)
     @rule(position=st.integers(0, 100), is_kept=st.booleans())
-    def deliver_to_host(self, position: int, *, is_kept: bool) -> None:
+    def deliver_to_server(self, position: int, *, is_kept: bool) -> None:
         """Deliver frames in any order; a frame that is kept is delivered again later."""
-        self._deliver_to_host(position)
+        self._deliver_to_server(position)
         if not is_kept:
-            del self.to_host[position % len(self.to_host)]
+            del self.to_server[position % len(self.to_server)]
 
-    @precondition(lambda self: self.to_caller)
+    @precondition(lambda self: self.to_client)
     @rule(position=st.integers(0, 100), is_kept=st.booleans())
-    def deliver_to_caller(self, position: int, *, is_kept: bool) -> None:
-        transport, count = self.transport, len(self.to_caller)
-        frame = self.to_caller[position % count]
-        self._deliver_to_caller(position)
+    def deliver_to_client(self, position: int, *, is_kept: bool) -> None:
+        transport, count = self.transport, len(self.to_client)
+        frame = self.to_client[position % count]
+        self._deliver_to_client(position)
         if not is_kept and transport == self.transport:
-            self.to_caller.remove(frame)
+            self.to_client.remove(frame)
 
-    @rule(is_to_host=st.booleans(), position=st.integers(0, 100))
-    def lose(self, *, is_to_host: bool, position: int) -> None:
-        bag: list[Any] = self.to_host if is_to_host else self.to_caller
+    @rule(is_to_server=st.booleans(), position=st.integers(0, 100))
+    def lose(self, *, is_to_server: bool, position: int) -> None:
+        bag: list[Any] = self.to_server if is_to_server else self.to_client
         if bag:
             del bag[position % len(bag)]
 
@@ -247,52 +247,52 @@ class SessionMachine(RuleBasedStateMachine):
     @rule(position=st.integers(0, REMEMBERED))
     def repeat_old(self, position: int) -> None:
         """Deliver an old frame again; its connection may have been closed since."""
-        self.to_host.insert(0, self.sent[position % len(self.sent)])
-        self._deliver_to_host(0)
-        del self.to_host[0]
+        self.to_server.insert(0, self.sent[position % len(self.sent)])
+        self._deliver_to_server(0)
+        del self.to_server[0]
 
     @rule()
     def repeat_all_old(self) -> None:
         """Deliver all recent frames again, including handshakes."""
         for transport, data in list(self.sent):
-            self.host.receive(transport, decode_frame(data), self.now)
+            self.server.receive(transport, decode_frame(data), self.now)
 
     @rule()
     def execute_all(self) -> None:
         """Execute all calls, and leave their answers in the network."""
-        while self.to_host:
-            self._deliver_to_host(0)
-            del self.to_host[0]
-        while self.host.running:
-            self.to_caller += self.host.finish(0)
+        while self.to_server:
+            self._deliver_to_server(0)
+            del self.to_server[0]
+        while self.server.running:
+            self.to_client += self.server.finish(0)
 
     @rule()
     def finish_all(self) -> None:
         """Deliver all frames and execute all calls."""
         self.deliver_in_order()
-        while self.host.running:
-            self.to_caller += self.host.finish(-1)
+        while self.server.running:
+            self.to_client += self.server.finish(-1)
         self.deliver_in_order()
 
     @rule()
     def deliver_in_order(self) -> None:
         """Deliver all frames in order, so that the client is often bound to its object."""
         for _ in range(100):
-            while self.to_host:
-                self._deliver_to_host(0)
-                del self.to_host[0]
-            while self.to_caller:
+            while self.to_server:
+                self._deliver_to_server(0)
+                del self.to_server[0]
+            while self.to_client:
                 transport = self.transport
-                self._deliver_to_caller(0)
+                self._deliver_to_client(0)
                 if transport == self.transport:
-                    del self.to_caller[0]
-            if not self.to_host:
+                    del self.to_client[0]
+            if not self.to_server:
                 return
 
-    @precondition(lambda self: self.host.running)
+    @precondition(lambda self: self.server.running)
     @rule(position=st.integers(0, 100))
     def finish(self, position: int) -> None:
-        self.to_caller += self.host.finish(position)
+        self.to_client += self.server.finish(position)
 
     @rule(is_bound_again=st.booleans())
     def lose_connection(self, *, is_bound_again: bool) -> None:
@@ -305,29 +305,29 @@ class SessionMachine(RuleBasedStateMachine):
             self.deliver_in_order()
 
     @rule(is_bound_again=st.booleans())
-    def restart_host(self, *, is_bound_again: bool) -> None:
+    def restart_server(self, *, is_bound_again: bool) -> None:
         """The server loses its state, and its connections close."""
-        self.hosts += 1
-        self.host = Host(b"%d" % (self.hosts % 10) * 16, self.executed)
-        self.to_host.clear()
+        self.servers += 1
+        self.server = ModelServer(b"%d" % (self.servers % 10) * 16, self.executed)
+        self.to_server.clear()
         self.sent.clear()
         self.lose_connection(is_bound_again=is_bound_again)
 
-    @rule(seconds=st.sampled_from((5.0, 30.0, 70.0)), is_caller_paused=st.booleans())
-    def forget_sessions(self, seconds: float, *, is_caller_paused: bool) -> None:
+    @rule(seconds=st.sampled_from((5.0, 30.0, 70.0)), is_client_paused=st.booleans())
+    def forget_sessions(self, seconds: float, *, is_client_paused: bool) -> None:
         """Time passes, and the server drops idle sessions. Earlier frames may still arrive."""
-        if is_caller_paused:
+        if is_client_paused:
             self.now += seconds
         else:
             self.pass_time(seconds)
-        self.host.forget_idle(self.now)
+        self.server.forget_idle(self.now)
 
-    @rule(seconds=st.sampled_from((5.0, 70.0)), is_caller_paused=st.booleans())
-    def lose_answers_and_forget(self, seconds: float, *, is_caller_paused: bool) -> None:
+    @rule(seconds=st.sampled_from((5.0, 70.0)), is_client_paused=st.booleans())
+    def lose_answers_and_forget(self, seconds: float, *, is_client_paused: bool) -> None:
         """The server executes the calls, the answers are lost, and it drops the session."""
         self.execute_all()
-        self.to_caller.clear()
-        self.forget_sessions(seconds, is_caller_paused=is_caller_paused)
+        self.to_client.clear()
+        self.forget_sessions(seconds, is_client_paused=is_client_paused)
 
     # Invariants.
 
@@ -355,7 +355,7 @@ class SessionMachine(RuleBasedStateMachine):
 
     @invariant()
     def replies_that_are_kept_are_bounded(self) -> None:
-        for session in self.host.sessions.values():
+        for session in self.server.sessions.values():
             assert len(session._replies) <= REPLIES_MAX
             assert session.reply_bytes == sum(map(len, session._replies.values()))
             assert session.reply_bytes <= REPLY_BYTES_MAX

@@ -25,7 +25,7 @@ from liferaft.rpc.protocol.incoming import Memory
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
-from tests.rpc.objects import connected, hosted
+from tests.rpc.objects import connected, serving
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -118,14 +118,14 @@ class Given:
 
 async def test_a_result_is_streamed_item_by_item() -> None:
     network = MemoryNetwork()
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         assert [0, 1, 2, 3] == [number async for number in feed.count(4)]
         assert [0, 1] == [number async for number in await feed.prepared(2)]
 
 
 async def test_an_argument_is_streamed_item_by_item() -> None:
     network, given = MemoryNetwork(), Given(list(range(1000)))
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         assert 499_500 == await feed.total(given.stream())
         assert given.is_closed
 
@@ -142,7 +142,7 @@ async def test_a_call_can_stream_in_both_directions_at_once() -> None:
             await asked.wait()
             asked.clear()
 
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         async for answer in feed.double(questions()):
             answers.append(answer)
             asked.set()
@@ -153,7 +153,7 @@ async def test_a_call_can_stream_in_both_directions_at_once() -> None:
 async def test_an_exception_arrives_after_the_items_that_preceded_it() -> None:
     network = MemoryNetwork()
     found: list[int] = []
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         stream = feed.count(200)
         with pytest.raises(RemoteError, match="a hundred"):
             await _read_all(stream, found)
@@ -163,7 +163,7 @@ async def test_an_exception_arrives_after_the_items_that_preceded_it() -> None:
 
 async def test_a_slow_reader_blocks_the_writer() -> None:
     network, object_ = MemoryNetwork(), FeedObject()
-    async with hosted(network, object_, Feed), connected(network, Feed) as feed:
+    async with serving(network, object_, Feed), connected(network, Feed) as feed:
         stream = feed.blobs(10_000)
         await anext(stream)
         await asyncio.sleep(5)
@@ -183,7 +183,7 @@ async def test_a_slow_reader_blocks_the_writer() -> None:
 @pytest.mark.parametrize("way", ["closed", "dropped"])
 async def test_closing_the_reader_stops_the_writer(way: str) -> None:
     network, object_ = MemoryNetwork(), FeedObject()
-    async with hosted(network, object_, Feed) as host, connected(network, Feed) as feed:
+    async with serving(network, object_, Feed) as server, connected(network, Feed) as feed:
         stream = feed.blobs(10)
         await anext(stream)
         if way == "closed":
@@ -191,7 +191,7 @@ async def test_closing_the_reader_stops_the_writer(way: str) -> None:
         del stream
         await asyncio.sleep(1)
 
-        assert (1, 0) == (object_.closed, host.dispatcher._execution_count)
+        assert (1, 0) == (object_.closed, server.dispatcher._execution_count)
 
 
 async def test_a_cancelled_reader_can_continue_and_stops_the_writer_when_it_is_dropped() -> None:
@@ -203,7 +203,7 @@ async def test_a_cancelled_reader_can_continue_and_stops_the_writer_when_it_is_d
         yield 2
         await asyncio.Event().wait()
 
-    async with hosted(network, FeedObject(), Feed) as host, connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed) as server, connected(network, Feed) as feed:
         stream = feed.double(questions())
         first = await anext(stream)
         with pytest.raises(TimeoutError):
@@ -213,7 +213,7 @@ async def test_a_cancelled_reader_can_continue_and_stops_the_writer_when_it_is_d
         del stream
         await asyncio.sleep(1)
 
-        assert (2, 4, 0) == (first, second, host.dispatcher._execution_count)
+        assert (2, 4, 0) == (first, second, server.dispatcher._execution_count)
 
 
 async def _read_all(stream: AsyncIterator[Any], found: list[Any] | None = None) -> None:
@@ -225,7 +225,7 @@ async def _read_all(stream: AsyncIterator[Any], found: list[Any] | None = None) 
 
 async def test_a_method_that_stops_reading_closes_the_iterator_of_the_client() -> None:
     network, given = MemoryNetwork(), Given([1] * 1_000_000)
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         total = await feed.total(given.stream(), most=10)
         await asyncio.sleep(0.1)
 
@@ -240,27 +240,27 @@ async def test_an_error_in_an_argument_stream_is_raised_and_ends_the_call() -> N
         yield 1
         raise KeyError("milk")
 
-    async with hosted(network, FeedObject(), Feed) as host, connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed) as server, connected(network, Feed) as feed:
         with pytest.raises(KeyError, match="milk"):
             await feed.total(broken())
         with pytest.raises(KeyError, match="milk"):
             await _read_all(feed.double(broken()))
         await asyncio.sleep(1)
 
-        assert 0 == host.dispatcher._execution_count
+        assert 0 == server.dispatcher._execution_count
 
 
 async def test_the_error_for_an_item_of_the_wrong_type_names_the_parameter() -> None:
     network = MemoryNetwork()
     given = Given([1, "two"])
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         with pytest.raises(InvalidArgument, match=r"total\(numbers\): an item: Expected `int`"):
             await feed.total(given.stream())
 
 
 async def test_an_item_that_cannot_be_encoded_ends_the_stream_with_an_error() -> None:
     network = MemoryNetwork()
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed) as feed:
         with pytest.raises(TypeError, match="object"):
             await feed.total(Given([object()]).stream())
 
@@ -273,7 +273,7 @@ async def test_a_deadline_bounds_the_whole_stream_and_the_default_timeout_does_n
             await asyncio.sleep(1.0)
             yield number
 
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed, timeout=2.0) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed, timeout=2.0) as feed:
         without = [number async for number in feed.double(slow())]
         with pytest.raises(DeadlineExceeded), deadline(2.5):
             await _read_all(feed.double(slow()))
@@ -287,7 +287,7 @@ async def test_streams_arrive_complete_despite_loss_duplicates_and_reconnects(se
     network = LeakyNetwork(MemoryNetwork(), seed=seed, outgoing=leak, incoming=leak)
     chance = Random(seed)
     found = []
-    async with hosted(network, FeedObject(), Feed), connected(network, Feed, timeout=60) as feed:
+    async with serving(network, FeedObject(), Feed), connected(network, Feed, timeout=60) as feed:
         async for number in feed.double(Given(list(range(300))).stream()):
             found.append(number)
             if number % 200 == 100:
@@ -299,11 +299,11 @@ async def test_streams_arrive_complete_despite_loss_duplicates_and_reconnects(se
 
 async def test_a_server_that_restarts_ends_its_streams() -> None:
     network = MemoryNetwork()
-    async with hosted(network, FeedObject(), Feed) as host, connected(network, Feed) as feed:
+    async with serving(network, FeedObject(), Feed) as server, connected(network, Feed) as feed:
         stream = feed.blobs(10)
         await anext(stream)
-        await host.stop()
-        await host.start()
+        await server.stop()
+        await server.start()
         with pytest.raises(OutcomeUnknown):
             await _read_all(stream)
 
@@ -311,7 +311,7 @@ async def test_a_server_that_restarts_ends_its_streams() -> None:
 async def test_a_stream_from_a_dead_server_fails_after_the_call_timeout() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
-    async with hosted(network, FeedObject(), Feed), connected(leaky, Feed, timeout=8.0) as feed:
+    async with serving(network, FeedObject(), Feed), connected(leaky, Feed, timeout=8.0) as feed:
         stream = feed.blobs(10)
         await anext(stream)
         leaky.cut(parse_address("memory:host"))
@@ -327,18 +327,18 @@ async def test_a_stream_from_a_dead_server_fails_after_the_call_timeout() -> Non
 async def test_the_server_ends_the_streams_of_a_dead_client() -> None:
     network, object_ = MemoryNetwork(), FeedObject()
     leaky = LeakyNetwork(network, seed=1)
-    async with hosted(network, object_, Feed) as host, connected(leaky, Feed, timeout=1) as feed:
+    async with serving(network, object_, Feed) as server, connected(leaky, Feed, timeout=1) as feed:
         stream = feed.blobs(10)
         await anext(stream)
         leaky.cut(parse_address("memory:host"))
         await asyncio.sleep(90)
 
-        assert (1, 0) == (object_.closed, host.dispatcher._execution_count)
+        assert (1, 0) == (object_.closed, server.dispatcher._execution_count)
 
 
 async def test_a_stub_that_closes_ends_its_streams() -> None:
     network, object_ = MemoryNetwork(), FeedObject()
-    async with hosted(network, object_, Feed):
+    async with serving(network, object_, Feed):
         async with connected(network, Feed) as feed:
             stream = feed.blobs(10)
             await anext(stream)
@@ -351,7 +351,7 @@ async def test_a_stub_that_closes_ends_its_streams() -> None:
 async def test_too_many_streams_are_refused() -> None:
     network, memory = MemoryNetwork(), Memory(streams_max=2)
     async with (
-        hosted(network, FeedObject(), Feed, memory=memory),
+        serving(network, FeedObject(), Feed, memory=memory),
         connected(network, Feed) as feed,
     ):
         streams = [feed.blobs(10) for _ in range(2)]
@@ -372,7 +372,7 @@ async def test_the_buffer_per_stream_shrinks_when_many_streams_are_unread() -> N
     blobs = [bytes(1000)] * 2000
     given = [Given(blobs) for _ in range(64)]
     async with (
-        hosted(network, FeedObject(), Feed, memory=memory),
+        serving(network, FeedObject(), Feed, memory=memory),
         connected(network, Feed) as feed,
     ):
         calls = [asyncio.ensure_future(feed.keep_waiting(each.stream())) for each in given]
@@ -394,6 +394,6 @@ async def test_a_result_of_another_type_is_an_error_and_ends_the_stream() -> Non
             yield msgspec.Raw(msgspec.msgpack.encode("two"))
 
     network = MemoryNetwork()
-    async with hosted(network, Wrong(), Feed), connected(network, Feed) as feed:
+    async with serving(network, Wrong(), Feed), connected(network, Feed) as feed:
         with pytest.raises(ProtocolError, match=r"Feed\.count -> return: an item does not fit"):
             await _read_all(feed.count(3))

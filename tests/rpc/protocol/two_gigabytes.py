@@ -39,7 +39,7 @@ def peak_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
-def host(pipe: Connection) -> None:
+def server(pipe: Connection) -> None:
     """Serve until the pipe receives a message, then send the growth of the memory."""
 
     async def scene() -> None:
@@ -70,7 +70,7 @@ def main() -> None:
     """Run both processes, and print the results."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
-    process = context.Process(target=host, args=(theirs,))
+    process = context.Process(target=server, args=(theirs,))
     process.start()
     streamed, growth = asyncio.run(read(ours.recv()))
     ours.send(None)

@@ -56,8 +56,8 @@ async def test_a_server_serves_several_objects_by_name() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(
         CounterObject(), Counter, "memory:host", network=network
-    ) as host:
-        host.host(SlowObject(), Slow, name="slow")
+    ) as server:
+        server.host(SlowObject(), Slow, name="slow")
         counter = await liferaft.aconnect(Counter, "memory:host", name="Counter", network=network)
         slow = await liferaft.aconnect(Slow, "memory:host", name="slow", network=network)
 
@@ -66,10 +66,10 @@ async def test_a_server_serves_several_objects_by_name() -> None:
             await counter.increment(),
             await slow.add(0),
         ]
-        assert 3 == host.calls_served
+        assert 3 == server.calls_served
         with pytest.raises(ConfigurationError, match="'slow' is already served"):
-            host.host(SlowObject(), Slow, name="slow")
-        host.host(SlowObject(), Slow, name="slower")
+            server.host(SlowObject(), Slow, name="slow")
+        server.host(SlowObject(), Slow, name="slower")
         with pytest.raises(NoSuchObject, match="choose one by name, as in name='slow'"):
             await liferaft.aconnect(Slow, "memory:host", network=network)
         await liferaft.aclose(counter)
@@ -79,12 +79,12 @@ async def test_a_server_serves_several_objects_by_name() -> None:
 async def test_a_draining_server_finishes_running_calls_and_accepts_no_new_ones() -> None:
     network = MemoryNetwork()
     first, second = SlowObject(), SlowObject()
-    host = await serve_slow(network, "a", first)
+    server = await serve_slow(network, "a", first)
     stub = await liferaft.aconnect(Slow, "memory:a,memory:b", network=network)
     under_way = asyncio.ensure_future(stub.add(2))
     await asyncio.sleep(0.1)
 
-    stopping = asyncio.ensure_future(host.astop(drain=30))
+    stopping = asyncio.ensure_future(server.astop(drain=30))
     await asyncio.sleep(0.1)
     async with await serve_slow(network, "b", second):
         new = asyncio.ensure_future(stub.add(0))
@@ -97,18 +97,18 @@ async def test_a_draining_server_finishes_running_calls_and_accepts_no_new_ones(
 
 async def test_a_draining_server_finishes_its_streams() -> None:
     network = MemoryNetwork()
-    host = await serve_slow(network, "a", SlowObject())
+    server = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network)
-    taken = [number async for number in anext_and_drain(stub.count(20), host)]
+    taken = [number async for number in anext_and_drain(stub.count(20), server)]
 
     assert list(range(20)) == taken
     await liferaft.aclose(stub)
 
 
-async def anext_and_drain(numbers: AsyncIterator[int], host: CalleeStub) -> AsyncIterator[int]:
+async def anext_and_drain(numbers: AsyncIterator[int], server: CalleeStub) -> AsyncIterator[int]:
     """Yield the numbers, and start to drain the server after the first one."""
     yield await anext(numbers)
-    stopping = asyncio.ensure_future(host.astop(drain=60))
+    stopping = asyncio.ensure_future(server.astop(drain=60))
     async for number in numbers:
         yield number
     await stopping
@@ -116,12 +116,12 @@ async def anext_and_drain(numbers: AsyncIterator[int], host: CalleeStub) -> Asyn
 
 async def test_a_draining_server_lets_a_disconnected_client_return_for_its_reply() -> None:
     leaky, slow = LeakyNetwork(MemoryNetwork(), seed=1), SlowObject()
-    host = await serve_slow(leaky, "a", slow)
+    server = await serve_slow(leaky, "a", slow)
     stub = await liferaft.aconnect(Slow, "memory:a", network=leaky)
     under_way = asyncio.ensure_future(stub.add(2))
     await asyncio.sleep(0.1)
 
-    stopping = asyncio.ensure_future(host.astop(drain=30))
+    stopping = asyncio.ensure_future(server.astop(drain=30))
     await asyncio.sleep(0.1)
     for transport in leaky.transports:
         transport.reset()
@@ -139,14 +139,14 @@ async def test_a_draining_server_lets_a_disconnected_client_return_for_its_reply
 async def test_a_draining_server_waits_a_limited_time_for_a_disconnected_client() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1)
-    host = await serve_slow(network, "a", SlowObject())
+    server = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=leaky)
     under_way = asyncio.ensure_future(stub.add(0.5))
     await asyncio.sleep(0.1)
     loop = asyncio.get_running_loop()
 
     began_at = loop.time()
-    stopping = asyncio.ensure_future(host.astop(drain=60))
+    stopping = asyncio.ensure_future(server.astop(drain=60))
     leaky.cut_all()
     for transport in leaky.transports:
         transport.reset()
@@ -160,14 +160,14 @@ async def test_a_draining_server_waits_a_limited_time_for_a_disconnected_client(
 
 async def test_cancelling_a_drain_stops_the_server() -> None:
     network = MemoryNetwork()
-    host = await serve_slow(network, "a", SlowObject())
+    server = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network, timeout=100)
     call = asyncio.ensure_future(stub.add(50))
     await asyncio.sleep(0.1)
 
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(1):
-            await host.astop(drain=60)
+            await server.astop(drain=60)
 
     async with await serve_slow(network, "a", SlowObject()):
         with pytest.raises(OutcomeUnknown):
@@ -178,13 +178,13 @@ async def test_cancelling_a_drain_stops_the_server() -> None:
 async def test_a_draining_server_admits_no_new_client() -> None:
     network = MemoryNetwork()
     slow = SlowObject()
-    host = await serve_slow(network, "a", slow)
+    server = await serve_slow(network, "a", slow)
     stub = await liferaft.aconnect(Slow, "memory:a", network=network)
     idle = await liferaft.aconnect(Slow, "memory:a", network=network, timeout=1)
     under_way = asyncio.ensure_future(stub.add(5))
     await asyncio.sleep(0.1)
 
-    stopping = asyncio.ensure_future(host.astop(drain=30))
+    stopping = asyncio.ensure_future(server.astop(drain=30))
     with pytest.raises(Unreachable, match=r"memory:a: the server ended .*: the server stops"):
         await liferaft.aconnect(Slow, "memory:a", network=network, timeout=1)
     with pytest.raises(Unreachable, match="the server stops"):
@@ -199,34 +199,34 @@ async def test_a_draining_server_admits_no_new_client() -> None:
 async def test_closing_a_stub_closes_the_connection_to_its_previous_server() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(delay_min=1.0, delay_max=1.0))
-    host = await serve_slow(network, "a", SlowObject())
+    server = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a,memory:b", network=leaky)
     (transport,) = leaky.transports
-    server = host._server
-    assert server is not None
+    inner = server._server
+    assert inner is not None
 
-    stopping = asyncio.ensure_future(host.astop(drain=30))
+    stopping = asyncio.ensure_future(server.astop(drain=30))
     await asyncio.sleep(BACKOFF_FIRST / 4)  # before it comes back
     assert transport.is_closed
-    assert 1 == server.connection_count
+    assert 1 == inner.connection_count
     left_at = asyncio.get_running_loop().time()
     await liferaft.aclose(stub)
 
-    assert (0, ()) == (server.connection_count, leaky.transports)
+    assert (0, ()) == (inner.connection_count, leaky.transports)
     assert asyncio.get_running_loop().time() - left_at < 0.1
     await stopping
 
 
 async def test_calls_that_outlast_the_drain_timeout_are_aborted() -> None:
     network = MemoryNetwork()
-    host = await serve_slow(network, "a", SlowObject())
+    server = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network, timeout=300)
     call = asyncio.ensure_future(stub.add(100))
     await asyncio.sleep(0.1)
     loop = asyncio.get_running_loop()
 
     began_at = loop.time()
-    await host.astop(drain=5)
+    await server.astop(drain=5)
 
     assert 5 <= loop.time() - began_at < 6
     async with await serve_slow(network, "a", SlowObject()):
@@ -239,7 +239,7 @@ async def test_calls_that_outlast_the_drain_timeout_are_aborted() -> None:
 async def test_a_slow_call_after_an_idle_period_causes_no_failover(idle: float) -> None:
     network = MemoryNetwork()
     slow = SlowObject()
-    hosts = [await serve_slow(network, "a", slow), await serve_slow(network, "b", SlowObject())]
+    servers = [await serve_slow(network, "a", slow), await serve_slow(network, "b", SlowObject())]
     stub = await liferaft.aconnect(Slow, "memory:a,memory:b", network=network)
 
     for count in (1, 2):
@@ -247,18 +247,18 @@ async def test_a_slow_call_after_an_idle_period_causes_no_failover(idle: float) 
         assert count == await stub.add(1)
 
     await liferaft.aclose(stub)
-    for host in hosts:
-        await host.astop()
+    for server in servers:
+        await server.astop()
 
 
 async def test_idle_clients_leave_a_draining_server_at_once() -> None:
     network = MemoryNetwork()
-    host = await serve_slow(network, "a", SlowObject())
+    server = await serve_slow(network, "a", SlowObject())
     stub = await liferaft.aconnect(Slow, "memory:a", network=network)
     loop = asyncio.get_running_loop()
 
     began_at = loop.time()
-    await host.astop(drain=30)
+    await server.astop(drain=30)
 
     assert loop.time() - began_at < LEAVING_INTERVAL
     with pytest.raises(Unreachable), liferaft.deadline(0.5):
@@ -275,7 +275,7 @@ async def test_no_call_is_lost_or_made_twice_when_servers_are_restarted_in_turn(
     leak = Leak(loss=loss, duplicate=loss, delay_max=0.02)
     leaky = LeakyNetwork(network, seed=5, outgoing=leak, incoming=leak)
     slow = SlowObject()
-    hosts = {name: await serve_slow(network, name, slow) for name in "ab"}
+    servers = {name: await serve_slow(network, name, slow) for name in "ab"}
     stub = await liferaft.aconnect(
         Slow, "memory:a,memory:b", balance=balance, network=leaky, timeout=60
     )
@@ -288,15 +288,15 @@ async def test_no_call_is_lost_or_made_twice_when_servers_are_restarted_in_turn(
             await stub.add(0.01)
             made += 1
 
-    callers = [asyncio.ensure_future(call_on_and_on()) for _ in range(8)]
+    clients = [asyncio.ensure_future(call_on_and_on()) for _ in range(8)]
     for name in "abab":
         await asyncio.sleep(0.5)
-        await hosts[name].astop(drain=20)
-        hosts[name] = await serve_slow(network, name, slow)
+        await servers[name].astop(drain=20)
+        servers[name] = await serve_slow(network, name, slow)
     is_over = True
-    await asyncio.gather(*callers)
+    await asyncio.gather(*clients)
 
     assert made == slow.count_of_calls > 100
     await liferaft.aclose(stub)
-    for host in hosts.values():
-        await host.astop()
+    for server in servers.values():
+        await server.astop()

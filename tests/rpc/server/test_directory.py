@@ -46,8 +46,8 @@ async def test_each_object_of_a_server_is_described_by_its_name() -> None:
     network = MemoryNetwork()
     async with await liferaft.aserve(
         CounterObject(), Counter, "memory:host", network=network
-    ) as host:
-        host.host(CounterObject(), Counter, name="second")
+    ) as server:
+        server.host(CounterObject(), Counter, name="second")
 
         second = await liferaft.adescribe("memory:host", name="second", network=network)
         assert "second" == second.object
@@ -82,5 +82,5 @@ def test_an_unreadable_description_is_reported_as_an_error_of_the_server() -> No
 
 
 def test_a_blocking_client_can_request_a_description() -> None:
-    with liferaft.serve(CounterObject(), Counter, "127.0.0.1:0") as host:
-        assert "Counter" == liferaft.describe(host.address).interface
+    with liferaft.serve(CounterObject(), Counter, "127.0.0.1:0") as server:
+        assert "Counter" == liferaft.describe(server.address).interface

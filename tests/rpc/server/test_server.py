@@ -20,7 +20,7 @@ from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Transport
 from liferaft.transport.memory import MemoryListener, MemoryNetwork
-from tests.rpc.objects import Counter, CounterObject, Host, hosted
+from tests.rpc.objects import Counter, CounterObject, RestartableServer, serving
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 SIGNATURES = Interface.of(Counter).signatures
@@ -62,9 +62,9 @@ class Peer:
 
 async def test_repeated_frames_of_the_handshake_are_answered_again() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter) as host:
+    async with serving(network, CounterObject(), Counter) as server:
         peer = await Peer().connect(network)
-        welcome = wire.Welcome(1, host.server.incarnation, host.server.frame_bytes_max)
+        welcome = wire.Welcome(1, server.server.incarnation, server.server.frame_bytes_max)
         greeted = await peer.say(HELLO, HELLO)
         bound = [await peer.say(BIND), await peer.say(BIND)]
 
@@ -75,7 +75,7 @@ async def test_repeated_frames_of_the_handshake_are_answered_again() -> None:
 async def test_a_late_copy_of_a_binding_does_not_open_a_forgotten_session_again() -> None:
     """Otherwise a late copy of a call would be executed a second time."""
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter, memory=Memory(sessions_max=1)):
+    async with serving(network, CounterObject(), Counter, memory=Memory(sessions_max=1)):
         peer, other = await Peer().connect(network), await Peer().connect(network)
         await peer.say(HELLO, BIND)
         await other.say(wire.Hello("liferaft", 1, b"o" * 16), BIND)  # takes the place of the first
@@ -87,7 +87,7 @@ async def test_a_late_copy_of_a_binding_does_not_open_a_forgotten_session_again(
 
 async def test_a_duplicate_bind_does_not_restart_a_binding_in_progress() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
         await peer.say(HELLO)
 
@@ -96,7 +96,7 @@ async def test_a_duplicate_bind_does_not_restart_a_binding_in_progress() -> None
 
 async def test_frames_before_hello_are_ignored() -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter):
+    async with serving(network, object_, Counter):
         peer = await Peer().connect(network)
         call = wire.Call(1, 1, "Counter", "increment", None, msgspec.Raw(b"\x91\x01"))
 
@@ -109,7 +109,7 @@ async def test_frames_before_hello_are_ignored() -> None:
 )
 async def test_a_client_of_another_protocol_is_disconnected(greeting: wire.Hello) -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
         answers = await peer.say(greeting)
 
@@ -119,7 +119,7 @@ async def test_a_client_of_another_protocol_is_disconnected(greeting: wire.Hello
 
 async def test_a_client_of_another_version_receives_the_supported_version() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
         answers = await peer.say(wire.Hello("liferaft", 2, b"s" * 16))
 
@@ -129,7 +129,7 @@ async def test_a_client_of_another_version_receives_the_supported_version() -> N
 @pytest.mark.parametrize("left", [-1.0, math.nan])
 async def test_an_invalid_timeout_in_a_call_closes_the_connection(left: float) -> None:
     network, object_ = MemoryNetwork(), CounterObject()
-    async with hosted(network, object_, Counter):
+    async with serving(network, object_, Counter):
         peer = await Peer().connect(network)
         await peer.say(HELLO)
         await peer.say(BIND)
@@ -140,7 +140,7 @@ async def test_an_invalid_timeout_in_a_call_closes_the_connection(left: float) -
 
 async def test_a_connection_has_one_session() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
         await peer.say(HELLO, wire.Hello("liferaft", 1, b"t" * 16))
 
@@ -149,11 +149,11 @@ async def test_a_connection_has_one_session() -> None:
 
 async def test_a_peer_that_falls_silent_is_dropped_after_a_while() -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter) as host:
+    async with serving(network, CounterObject(), Counter) as server:
         peer = await Peer().connect(network)
         await peer.say(HELLO)
         await peer.say(BIND)
-        await asyncio.sleep(host.server.limits.silence_max - 5)
+        await asyncio.sleep(server.server.limits.silence_max - 5)
         before = peer.is_closed
         await asyncio.sleep(15)
 
@@ -165,7 +165,7 @@ async def test_a_client_beyond_the_limit_is_refused_and_admitted_when_a_slot_is_
 ) -> None:
     network = MemoryNetwork()
     limits = Limits(connections_max=2)
-    async with hosted(network, CounterObject(), Counter, limits=limits):
+    async with serving(network, CounterObject(), Counter, limits=limits):
         peers = [await Peer().connect(network) for _ in range(2)]
         for peer in peers:
             await peer.say(HELLO)
@@ -186,9 +186,9 @@ async def test_a_client_beyond_the_limit_is_refused_and_admitted_when_a_slot_is_
 async def test_reserved_objects_are_served_when_clients_have_taken_all_slots() -> None:
     network = MemoryNetwork()
     limits = Limits(connections_max=2)
-    async with hosted(network, CounterObject(), Counter, limits=limits) as host:
+    async with serving(network, CounterObject(), Counter, limits=limits) as server:
         reserved = ObjectDispatcher(CounterObject(), Interface.of(Counter))
-        host.server.host("_node", reserved, is_reserved=True)
+        server.server.host("_node", reserved, is_reserved=True)
         for _ in range(2):
             client = await Peer().connect(network)
             await client.say(HELLO)
@@ -204,7 +204,7 @@ async def test_the_oldest_unbound_connection_is_closed_to_admit_a_new_one() -> N
     """Otherwise a thousand idle connections could keep all other clients out."""
     network = MemoryNetwork()
     limits = Limits(connections_max=2)  # and two for handshakes
-    async with hosted(network, CounterObject(), Counter, limits=limits):
+    async with serving(network, CounterObject(), Counter, limits=limits):
         peers = [await Peer().connect(network) for _ in range(5)]
         await asyncio.sleep(0.1)
         # The first was dropped when the fifth connected; it connects again.
@@ -222,7 +222,7 @@ async def test_warnings_about_misbehaving_peers_are_rate_limited(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     network = MemoryNetwork()
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         with caplog.at_level(logging.WARNING, "liferaft.rpc"):
             for _ in range(500):
                 peer = await Peer().connect(network)
@@ -237,7 +237,7 @@ async def test_a_cancelled_call_stays_in_flight_until_its_method_has_ended() -> 
     """Rapid reset (CVE-2023-44487): cancelling calls must not let a client start more methods."""
     network, object_ = MemoryNetwork(), StubbornObject()
     limits = Limits(in_flight_max=5)
-    async with hosted(network, object_, Stubborn, limits=limits):
+    async with serving(network, object_, Stubborn, limits=limits):
         peer = await Peer().connect(network)
         await peer.say(HELLO)
         await peer.say(wire.Bind("", {}, is_resumed=False))
@@ -260,7 +260,7 @@ async def test_a_cancelled_call_stays_in_flight_until_its_method_has_ended() -> 
 
 async def test_a_duplicate_of_an_answered_call_gets_its_reply_even_at_the_call_limit() -> None:
     network, object_ = MemoryNetwork(), StubbornObject()
-    async with hosted(network, object_, Stubborn, limits=Limits(in_flight_max=2)):
+    async with serving(network, object_, Stubborn, limits=Limits(in_flight_max=2)):
         peer = await Peer().connect(network)
         await peer.say(HELLO)
         await peer.say(wire.Bind("", {}, is_resumed=False))
@@ -309,7 +309,7 @@ class StubbornObject:
 async def test_long_names_are_not_sent_back(bind: wire.Bind) -> None:
     """An answer that repeats them could exceed the frame limit and cause an error in the server."""
     network = MemoryNetwork(frame_bytes_max=1_000_000)
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
         await peer.say(HELLO)
         [answer] = await peer.say(bind)
@@ -318,36 +318,36 @@ async def test_long_names_are_not_sent_back(bind: wire.Bind) -> None:
 
 
 async def test_two_objects_cannot_be_served_under_one_name() -> None:
-    async with hosted(MemoryNetwork(), CounterObject(), Counter) as host:
+    async with serving(MemoryNetwork(), CounterObject(), Counter) as server:
         with pytest.raises(ConfigurationError, match="already served here"):
-            host.server.host("Counter", host.dispatcher)
+            server.server.host("Counter", server.dispatcher)
 
 
 async def test_a_private_object_is_found_by_its_name_only() -> None:
-    async with hosted(MemoryNetwork(), CounterObject(), Counter) as host:
-        host.server.host("_peer", host.dispatcher)
+    async with serving(MemoryNetwork(), CounterObject(), Counter) as server:
+        server.server.host("_peer", server.dispatcher)
 
-        assert "Counter" == host.server.find("")[0]
-        assert "_peer" == host.server.find("_peer")[0]
+        assert "Counter" == server.server.find("")[0]
+        assert "_peer" == server.server.find("_peer")[0]
 
 
 async def test_a_stopped_server_does_not_listen_and_can_be_stopped_again() -> None:
     network = MemoryNetwork()
-    host = await Host(network, CounterObject(), Counter).start()
+    server = await RestartableServer(network, CounterObject(), Counter).start()
     peer = await Peer().connect(network)
     await peer.say(HELLO)
-    await host.stop()
-    await host.stop()
+    await server.stop()
+    await server.stop()
     await asyncio.sleep(0.1)
 
-    assert (True, False) == (peer.is_closed, host.server.is_running)
+    assert (True, False) == (peer.is_closed, server.server.is_running)
 
 
 async def test_a_copy_of_a_call_that_was_refused_is_refused_too() -> None:
     """The client knows that nothing was executed, but the network may still repeat the frame."""
     network = MemoryNetwork()
     counter = CounterObject()
-    async with hosted(network, counter, Counter, limits=Limits(in_flight_max=1)):
+    async with serving(network, counter, Counter, limits=Limits(in_flight_max=1)):
         peer = await Peer().connect(network)
         await peer.say(HELLO, BIND)
         await peer.say(wire.Call(1, 1, "Counter", "hang", None, msgspec.Raw(encode(()))))
@@ -373,7 +373,7 @@ async def test_a_connection_accepted_during_shutdown_is_closed_without_a_warning
         return await listen(address, accept)
 
     monkeypatch.setattr(network, "listen", noting)
-    async with hosted(network, CounterObject(), Counter):
+    async with serving(network, CounterObject(), Counter):
         pass
     listener = await listen(parse_address("memory:host"), accepts[0])
     peer = await Peer().connect(network)

@@ -45,7 +45,7 @@ def peak_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
 
-def host(pipe: Connection) -> None:
+def server(pipe: Connection) -> None:
     """Serve, and send the peak memory after each request, until the pipe receives False."""
     network = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX)
     with liferaft.serve(ArraysObject(), Arrays, "127.0.0.1:0", network=network) as stub:
@@ -86,11 +86,11 @@ def main() -> None:
     context = multiprocessing.get_context("spawn")
     for cross in (send, fetch):
         ours, theirs = context.Pipe()
-        process = context.Process(target=host, args=(theirs,))
+        process = context.Process(target=server, args=(theirs,))
         process.start()
-        caller = context.Process(target=cross, args=(ours.recv(), ours))
-        caller.start()
-        caller.join()
+        client = context.Process(target=cross, args=(ours.recv(), ours))
+        client.start()
+        client.join()
         ours.send(False)
         process.join()
 

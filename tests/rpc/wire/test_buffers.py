@@ -437,8 +437,8 @@ def test_large_buffers_work_with_blocking_stubs_over_real_sockets(
     array = np.arange(16 * COUNT, dtype=np.float64)
     with liferaft.serve(
         StoreObject(), BlockingStore, where, network=network, is_serial=True
-    ) as host:
-        store = liferaft.connect(BlockingStore, host.address, network=network, timeout=60)
+    ) as server:
+        store = liferaft.connect(BlockingStore, server.address, network=network, timeout=60)
         assert array.sum() == store.put(array)
         assert np.array_equal(array, store.back(array))
         assert 5 * LARGE_BYTES == store.count(bytes(5 * LARGE_BYTES))

@@ -224,7 +224,7 @@ class Coverage:
         known = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
         return {mark: self._hits[mark] for mark in known if self._hits[mark]}
 
-    def born(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
+    def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Record the state of a node before its first turn."""
         del now
         before = self._before[node_id] = _observe(core, _Writes())

@@ -140,12 +140,12 @@ async def _overwritten_write(world: World, draw: random_module.Random) -> None:
     disk = world.disks[leader]
     disk.stick()
     trigger = Trigger(_Overwriting(), lambda _: None)
-    world.triggers.pull(leader, trigger)
+    world.triggers.fire_if_due(leader, trigger)
     pairs = [(leader, other) for other in others] + [(other, leader) for other in others]
     undo = world.network.cut(*pairs)
     await asyncio.sleep(draw.uniform(0.6, 1.6))
     undo()
-    await world.triggers.wait_pulled(leader, trigger)
+    await world.triggers.wait_fired(leader, trigger)
     await asyncio.sleep(draw.uniform(0.0, 0.1))
     world.disk_latency_max[leader] = 0.3  # the write of the new entries must take long
     disk.unstick()

@@ -317,9 +317,9 @@ async def _split_joint_phase(world: World, draw: Random) -> None:
         undos.append(world.network.cut(*directions, *((b, a) for a, b in directions)))
 
     trigger = Trigger(is_due, split)
-    world.triggers.pull(leader, trigger)
+    world.triggers.fire_if_due(leader, trigger)
     change = _replace if draw.random() < 0.5 else _change_voters
-    await asyncio.gather(world.triggers.wait_pulled(leader, trigger), change(world, draw))
+    await asyncio.gather(world.triggers.wait_fired(leader, trigger), change(world, draw))
     await asyncio.sleep(draw.uniform(0.3, 1.5))
     for undo in undos:
         undo()

@@ -46,7 +46,7 @@ class TurnObserver(Protocol):
     effects, such as messages to send.
     """
 
-    def born(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
+    def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Observe the start of a node, before its first turn. `now` returns true time."""
 
     def turn(
@@ -103,7 +103,7 @@ class TransitionRecorder:
         self._cores: dict[NodeId, RaftCore] = {}
         self._last: dict[NodeId, tuple[str, int, int]] = {}
 
-    def born(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
+    def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Record each step of this core from now on."""
         self._now = now
         name = "Restart" if node_id in self._cores else "InitState"
