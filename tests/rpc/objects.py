@@ -110,15 +110,15 @@ class RestartableServer:
             threads=self._threads,
             memory=self._memory,
         )
-        self.server = Server(
+        self.current = Server(
             self._address, network=self._network, random=self._random, limits=self._limits
         )
-        self.server.host(self._interface.__name__, self.dispatcher)
-        await self.server.start()
+        self.current.host(self._interface.__name__, self.dispatcher)
+        await self.current.start()
         return self
 
     async def stop(self) -> None:
-        await self.server.stop()
+        await self.current.stop()
         await self.dispatcher.stop()
 
 

@@ -258,7 +258,7 @@ async def test_a_call_that_was_in_flight_when_the_server_restarted_has_an_unknow
         under_way = asyncio.ensure_future(counter.hang())
         await asyncio.sleep(0.1)
         # The server stops without notice, so its answers are lost.
-        for served in list(server.server._transports):
+        for served in list(server.current._transports):
             served.transport.abort()
         await server.stop()
         server = await server.start()
@@ -586,11 +586,11 @@ async def test_a_silent_connection_is_dropped(caplog: pytest.LogCaptureFixture) 
     async with serving(network, CounterObject(), Counter) as server:
         await network.connect(parse_address("memory:host"))
         await asyncio.sleep(1)
-        before = server.server.connection_count
+        before = server.current.connection_count
         with caplog.at_level(logging.ERROR, "liferaft.rpc"):
             await asyncio.sleep(5)
 
-        assert (1, 0) == (before, server.server.connection_count)
+        assert (1, 0) == (before, server.current.connection_count)
 
 
 async def test_closing_client_and_server_releases_all_resources() -> None:

@@ -116,7 +116,7 @@ async def test_an_inquiry_closes_its_connection() -> None:
         await inquirer(network).find_server(A, SESSION)
         await asyncio.sleep(0.1)
 
-        assert 0 == server.server.connection_count
+        assert 0 == server.current.connection_count
 
 
 async def test_an_inquiry_to_a_silent_server_times_out_after_a_second() -> None:

@@ -104,10 +104,10 @@ async def sums_at(
 ) -> AsyncIterator[tuple[Sums, SumsObject]]:
     implementation = SumsObject()
     async with await liferaft.aserve(
-        implementation, Sums, "memory:host", network=network, interceptors=at_server, **how
+        implementation, Sums, "memory:server", network=network, interceptors=at_server, **how
     ):
         stub = await liferaft.aconnect(
-            Sums, "memory:host", network=network, interceptors=at_client, timeout=60
+            Sums, "memory:server", network=network, interceptors=at_client, timeout=60
         )
         try:
             yield stub, implementation
@@ -118,12 +118,12 @@ async def sums_at(
 async def test_a_call_passes_through_all_interceptors_in_order() -> None:
     events: list[str] = []
     outer, inner = Recorder("outer", events), Recorder("inner", events)
-    server = Recorder("host", events)
+    server = Recorder("server", events)
     async with sums_at(MemoryNetwork(), at_server=[server], at_client=[outer, inner]) as (stub, _):
         assert 5 == await stub.add(2, other=3)
 
     assert [
-        "outer before", "inner before", "host before", "host after", "inner after", "outer after",
+        "outer before", "inner before", "server before", "server after", "inner after", "outer after",
     ] == events  # fmt: skip
     (told,) = outer.seen
     assert ("Sums", "add", (2, 3), False) == (
@@ -136,7 +136,7 @@ async def test_metadata_travels_to_the_server_and_not_back() -> None:
     async def mark(invocation: Invocation, proceed: Proceed) -> Any:
         return await proceed(invocation.replace(metadata={"user": "somebody"}))
 
-    server = Recorder("host", [])
+    server = Recorder("server", [])
     async with sums_at(MemoryNetwork(), at_server=[server], at_client=[mark]) as (stub, _):
         await stub.add(1)
         await stub.total(stub.upwards(0))
@@ -161,7 +161,7 @@ async def test_an_interceptor_can_change_answer_or_refuse_a_call_and_see_its_err
 
     events: list[str] = []
     async with sums_at(
-        MemoryNetwork(), at_server=[meddle], at_client=[Recorder("caller", events)]
+        MemoryNetwork(), at_server=[meddle], at_client=[Recorder("client", events)]
     ) as (stub, sums):
         assert [42, 107] == [await stub.add(0), await stub.add(1, 7)]
         with pytest.raises(Overloaded, match="no more") as refused:
@@ -170,13 +170,13 @@ async def test_an_interceptor_can_change_answer_or_refuse_a_call_and_see_its_err
             await stub.add(-3)
         assert (0.25, -3, 2) == (refused.value.retry_after, raised.value.value, sums.added)
 
-    assert "caller NotPositive" in events
+    assert "client NotPositive" in events
 
 
 async def test_a_retransmitted_call_is_intercepted_once() -> None:
     leak = Leak(loss=0.3, duplicate=0.4, delay_max=0.05)
     network = LeakyNetwork(MemoryNetwork(), seed=11, outgoing=leak, incoming=leak)
-    server, client = Recorder("host", []), Recorder("caller", [])
+    server, client = Recorder("server", []), Recorder("client", [])
     async with sums_at(network, at_server=[server], at_client=[client]) as (stub, sums):
         for number in range(40):
             assert number == await stub.add(number)
@@ -212,8 +212,8 @@ async def test_interceptors_wrap_a_stream_until_it_ends() -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(),
-        at_server=[Recorder("host", events)],
-        at_client=[Recorder("caller", events)],
+        at_server=[Recorder("server", events)],
+        at_client=[Recorder("client", events)],
     ) as (stub, _):
         numbers = stub.upwards(0)
         first = await anext(numbers)
@@ -222,13 +222,13 @@ async def test_interceptors_wrap_a_stream_until_it_ends() -> None:
         blocking = [number async for number in stub.blocking_upwards(7)]
 
     assert (0, list(range(1, 1000)), [7, 8, 9]) == (first, rest, blocking)
-    assert "caller after" not in before_the_end
-    assert ["caller before", "host before", "host after", "caller after"] * 2 == events
+    assert "client after" not in before_the_end
+    assert ["client before", "server before", "server after", "client after"] * 2 == events
 
 
 async def test_argument_streams_pass_through_interceptors() -> None:
     async with sums_at(
-        MemoryNetwork(), at_server=[Recorder("host", [])], at_client=[Recorder("caller", [])]
+        MemoryNetwork(), at_server=[Recorder("server", [])], at_client=[Recorder("client", [])]
     ) as (stub, _):
         assert 499500 == await stub.total(stub.upwards(0))
 
@@ -238,8 +238,8 @@ async def test_an_abandoned_stream_ends_on_the_server(how: str) -> None:
     events: list[str] = []
     async with sums_at(
         MemoryNetwork(),
-        at_server=[Recorder("host", events)],
-        at_client=[Recorder("caller", events)],
+        at_server=[Recorder("server", events)],
+        at_client=[Recorder("client", events)],
     ) as (stub, sums):
         numbers = stub.endless()
         await anext(numbers)
@@ -251,8 +251,8 @@ async def test_an_abandoned_stream_ends_on_the_server(how: str) -> None:
         await asyncio.sleep(1)
         assert 1 == sums.closed
 
-    assert ["caller before", "host before"] == events[:2]
-    assert {"caller CancelledError", "caller after", "host after"} <= set(events)
+    assert ["client before", "server before"] == events[:2]
+    assert {"client CancelledError", "client after", "server after"} <= set(events)
 
 
 async def test_a_stream_error_goes_to_the_reader_and_not_to_the_loop_exception_handler() -> None:
@@ -301,7 +301,7 @@ async def test_a_stream_cannot_be_begun_twice() -> None:
             await numbers.ended()  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize("side", ["caller", "host"])
+@pytest.mark.parametrize("side", ["client", "server"])
 async def test_an_argument_that_is_a_stream_cannot_be_read_twice(side: str) -> None:
     """A second attempt would otherwise compute the sum of an empty stream."""
 
@@ -329,14 +329,14 @@ async def test_a_server_sends_a_stream_once() -> None:
 async def test_cancelling_a_call_cancels_the_intercepted_method() -> None:
     events: list[str] = []
     async with sums_at(
-        MemoryNetwork(), at_server=[Recorder("host", events)], at_client=[Recorder("caller", [])]
+        MemoryNetwork(), at_server=[Recorder("server", events)], at_client=[Recorder("client", [])]
     ) as (stub, _):
         call = asyncio.ensure_future(stub.hang())
         await asyncio.sleep(0.1)
         call.cancel()
         await asyncio.sleep(0.1)
 
-    assert ["host before", "host CancelledError", "host after"] == events
+    assert ["server before", "server CancelledError", "server after"] == events
 
 
 async def test_one_deadline_covers_all_attempts() -> None:
@@ -379,12 +379,12 @@ def test_interceptors_apply_to_blocking_methods_and_stubs() -> None:
         def count(self, to: int) -> Iterator[int]:
             yield from range(to)
 
-    at_server, at_client = [Recorder("host", events)], [Recorder("caller", events)]
+    at_server, at_client = [Recorder("server", events)], [Recorder("client", events)]
     with liferaft.serve(DoublesObject(), Doubles, "127.0.0.1:0", interceptors=at_server) as server:
         stub = liferaft.connect(Doubles, server.address, interceptors=at_client)
         assert 14 == stub.double(7)
         assert [0, 1, 2] == list(stub.count(3))
         liferaft.close(stub)
 
-    once = ["caller before", "host before", "host after", "caller after"]
+    once = ["client before", "server before", "server after", "client after"]
     assert [*once[:2], "method", *once[2:], *once] == events

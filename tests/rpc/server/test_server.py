@@ -64,7 +64,7 @@ async def test_repeated_frames_of_the_handshake_are_answered_again() -> None:
     network = MemoryNetwork()
     async with serving(network, CounterObject(), Counter) as server:
         peer = await Peer().connect(network)
-        welcome = wire.Welcome(1, server.server.incarnation, server.server.frame_bytes_max)
+        welcome = wire.Welcome(1, server.current.incarnation, server.current.frame_bytes_max)
         greeted = await peer.say(HELLO, HELLO)
         bound = [await peer.say(BIND), await peer.say(BIND)]
 
@@ -153,7 +153,7 @@ async def test_a_peer_that_falls_silent_is_dropped_after_a_while() -> None:
         peer = await Peer().connect(network)
         await peer.say(HELLO)
         await peer.say(BIND)
-        await asyncio.sleep(server.server.limits.silence_max - 5)
+        await asyncio.sleep(server.current.limits.silence_max - 5)
         before = peer.is_closed
         await asyncio.sleep(15)
 
@@ -188,7 +188,7 @@ async def test_reserved_objects_are_served_when_clients_have_taken_all_slots() -
     limits = Limits(connections_max=2)
     async with serving(network, CounterObject(), Counter, limits=limits) as server:
         reserved = ObjectDispatcher(CounterObject(), Interface.of(Counter))
-        server.server.host("_node", reserved, is_reserved=True)
+        server.current.host("_node", reserved, is_reserved=True)
         for _ in range(2):
             client = await Peer().connect(network)
             await client.say(HELLO)
@@ -320,15 +320,15 @@ async def test_long_names_are_not_sent_back(bind: wire.Bind) -> None:
 async def test_two_objects_cannot_be_served_under_one_name() -> None:
     async with serving(MemoryNetwork(), CounterObject(), Counter) as server:
         with pytest.raises(ConfigurationError, match="already served here"):
-            server.server.host("Counter", server.dispatcher)
+            server.current.host("Counter", server.dispatcher)
 
 
 async def test_a_private_object_is_found_by_its_name_only() -> None:
     async with serving(MemoryNetwork(), CounterObject(), Counter) as server:
-        server.server.host("_peer", server.dispatcher)
+        server.current.host("_peer", server.dispatcher)
 
-        assert "Counter" == server.server.find("")[0]
-        assert "_peer" == server.server.find("_peer")[0]
+        assert "Counter" == server.current.find("")[0]
+        assert "_peer" == server.current.find("_peer")[0]
 
 
 async def test_a_stopped_server_does_not_listen_and_can_be_stopped_again() -> None:
@@ -340,7 +340,7 @@ async def test_a_stopped_server_does_not_listen_and_can_be_stopped_again() -> No
     await server.stop()
     await asyncio.sleep(0.1)
 
-    assert (True, False) == (peer.is_closed, server.server.is_running)
+    assert (True, False) == (peer.is_closed, server.current.is_running)
 
 
 async def test_a_copy_of_a_call_that_was_refused_is_refused_too() -> None:
