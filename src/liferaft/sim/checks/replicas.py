@@ -88,7 +88,7 @@ class ReplicaChecker:
         try:
             copy = pickle.dumps(state)  # a fast deep copy; these bytes never leave the process
         except (pickle.PicklingError, TypeError, AttributeError):
-            return  # possible for a class with a codec; the comparison at the end of the run remains
+            return  # possible for a class with a codec; the final comparison still runs
         if (entry.index, moment) not in self._copies:
             self._copies[entry.index, moment] = node_id, copy
             self._copies_bytes += len(copy)
