@@ -16,6 +16,7 @@ import liferaft
 from liferaft.errors import StubClosed
 from liferaft.rpc.protocol import deadline
 from liferaft.rpc.protocol.bridge import Bridge
+from liferaft.rpc.protocol.stub import StubCore
 from liferaft.transport import descriptors
 
 pytestmark = pytest.mark.processes
@@ -68,7 +69,8 @@ def test_a_stub_connects_again_in_a_forked_child() -> None:
             liferaft.close(anew)
             return f"{total}"
 
-        assert "7" == in_a_forked_child(use_it)
+        with StubCore._reconnect_lock:  # as if another thread held it during the fork
+            assert "7" == in_a_forked_child(use_it)
         assert 5 == stub.add(2, 3)
         liferaft.close(stub)
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import io
 import sqlite3
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -16,7 +17,7 @@ import pytest
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.protocol import workers
+from liferaft.rpc.protocol import call_chain, object_dispatcher, workers
 from liferaft.rpc.protocol.interception import Invocation, Proceed
 from liferaft.transport.memory import MemoryNetwork
 
@@ -164,6 +165,41 @@ def test_stop_iteration_of_a_method_reaches_the_client(options: dict[str, Any]) 
         stub.run(1)
 
 
+async def test_system_exit_passes_an_interceptor_that_starts_a_task() -> None:
+    async def in_a_task(invocation: Invocation, proceed: Proceed) -> Any:
+        return await asyncio.ensure_future(proceed(invocation))
+
+    class Leaver:
+        async def leave(self) -> None:
+            raise SystemExit
+
+    async with await liferaft.aserve(
+        Leaver(), Leaver, "127.0.0.1:0", interceptors=[in_a_task]
+    ) as server:
+        stub = await liferaft.aconnect(Leaver, server.address)
+        with pytest.raises(liferaft.RemoteError, match=r"^SystemExit"):
+            await stub.leave()
+        await liferaft.aclose(stub)
+
+
+class Empty(Exception):
+    def __len__(self) -> int:
+        return 0
+
+
+@pytest.mark.parametrize(("kind", "seen"), [(Empty, Empty), (StopAsyncIteration, RuntimeError)])
+def test_no_exception_looks_like_a_normal_end(kind: type[Exception], seen: type[Exception]) -> None:
+    def rows() -> Iterator[int]:
+        yield 1
+        raise kind
+
+    with serving(rows=rows) as stub:
+        with pytest.raises(seen):
+            stub.total(rows())
+        with pytest.raises(liferaft.RemoteError, match=kind.__name__):
+            list(stub.rows())
+
+
 def test_a_declared_exception_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     with serving(run=raisers(KeyError)[0]) as stub, pytest.raises(KeyError):
         stub.run(1)
@@ -199,6 +235,38 @@ def test_generators_keep_their_thread_and_context(options: dict[str, Any]) -> No
         assert all(closed.acquire(timeout=30) for _ in range(4))
 
 
+def test_generators_that_block_after_their_cancellation_are_limited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(object_dispatcher, "BLOCKED_THREADS_MAX", -254)  # two in total
+    released = threading.Event()
+
+    def rows() -> Iterator[int]:
+        yield 1
+        released.wait(60)
+
+    with serving(rows=rows) as stub:
+        assert [1, 1] == [next(stub.rows()) for _ in range(2)]
+        with pytest.raises(liferaft.Overloaded, match="too many streams"):
+            next(stub.rows())
+        released.set()
+
+
+def test_an_open_file_that_is_an_argument_stays_open() -> None:
+    class Numbers(io.StringIO):
+        def __next__(self) -> Any:
+            return int(super().__next__())
+
+    file: Any = Numbers("1\n2\n")
+    before = set(threading.enumerate())
+    with serving() as stub:
+        assert 3 == stub.total(file)
+    for thread in set(threading.enumerate()) - before:
+        thread.join()
+
+    assert not file.closed
+
+
 def test_with_one_thread_methods_and_generators_share_it() -> None:
     def rows() -> Iterator[int]:
         yield threading.get_native_id()
@@ -228,16 +296,19 @@ def test_an_argument_iterator_has_the_context_of_its_call() -> None:
         assert 300 == as_tenant(3, stub.total, (tenant.get() for _ in range(100)))
 
 
-def test_one_callback_has_the_context_of_each_call_that_passed_it() -> None:
+@pytest.mark.parametrize(("has_chain", "seen"), [(True, [1, 2]), (False, [0, 0])])
+def test_a_shared_callback_never_has_the_context_of_another_call(
+    has_chain: bool, seen: list[int]
+) -> None:
     both_running = threading.Barrier(2)
     callback = functools.partial(tenant.get)
 
     def apply(function: Callable[[], int]) -> int:
         both_running.wait(30)
-        return function()
+        return function() if has_chain else contextvars.Context().run(function)
 
     with serving(apply=apply) as stub, ThreadPoolExecutor(2) as pool:
-        assert [1, 2] == list(pool.map(lambda n: as_tenant(n, stub.apply, callback), [1, 2]))
+        assert seen == list(pool.map(lambda n: as_tenant(n, stub.apply, callback), [1, 2]))
 
 
 Callback = Callable[[], Awaitable[int]]
@@ -301,13 +372,14 @@ async def test_the_decorator_of_an_async_method_may_use_the_loop() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_the_http_gateway_runs_methods_in_the_same_way() -> None:
+@EXITS
+async def test_the_http_gateway_runs_methods_in_the_same_way(kind: type[BaseException]) -> None:
     def rows() -> Iterator[int]:
         tenant.set(threading.get_ident())
         for _ in range(20):
             yield tenant.get() - threading.get_ident()
 
-    ping = raisers(SystemExit)[0]
+    ping = raisers(kind)[0]
     gateway = Gateway()
     gateway.host(SimpleNamespace(run=hidden, rows=rows, ping=ping, total=sum, apply=ping), Service)
     transport = httpx.ASGITransport(gateway)
@@ -371,20 +443,24 @@ def test_calls_to_another_server_get_no_additional_threads() -> None:
         assert 1 == len(set(pool.map(outer.run, range(50))))
 
 
-def test_a_method_can_stop_its_own_server() -> None:
-    stopped = threading.Event()
+def test_only_the_end_of_a_long_chain_is_passed_on() -> None:
+    chain = call_chain.take_from(call_chain.added_to(None, tuple(map(str, range(1000)))))
 
+    assert "999" == chain[-1]
+    assert len(",".join(chain)) <= call_chain.CHARACTERS_MAX
+
+
+def test_a_method_can_stop_its_own_server_and_reply() -> None:
     class Stopper:
-        @liferaft.oneway
-        def stop(self) -> None:
+        def stop(self) -> str:
             server.stop()
-            stopped.set()
+            return "bye"
 
     before = set(threading.enumerate())
     server = liferaft.serve(Stopper(), Stopper, "127.0.0.1:0")
     stub = liferaft.connect(Stopper, server.address)
-    stub.stop()
-    assert stopped.wait(30)
+    assert "bye" == stub.stop()
     liferaft.close(stub)
     for thread in set(threading.enumerate()) - before:
         thread.join()
+    assert not server.is_running

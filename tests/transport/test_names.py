@@ -41,11 +41,11 @@ async def test_refusing_and_silent_addresses_are_passed_over(records: list[str])
 
 async def test_each_connection_resolves_again_and_takes_another_address(records: list[str]) -> None:
     connector, used = NameConnector(), ""
-    for answer in ("abc", "acb", "cab", "bca", "d"):
+    for answer in ("abc", "acb", "cab", "bca", "d", "d"):
         records[:] = answer
         used += (await connector.connect(NAME, connect)).peer
 
-    assert "acbad" == used
+    assert "acbadd" == used
 
 
 async def test_the_second_of_two_successful_attempts_is_closed(records: list[str]) -> None:

@@ -198,9 +198,9 @@ class Gateway:
                     result = await route.call(arguments)
                     first = await anext(result, _END) if route.is_streaming else _END
             body = b"" if route.is_streaming else route.encode(result)
-        except (asyncio.CancelledError, GeneratorExit):
-            raise
         except BaseException as error:
+            if (task := asyncio.current_task()) is None or task.cancelling():
+                raise  # the client has disconnected; the method has not failed
             raise _error_response(_as_exception(error), route) from error
         if route.is_streaming:
             await _send_lines(send, first, result, route)

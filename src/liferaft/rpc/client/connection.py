@@ -293,7 +293,7 @@ class ClientConnection(CallDriver):
         callbacks, self._callbacks = self._callbacks, None
         if callbacks is not None:
             self._protocol.close()
-            if callbacks.is_used:
+            if callbacks.workers.is_used:
                 stopping = self._loop.create_task(callbacks.stop())
                 self._stopping_callbacks.add(stopping)
                 stopping.add_done_callback(self._stopping_callbacks.discard)
@@ -445,7 +445,7 @@ class ClientConnection(CallDriver):
             self._book.redirected(found)
             events.end(Unreachable(f"{found} serves the object meanwhile"))
             return
-        await asyncio.sleep(RESEND_CAP)  # not more often than calls are repeated
+        await asyncio.sleep(RESEND_CAP)  # a pause before the next inquiry
         self._inquiry = None
 
     async def _find_another(self) -> Address | None:

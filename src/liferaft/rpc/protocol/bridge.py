@@ -106,16 +106,17 @@ class LoopRunner:
     def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Run a coroutine on the loop and wait for its result. An interrupt cancels it."""
         try:
-            future = self.submit(_without_exit(work))
+            future = self.submit(_carrying(work))
         except (StubClosed, ConfigurationError):
             work.close()
             raise
         try:
             return future.result()
-        except _Exit as wrapper:
-            raise wrapper.args[0] from None
+        except Raised as raised:
+            error = raised.error
         finally:
             future.cancel()  # has an effect only after a KeyboardInterrupt in this thread
+        raise error
 
     def submit(self, work: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
         """Start a coroutine on the loop, from another thread."""
@@ -157,15 +158,21 @@ class LoopRunner:
             raise StubClosed(_CLOSED)
 
 
-class _Exit(Exception):
-    """Carries a `SystemExit` or `KeyboardInterrupt`, which would end the loop, to a thread."""
+class Raised(Exception):
+    """Carries `error` through a task or a future that would mishandle it."""
+
+    def __init__(self, error: BaseException) -> None:
+        super().__init__(error)
+        self.error = error
 
 
-async def _without_exit(work: Coroutine[Any, Any, ResultT]) -> ResultT:
+async def _carrying(work: Coroutine[Any, Any, ResultT]) -> ResultT:
+    # SystemExit and KeyboardInterrupt would end the loop. And `concurrent.futures.Future` ignores
+    # an exception that is false, such as an empty list of validation errors.
     try:
         return await work
-    except (SystemExit, KeyboardInterrupt) as error:
-        raise _Exit(error) from error
+    except (Exception, SystemExit, KeyboardInterrupt) as error:
+        raise Raised(error) from error
 
 
 class Bridge(LoopRunner):

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import msgspec
 
 from liferaft.rpc.protocol import deadline as ambient
+from liferaft.rpc.protocol.bridge import Raised
 from liferaft.rpc.protocol.streams import (
     DeferredStream,
     Follow,
@@ -70,14 +71,26 @@ def chained(interceptors: Sequence[Interceptor], innermost: Proceed) -> Proceed:
     proceed = innermost
     for interceptor in reversed(interceptors):
         proceed = _around(interceptor, proceed)
-    return proceed
+
+    async def outermost(invocation: Invocation) -> Any:
+        try:
+            return await proceed(invocation)
+        except Raised as raised:
+            raise raised.error from None
+
+    return outermost
 
 
-def _around(interceptor: Interceptor, proceed: Proceed) -> Proceed:
-    def through(invocation: Invocation) -> Awaitable[Any]:
-        return interceptor(invocation, proceed)
+def _around(interceptor: Interceptor, inner: Proceed) -> Proceed:
+    async def proceed(invocation: Invocation) -> Any:
+        try:
+            return await inner(invocation)
+        except (SystemExit, KeyboardInterrupt) as error:
+            # The interceptor may run this in a task (`asyncio.wait_for`), where these exceptions
+            # would end the event loop.
+            raise Raised(error) from error
 
-    return through
+    return lambda invocation: interceptor(invocation, proceed)
 
 
 class Connection(Protocol):

@@ -61,6 +61,10 @@ from liferaft.rpc.wire.values import ENCODING_ERRORS
 
 logger = logging.getLogger("liferaft.rpc")
 
+BLOCKED_THREADS_MAX: Final = 256
+"""Threads that may exist in addition to `Memory.streams_max`. A generator that blocks keeps its
+thread after the client has cancelled the stream."""
+
 
 class ServedInterceptors:
     """The interceptors around the calls of one object.
@@ -234,7 +238,7 @@ class ObjectDispatcher:
             interface, received_at=self._sessions.received_at, interceptors=callback_interceptors
         )
         self._has_references = any(m.has_references for m in interface.methods.values())
-        self._workers = Workers(threads=threads, is_serial=is_serial)
+        self.workers = Workers(threads=threads, is_serial=is_serial)
         self._interception: ServedInterceptors | None = None
         if interceptors:
             self._interception = ServedInterceptors(interceptors, name=name or interface.name)
@@ -248,11 +252,6 @@ class ObjectDispatcher:
     def is_durable(self) -> bool:
         """False: the sessions end with this process."""
         return False
-
-    @property
-    def is_used(self) -> bool:
-        """Whether a method was called, so that `stop` has threads or tasks to end."""
-        return self._workers.is_used
 
     @property
     def session_count(self) -> int:
@@ -345,7 +344,7 @@ class ObjectDispatcher:
                 run=_run_awaited if is_async else functools.partial(self._run_blocking, job),
             )
             is_async = True
-        self._workers.start(job, is_async=is_async)
+        self.workers.start(job, is_async=is_async)
 
     def cancel(self, session: bytes, number: int) -> None:
         """See `SessionDispatcher`."""
@@ -406,7 +405,7 @@ class ObjectDispatcher:
             if execution.streams is not None:
                 execution.streams.fail(OutcomeUnknown(STOPPING))
         self.references.stop()
-        await self._workers.stop()
+        await self.workers.stop()
 
     def _execute(self, request: Request, session: IncomingSession[_Execution]) -> None:
         call = request.call
@@ -456,7 +455,7 @@ class ObjectDispatcher:
             execution.given = given
             interface = None if self._interception is None else target.interfaces.get(call.method)
             is_async = self._prepare(execution, function, values, interface, is_async=is_async)
-        self._workers.start(execution, is_async=is_async)
+        self.workers.start(execution, is_async=is_async)
 
     def _refusal(self, request: Request, signature: MethodSignature | None) -> Refused | None:
         """Return the reason to refuse a new call, None to execute it."""
@@ -471,7 +470,10 @@ class ObjectDispatcher:
             return Overloaded("the server executes too many calls", RETRY_AFTER)
         if signature is None:
             return NoSuchObject(f"{self.interface.name} has no method {call.method!r}")
-        if signature.has_streams and self._stream_count >= memory.streams_max:
+        if signature.has_streams and (
+            self._stream_count >= memory.streams_max
+            or self.workers.additional_count >= memory.streams_max + BLOCKED_THREADS_MAX
+        ):
             return Overloaded("the server has too many streams", RETRY_AFTER)
         if signature.roles and not is_allowed(signature.roles, request.roles):
             return PermissionDenied(denial(call.method, signature.roles))
@@ -501,7 +503,7 @@ class ObjectDispatcher:
                     streams,
                     job=execution,
                     is_blocking=is_blocking,
-                    workers=self._workers,
+                    workers=self.workers,
                 )
                 is_async = True
         if self._interception is not None and interface is not None:
@@ -523,7 +525,7 @@ class ObjectDispatcher:
         return is_async
 
     async def _run_blocking(self, job: Job, call: Callable[[], Any]) -> Any:
-        with contextlib.closing(self._workers.thread_for(job, is_stream=False)) as thread:
+        with contextlib.closing(self.workers.thread_for(job, is_stream=False)) as thread:
             return await awaited(await thread.run(call))
 
     def _open_streams(self, execution: _Execution, signature: MethodSignature) -> ServedStreams:
@@ -549,7 +551,7 @@ class ObjectDispatcher:
     def _interrupt(self, execution: _Execution, reason: BaseException) -> None:
         if execution.streams is not None:
             execution.streams.fail(reason)  # wakes a thread that waits for an item
-        self._workers.interrupt(execution, reason)
+        self.workers.interrupt(execution, reason)
 
     def refused(self, execution: _Execution, error: Refused) -> None:
         """Refuse a call that an interceptor did not let through. It may be sent again."""

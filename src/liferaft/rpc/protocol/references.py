@@ -48,7 +48,8 @@ class Target(NamedTuple):
 
     `interfaces` has the interface of each method. Internal methods, which interceptors do not see,
     have none. `contexts` has the context of each running call that passed the object as an
-    argument, by its id in the call chain; and under "" that of the last such call.
+    argument, by its id in the call chain; and under "" that of the last such call, unless it
+    overlapped another.
     """
 
     methods: Mapping[str, MethodSignature]
@@ -57,7 +58,7 @@ class Target(NamedTuple):
     contexts: dict[str, contextvars.Context]
 
     def context_for(self, chain: Chain) -> contextvars.Context | None:
-        """Return the context for a call with this chain; None if the object was no argument."""
+        """Return the context for a call with this chain; None if it is unknown."""
         keys = (*reversed(chain), "")
         return next((self.contexts[key] for key in keys if key in self.contexts), None)
 
@@ -176,7 +177,12 @@ class ReferenceTable:
         """Let the calls of these objects run in copies of the current context; see `Target`."""
         context = contextvars.copy_context()
         for exported in filter(None, map(self._exports.get, numbers)):
-            exported.target.contexts.update({call_id: context, "": context})
+            contexts = exported.target.contexts
+            contexts.pop("", None)
+            contexts[call_id] = context
+            # With concurrent calls, a callback without a chain could get the wrong user's context.
+            if len(contexts) == 1:
+                contexts[""] = context
 
     def remove_context(self, numbers: list[int], call_id: str) -> None:
         """Undo `add_context` for a call that has ended. The last context of each object stays."""

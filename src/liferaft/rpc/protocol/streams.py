@@ -32,7 +32,7 @@ from liferaft.rpc.protocol import cancellation
 from liferaft.rpc.protocol.bridge import LoopRunner, check_running_loop
 from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.flow_control import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
-from liferaft.rpc.protocol.threads import CallThread, close_iterator
+from liferaft.rpc.protocol.threads import CallThread, as_failure, close_iterator
 from liferaft.rpc.protocol.workers import Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
 from liferaft.rpc.wire import frames as wire
@@ -603,7 +603,7 @@ class _ReadAhead(AsyncIterator[Any]):
                     call_soon(self._paused, None)
                     return
         except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
-            call_soon(self._paused, error)
+            call_soon(self._paused, as_failure(error))
         else:
             call_soon(self._paused, StopAsyncIteration())
 

@@ -12,7 +12,7 @@ import inspect
 import os
 import threading
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, ClassVar, Final, NoReturn
 
 import msgspec
@@ -161,7 +161,7 @@ class StubCore:
         runner = self._runner_for(method)
         time_left = ambient.time_left()
         values = tuple(
-            ThreadIterator(iter(value), CallThread.new("liferaft-argument"))
+            ThreadIterator(_as_generator(value), CallThread.new("liferaft-argument"))
             if place in method.argument_items
             else value
             for place, value in enumerate(values, 1)
@@ -215,6 +215,11 @@ class StubCore:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=StubCore.after_fork)
+
+
+def _as_generator(items: Iterable[Any]) -> Iterator[Any]:
+    """Return an iterator that may be closed after the call. The user's open file must stay open."""
+    return items if inspect.isgenerator(items) else (item for item in items)
 
 
 async def _open(connection: Connection) -> None:

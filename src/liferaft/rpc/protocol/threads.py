@@ -81,14 +81,19 @@ def complete(function: Callable[[], ResultT], future: Future[ResultT]) -> Future
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(function())
-        except StopIteration as error:
-            # asyncio's futures reject this exception, so the waiting task would never wake.
-            replacement = RuntimeError("the function raised StopIteration")
-            replacement.__cause__ = error
-            future.set_exception(replacement)
         except BaseException as error:  # noqa: BLE001 - the future passes it on
-            future.set_exception(error)
+            future.set_exception(as_failure(error))
     return future
+
+
+def as_failure(error: BaseException) -> BaseException:
+    """Return the exception of user code in a form that cannot be mistaken for a normal end."""
+    if not isinstance(error, StopIteration | StopAsyncIteration):
+        return error
+    # asyncio's futures reject the first, and the second would look like the end of a stream.
+    replacement = RuntimeError(f"the function raised {type(error).__name__}")
+    replacement.__cause__ = error
+    return replacement
 
 
 class CallThread:

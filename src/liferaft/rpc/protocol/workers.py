@@ -125,6 +125,16 @@ class Workers:
         """Whether a job was started since the last `stop`."""
         return self._loop is not None
 
+    @property
+    def additional_count(self) -> int:
+        """The number of additional threads, including those of calls that were cancelled."""
+        return sum(each.is_alive for each in self._additional)
+
+    @property
+    def is_own_call(self) -> bool:
+        """Whether one of the running blocking methods has caused the current code to run."""
+        return self._is_nested(call_chain.current.get())
+
     def start(self, job: Job, *, is_async: bool) -> None:
         """Run a job, now or when its turn comes, unless its deadline has passed by then."""
         if self._is_serial and self._jobs:
@@ -196,8 +206,7 @@ class Workers:
     async def stop(self) -> None:
         """Cancel all jobs, wait for those that cannot be cancelled, and end all threads."""
         reason = OutcomeUnknown(STOPPING)
-        # A method may stop its own server, and a callback may close its own stub.
-        is_own_call = self._is_nested(call_chain.current.get())
+        is_own_call = self.is_own_call  # a callback that closes its stub cannot wait for itself
         for job, _ in list(self._waiting):
             self.interrupt(job, reason)
         for job in list(self._jobs):

@@ -4,11 +4,13 @@
 """
 
 import asyncio
+import contextvars
 import functools
 import random as random_module
+import threading
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Self
+from typing import Final, Self
 
 from typing_extensions import TypeForm
 
@@ -23,6 +25,9 @@ from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.transport.address import Address
 from liferaft.transport.base import Network
+
+OWN_CALL_DRAIN: Final = 5.0
+"""Seconds in which a method that has stopped its own server can still send its reply."""
 
 
 class CalleeStub:
@@ -52,6 +57,7 @@ class CalleeStub:
     ) -> None:
         """Prepare the server. Raises `InterfaceError` if the implementation lacks a method."""
         self._tokens = tokens
+        self._lock = threading.Lock()
         self._makers: dict[str, Callable[[], ObjectDispatcher]] = {}
         self._dispatchers: dict[str, ObjectDispatcher] = {}
         self._address = address
@@ -167,12 +173,19 @@ class CalleeStub:
         is_own_loop = runner.loop is asyncio.get_running_loop()
         if not is_own_loop and not isinstance(runner, Bridge):
             raise self._wrong_loop()
-        self._runner = None
+        if not self._take(runner):
+            return
         try:
             stopping = self._stop(drain)
             await (stopping if is_own_loop else asyncio.wrap_future(runner.submit(stopping)))
         finally:
             runner.release()
+
+    def _take(self, runner: LoopRunner) -> bool:
+        """Mark the server as stopped; return False if another thread has just done that."""
+        with self._lock:
+            previous, self._runner = self._runner, None
+        return previous is runner
 
     def _wrong_loop(self) -> ConfigurationError:
         return ConfigurationError(
@@ -203,14 +216,24 @@ class CalleeStub:
         return self
 
     def stop(self, *, drain: float = 0.0) -> None:
-        """Stop the server; may be called again. `drain` is as in `astop`."""
+        """Stop the server; may be called again. `drain` is as in `astop`.
+
+        If a method of this server calls it, it returns at once, and the server stops after the
+        method has sent its reply.
+        """
         runner = self._runner
         if runner is None or runner.is_gone:
             return
         if not isinstance(runner, Bridge):
             raise self._wrong_loop()
         runner.check()
-        self._runner = None
+        if any(each.workers.is_own_call for each in self._dispatchers.values()):
+            stop = functools.partial(self.stop, drain=drain or OWN_CALL_DRAIN)
+            # Not a daemon thread, so that the process does not exit before the reply is sent.
+            threading.Thread(target=contextvars.Context().run, args=(stop,), daemon=False).start()
+            return
+        if not self._take(runner):
+            return
         try:
             runner.run(self._stop(drain))
         finally:
