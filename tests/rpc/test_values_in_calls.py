@@ -2,12 +2,13 @@
 
 import datetime as dt
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any
+from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
 import httpx
 import msgspec
 import openapi_spec_validator
+import pydantic
 import pytest
 
 import liferaft
@@ -45,7 +46,7 @@ class Shop:
         return await callbacks[0](TEA)
 
     @liferaft.oneway
-    async def announce(self, order: Order) -> None: ...
+    async def announce(self, order: Order, is_new: Literal[True] = True) -> None: ...
 
 
 @pytest.fixture
@@ -133,6 +134,14 @@ async def test_the_http_gateway_converts_and_validates_json() -> None:
     assert (422, 500) == (invalid.status_code, wrong.status_code)
     assert ["item", "count"] == [*gateway.openapi()["components"]["schemas"]["Order"]["properties"]]
     openapi_spec_validator.validate(gateway.openapi())
+
+
+def test_the_base_class_of_all_models_is_refused() -> None:
+    class Store:
+        def put(self, model: pydantic.BaseModel) -> None: ...
+
+    with pytest.raises(liferaft.InterfaceError, match=r"Store.put\(model\): .*name the model"):
+        liferaft.Interface.of(Store)
 
 
 Row = tuple[Customer, Money, Account, int, float, dt.datetime]

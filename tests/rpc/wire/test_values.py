@@ -3,6 +3,7 @@
 import collections
 import dataclasses
 import datetime as dt
+import enum
 import functools
 import pathlib
 import re
@@ -108,6 +109,14 @@ class Loose(pydantic.BaseModel, use_enum_values=True):
     level: Level
 
 
+class Color(enum.Enum):
+    RED = "red"
+
+
+class Red(pydantic.BaseModel):
+    color: Literal[Color.RED]
+
+
 class Page(pydantic.BaseModel, Generic[T]):
     items: list[T]
 
@@ -165,6 +174,7 @@ UNCHANGED: list[tuple[Any, Any]] = [
     (Order | RushOrder, RushOrder(item="tea")),
     (Customer, customer()),
     (Hashed, Hashed()),
+    (Red, Red(color=Color.RED)),
     (Strict, Strict(pair=(Level.LOW, float("nan")))),
     (Loose, Loose(level=Level.LOW)),
     (Page[Shape], Page[Shape](items=[Shape(1)])),

@@ -66,7 +66,7 @@ class Union(msgspec.Struct, frozen=True, tag="union"):
 class Literal(msgspec.Struct, frozen=True, tag="literal"):
     """Any one of these values."""
 
-    values: list[int | str | None]
+    values: list[bool | int | str | None]
 
 
 class Named(msgspec.Struct, frozen=True, tag="named"):

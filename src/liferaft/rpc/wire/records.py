@@ -229,6 +229,8 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
     `model_dump` is not used, because it omits excluded fields, masks secrets and reduces subclasses
     to the annotated class.
     """
+    if cls is sys.modules["pydantic"].BaseModel:
+        raise TypeError("BaseModel has no fields: name the model, or a union of models")
     cls.model_rebuild()
     declared, extra = cls.model_fields, cls.model_config.get("extra")
     fields = [
@@ -282,4 +284,9 @@ def model_field_codec(hint: Any) -> CustomCodec | None:
             return value.get_secret_value()
         return adapter.dump_python(value, mode="json", round_trip=True, warnings=False)
 
-    return CustomCodec(object, encode, adapter.validate_python)
+    def decode(encoded: Any) -> Any:
+        # pydantic accepts only the member itself for `Literal[Color.RED]`, not its value.
+        choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()
+        return adapter.validate_python(next((c for c in choices if encode(c) == encoded), encoded))
+
+    return CustomCodec(object, encode, decode)
