@@ -42,7 +42,7 @@ test("NumPy arrays work as arguments and results", async () => {
 test("timestamps arrive as text with full precision, with and without a time zone", async () => {
   for (const [sent, received] of [
     ["2026-11-25T18:27:08.054832Z", "2026-11-26T18:27:08.054832Z"],
-    ["2026-11-25T18:27:08+02:00", "2026-11-26T16:27:08Z"],
+    ["2026-11-25T18:27:08+02:00", "2026-11-26T18:27:08+02:00"],
     ["1969-12-31T23:59:59.5Z", "1970-01-01T23:59:59.500000Z"],
     ["0001-01-01T00:00:00Z", "0001-01-02T00:00:00Z"],
     ["9999-12-30T23:59:59.999999Z", "9999-12-31T23:59:59.999999Z"],
