@@ -134,7 +134,7 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     other = next(node for node in ("n1", "n2", "n3") if node != dead)
     cluster.kill(other)
     leaderless = cluster.member("list", "--timeout", "3")
-    while "no leader at present" not in leaderless.stderr:
+    while "no majority" not in leaderless.stderr:
         assert time.monotonic() < deadline, leaderless
         leaderless = cluster.member("list", "--timeout", "3")
 
@@ -144,9 +144,7 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     assert 2 == table.count("up to date")
     assert table.endswith("voters that may still fail: 0\n")
     assert ExitStatus.UNREACHABLE == leaderless.returncode
-    assert "a majority of its members (n1, n2, n3) must run and reach each other" in (
-        leaderless.stderr
-    )
+    assert "1 of 3 nodes answers, no majority" in (leaderless.stderr)
 
 
 def test_a_command_waits_for_the_election_after_the_leader_was_killed(

@@ -28,3 +28,15 @@ def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) ->
 
     with SimulatedCluster(KeyValue, seed=seed) as cluster:
         cluster.run(scenario())
+
+
+def test_paused_nodes_do_not_hide_the_one_that_answers() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        cluster.run(cluster.wait_leader())
+        cluster.pause("n1")
+        cluster.pause("n2")
+        cluster.sleep(20)
+        with pytest.raises(NoLeader, match="1 of 3 nodes answers, no majority"):
+            cluster.run(cluster.stub(KeyValue, timeout=4).get(b"a"))
+        cluster.resume("n1")
+        cluster.resume("n2")

@@ -459,7 +459,10 @@ def test_a_method_can_stop_its_own_server_and_reply() -> None:
     before = set(threading.enumerate())
     server = liferaft.serve(Stopper(), Stopper, "127.0.0.1:0")
     stub = liferaft.connect(Stopper, server.address)
-    assert "bye" == stub.stop()
+    with ThreadPoolExecutor(1) as pool:
+        reply = pool.submit(stub.stop)
+        server.wait()
+        assert (False, "bye") == (server.is_running, reply.result())
     liferaft.close(stub)
     for thread in set(threading.enumerate()) - before:
         thread.join()

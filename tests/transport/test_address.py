@@ -90,3 +90,8 @@ def test_a_list_of_addresses_keeps_its_order() -> None:
 def test_a_list_is_refused_for_any_part_of_it(text: str, sentence: str) -> None:
     with pytest.raises(AddressError, match=sentence):
         parse_addresses(text)
+
+
+def test_an_entry_of_peers_is_not_taken_as_a_host_name() -> None:
+    with pytest.raises(AddressError, match="node name: write 'db:7401'"):
+        parse_address("n1=db:7401")

@@ -136,12 +136,9 @@ def _no_leader(addresses: str, answers: list[NodeStatus], errors: list[str]) -> 
     if not answers:
         return NoLeader(f"no node answers at {addresses}: {'; '.join(errors)}")
     names = ", ".join(sorted(each.node_id for each in answers))
-    members = ", ".join(max(answers, key=lambda each: each.last_index).members)
+    reach = max(answers, key=lambda each: each.last_index).reach
     others = f". The others did not answer: {'; '.join(errors)}" if errors else ""
-    return NoLeader(
-        f"the cluster has no leader at present: {names} answered, and a majority of its members"
-        f" ({members or 'none known'}) must run and reach each other{others}"
-    )
+    return NoLeader(f"the cluster has no leader: {reach}. This command reached {names}{others}")
 
 
 async def _status(address: str, connection: ConnectionOptions) -> NodeStatus:

@@ -238,7 +238,7 @@ class Node:
             network=self._network,
             random=self._random,
             tokens=Tokens.from_file(config.tokens) if config.tokens else None,
-            redirect_reason=lambda: peers.describe_reach(config.node_id, core.configuration.voters),
+            redirect_reason=self._describe_reach,
         )
         self._parts.push_async_callback(server.stop)
         driver = self._make_driver(core, wal, peers)
@@ -575,6 +575,7 @@ class Node:
             address=self.config.peers[self.config.node_id],
             leader_address="" if core.leader is None else self.addresses.get(core.leader, ""),
             members=members(core.configuration),
+            reach=self._describe_reach(),
             cluster=self._cluster(),
             problem="" if driver.halt is None else str(driver.halt.error),
         )
@@ -729,6 +730,10 @@ class Node:
                     f" its name cannot be used again, and {self.config.data} is no longer needed"
                 )
             )
+
+    def _describe_reach(self) -> str:
+        assert self._peers is not None
+        return self._peers.describe_reach(self.config.node_id, self.configuration.voters)
 
     def _check_level(self, configuration: Configuration) -> None:
         """Raise `ConfigurationError` if the cluster uses features that this program lacks."""

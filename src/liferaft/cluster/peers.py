@@ -392,9 +392,12 @@ class Peers:
         count = sum(each == own or self._connections.is_connected(each) for each in voters)
         summary = f"{count} of {len(voters)} nodes {'answers' if count == 1 else 'answer'}"
         if not voters:
-            summary = f"{own} waits until its cluster is founded, or until it is added to one"
+            summary = (
+                f"{own} belongs to no cluster yet; a new cluster needs all nodes of --peers to run,"
+                " and a node with --join must be added"
+            )
         elif 2 * count > len(voters):
-            summary += ", but no leader takes calls; `liferaft member list` and the logs tell why"
+            summary += ", but no leader takes calls; the logs of the nodes tell why"
         else:
             summary += ", no majority; start the other nodes, or repair the network"
         unreached = ", ".join(self.unreached)

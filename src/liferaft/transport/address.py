@@ -100,6 +100,8 @@ def _checked_host(text: str, host: str) -> str:
         raise AddressError(
             f"{text!r} has no host before the port: use, for example, 127.0.0.1{text}"
         )
+    if "=" in host:
+        raise AddressError(f"{text!r} starts with a node name: write {text.partition('=')[2]!r}")
     if any(character.isspace() or character in "/@[]" for character in host):
         raise AddressError(f"{text!r} is not a host with a port: use {_FORMS}")
     try:
@@ -113,7 +115,7 @@ def _checked_host(text: str, host: str) -> str:
 def _checked_port(text: str, port: str) -> int:
     if not (port.isascii() and port.isdigit()):
         raise AddressError(f"{text!r} has no port number after the last colon: use {_FORMS}")
-        # Check the length first: int() raises ValueError for more than 4,300 digits.
+    # Check the length first: int() raises ValueError for more than 4,300 digits.
     if len(port) > len(str(_PORT_MAX)) or int(port) > _PORT_MAX:
         raise AddressError(f"the port in {text!r} is not between 0 and {_PORT_MAX}")
     return int(port)

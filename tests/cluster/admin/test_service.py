@@ -304,3 +304,14 @@ async def test_a_node_that_does_not_lead_says_that_it_does_not_know_the_states()
 
     assert ["unknown"] * 3 == states_of(membership)
     assert ("a", None) == (membership.leader, membership.spare)
+
+
+async def test_the_address_of_a_member_is_accepted_only_for_its_replacement() -> None:
+    at = ADDRESSES["c"]
+    admin, targets = admin_of(lead("c"), answers={at: status("d", address=at)})
+
+    with pytest.raises(ChangeRefused, match=f"member replace ADDRESSES c d {at}"):
+        await admin.add("d", at, is_learner=False, replaces="")
+    await admin.add("d", at, is_learner=False, replaces="c")
+
+    assert 1 == len(targets)

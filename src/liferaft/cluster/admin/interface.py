@@ -21,6 +21,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `members`: the members in the node's log; empty while it waits to be added.
     - `cluster`: the identity of its cluster, empty while it belongs to none.
     - `problem`: why the node does not apply committed entries, empty while it does.
+    - `reach`: which voters the node can reach, as a text that explains why there is no leader.
     """
 
     node_id: NodeId
@@ -37,6 +38,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     members: tuple[NodeId, ...] = ()
     cluster: str = ""
     problem: str = ""
+    reach: str = ""
 
 
 class NodeStatistics(msgspec.Struct, frozen=True):

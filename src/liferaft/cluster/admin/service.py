@@ -144,6 +144,14 @@ class Admin:
         await self._check_new_node(node_id, at)
         # The members may have changed while the new node was asked.
         current = self._check_addition(node_id, replaces)
+        for member, known in current.addresses:
+            if known == at and member != replaces:
+                # That member is gone, but would still count in every majority.
+                raise ChangeRefused(
+                    f"{node_id} was not added: {at} is the address of the member {member}. Use"
+                    f" `liferaft member replace ADDRESSES {member} {node_id} {at}`, or remove"
+                    f" {member} first"
+                )
         added = () if is_learner else (Promotion(node_id, replaces),)
         await self._node.driver.change(
             replace(
@@ -210,7 +218,7 @@ class Admin:
         """Return the present configuration; raises `ChangeRefused` if the node cannot be added."""
         current = self._configuration()
         if node_id in members(current):
-            raise ChangeRefused(f"{node_id} is a member already")
+            raise ChangeRefused(f"{node_id} is a member already: a new node needs a new name")
         if node_id in current.retired:
             raise ChangeRefused(
                 f"{node_id} was removed before, and its name cannot be used again: start the new"

@@ -476,8 +476,15 @@ class ClientConnection(CallDriver):
         self._transport, self._events = transport, events
         self._send = transport.send
         transport.start(events)
+        silent = Unreachable("the server does not answer the handshake")
+
+        def leave_if_silent() -> None:
+            # The kernel accepts connections for a paused process, so try the other servers early.
+            if self._calls.state is State.GREETING and self._book.others:
+                events.end(silent)
+
+        timer = self._loop.call_later(self._book.connect_timeout, leave_if_silent)
         if not self._calls.is_failure_permanent:
-            silent = Unreachable("the server does not answer the handshake")
             self._calls.failure = self._book.failed(silent, is_guess=True)
         self._calls.connection_opened(opened_at)
         self._flush()
@@ -485,6 +492,8 @@ class ClientConnection(CallDriver):
         try:
             reason = await events.ended
         finally:
+            timer.cancel()
+            was_bound = self._calls.state.is_bound
             self._transport = self._events = self._send = None
             events.is_current = False
             if not self._is_closed and not transport.is_closed:
@@ -492,7 +501,7 @@ class ClientConnection(CallDriver):
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
             self._calls.connection_lost(self._book.failed(reason))
             self._flush()
-            if self._loop.time() - opened_at > SETTLED_AFTER:
+            if was_bound and self._loop.time() - opened_at > SETTLED_AFTER:
                 self._book.succeeded()
             await self._end_inquiry()
         return events.is_gone

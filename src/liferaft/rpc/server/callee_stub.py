@@ -58,6 +58,7 @@ class CalleeStub:
         """Prepare the server. Raises `InterfaceError` if the implementation lacks a method."""
         self._tokens = tokens
         self._lock = threading.Lock()
+        self._stopped = threading.Event()
         self._makers: dict[str, Callable[[], ObjectDispatcher]] = {}
         self._dispatchers: dict[str, ObjectDispatcher] = {}
         self._address = address
@@ -156,6 +157,7 @@ class CalleeStub:
                 self._dispatchers[name] = self._makers[name]()
             server.host(name, self._dispatchers[name])
         await server.start()
+        self._stopped.clear()
         self._server, self._runner = server, LoopRunner(server.loop)
         return self
 
@@ -203,6 +205,7 @@ class CalleeStub:
             await server.stop()
             for dispatcher in self._dispatchers.values():
                 await dispatcher.stop()
+            self._stopped.set()
 
     def start(self) -> Self:
         """Serve on a background thread; raises `AddressError` if it cannot listen."""
@@ -238,6 +241,13 @@ class CalleeStub:
             runner.run(self._stop(drain))
         finally:
             runner.release()
+
+    def wait(self) -> None:
+        """Block until another thread or a method stops the server, or until Ctrl-C is pressed."""
+        runner = self._runner
+        if runner is not None and not runner.is_gone:
+            runner.check()
+            self._stopped.wait()
 
     def __enter__(self) -> Self:
         return self if self.is_running else self.start()
