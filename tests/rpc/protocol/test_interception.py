@@ -123,7 +123,8 @@ async def test_a_call_passes_through_all_interceptors_in_order() -> None:
         assert 5 == await stub.add(2, other=3)
 
     assert [
-        "outer before", "inner before", "server before", "server after", "inner after", "outer after",
+        "outer before", "inner before", "server before",
+        "server after", "inner after", "outer after",
     ] == events  # fmt: skip
     (told,) = outer.seen
     assert ("Sums", "add", (2, 3), False) == (
