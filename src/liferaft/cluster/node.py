@@ -732,7 +732,8 @@ class Node:
             )
 
     def _describe_reach(self) -> str:
-        assert self._peers is not None
+        if self._driver is None or self._peers is None:
+            return f"{self.config.node_id} is stopping"
         return self._peers.describe_reach(self.config.node_id, self.configuration.voters)
 
     def _check_level(self, configuration: Configuration) -> None:
