@@ -143,3 +143,18 @@ def test_commands_can_recurse_equally_deep_in_every_process() -> None:
     assert len(depths) == 1
     assert before - 10 < depths.pop() <= before
     assert sys.getrecursionlimit() == before
+
+
+def test_a_limit_that_a_command_sets_does_not_hold_for_the_next_one() -> None:
+    limits: list[int] = []
+
+    def apply(_: Entry) -> bool:
+        limits.append(sys.getrecursionlimit())
+        sys.setrecursionlimit(limits[-1] + 100)
+        return True
+
+    applying = ApplyQueue(apply, lambda: 0.0)
+    applying.take(entries(1, 2))
+    applying.run_slice()
+
+    assert limits[0] == limits[1]

@@ -1,6 +1,7 @@
 """An exception in a command is a result, which is the same on all nodes, and is logged."""
 
 import logging
+from dataclasses import dataclass
 
 import pytest
 
@@ -14,6 +15,16 @@ class Refused(Exception):
     """Declared by the interface."""
 
 
+@dataclass(frozen=True)
+class Frozen(Exception):
+    line: str
+
+
+class Mapped(Exception):
+    def __getattr__(self, name: str) -> str:
+        raise KeyError(name)
+
+
 class Book:
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -21,12 +32,17 @@ class Book:
     def write(self, line: str, kind: str) -> None:
         """Raise after a change of the state."""
         self.lines.append(line)
+        if kind == "wrapped":
+            raise ValueError(line) from MemoryError()
         raise {
             "exit": SystemExit(3),
             "interrupt": KeyboardInterrupt(),
             "generator": GeneratorExit(),
             "value": ValueError("no such line"),
             "memory": MemoryError(),
+            "group": ExceptionGroup(line, [MemoryError()]),
+            "frozen": Frozen(line),
+            "mapped": Mapped(),
         }[kind]
 
     @raises(Refused)
@@ -42,7 +58,12 @@ def opened(log: Log) -> ReplicatedMachine:
 
 @pytest.mark.parametrize(
     ("kind", "name"),
-    [("exit", "SystemExit"), ("interrupt", "KeyboardInterrupt"), ("generator", "GeneratorExit")],
+    [
+        ("exit", "SystemExit"),
+        ("interrupt", "KeyboardInterrupt"),
+        ("generator", "GeneratorExit"),
+        ("frozen", "Frozen"),
+    ],
 )
 def test_an_exception_that_ends_processes_is_a_result(kind: str, name: str) -> None:
     log = Log()
@@ -90,9 +111,18 @@ def test_arguments_are_logged_at_the_level_debug(caplog: pytest.LogCaptureFixtur
     assert "['secret', 'value']" in caplog.text
 
 
-def test_a_lack_of_memory_is_not_a_result() -> None:
+def test_an_exception_that_cannot_be_formatted_is_a_result() -> None:
+    log = Log()
+
+    answer = failure_of(opened(log).apply(log.call(ALICE, 1, "write", "a line", "mapped")))
+
+    assert "Mapped" in answer.type_name + answer.message
+
+
+@pytest.mark.parametrize("kind", ["memory", "wrapped", "group"])
+def test_a_lack_of_memory_is_not_a_result(kind: str) -> None:
     log = Log()
     machine = opened(log)
 
     with pytest.raises(CannotApply, match=r"too little memory for entry 2, a call of Book\.write"):
-        machine.apply(log.call(ALICE, 1, "write", "a line", "memory"))
+        machine.apply(log.call(ALICE, 1, "write", "a line", kind))

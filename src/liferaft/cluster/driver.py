@@ -97,7 +97,11 @@ class ApplyQueue:
             return
         until = self._clock() + SLICE
         with self._depth:
+            limit = sys.getrecursionlimit()
             while waiting:
+                # A limit that a command sets must not affect the next one, because the slices
+                # differ between the nodes.
+                sys.setrecursionlimit(limit)
                 if not self._apply(waiting.popleft()):
                     waiting.clear()
                 if self._clock() >= until:

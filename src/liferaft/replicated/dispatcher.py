@@ -144,7 +144,7 @@ class ReplicatedDispatcher:
     def query(self, call: Call) -> CallFrame:
         """Execute a query on the present state and return the reply."""
         self._driver.reads_answered[self._kind] += 1
-        return self._machine.execute_query(self._of_object(call))
+        return self._machine.execute_query(call)
 
     def done(self, command: "_Command", *, is_applied: bool = False) -> None:
         """Remove a command that has an outcome."""
@@ -282,8 +282,9 @@ class ReadOnlyDispatcher:
     arrived. With `WITHIN` the state may be older by the client's limit, with `STALE` by any time.
     """
 
-    def __init__(self, hosted: ReplicatedObject, view: View, driver: Driver) -> None:
-        self._hosted = hosted
+    def __init__(self, name: str, view: View, machine: ReplicatedMachine, driver: Driver) -> None:
+        self._hosted = machine.objects[name]
+        self._machine = machine
         self.interface: Final[Interface] = self._hosted.interface
         self.is_durable: Final = True
         self._view = view
@@ -319,7 +320,7 @@ class ReadOnlyDispatcher:
     def answer(self, request: Request) -> None:
         """Answer a query from the present state."""
         self._driver.reads_answered[self._kind] += 1
-        request.answer(self._hosted.execute(request.call))
+        request.answer(self._machine.execute_query(request.call))
 
     def _may_answer_at_once(self, request: Request) -> bool:
         if self._driver.is_stopped:

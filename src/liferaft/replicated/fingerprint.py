@@ -82,6 +82,11 @@ def class_fingerprint(cls: type) -> str:
     return _fingerprints[cls]
 
 
+def sources_of(cls: type) -> list[ast.AST]:
+    """Return the syntax trees of the classes and functions that the fingerprint covers."""
+    return _Walk(cls).sources
+
+
 class _Walk:
     """Finds the dependencies of a class, and describes each class, function and constant once."""
 
@@ -91,6 +96,7 @@ class _Walk:
         self._described: Final[dict[str, str]] = {}
         self._waiting: Final[list[type | types.FunctionType]] = []
         self._seen: Final[set[int]] = set()
+        self.sources: Final[list[ast.AST]] = []
         self._find(root)
         while self._waiting:
             self._describe(self._waiting.pop())
@@ -130,6 +136,7 @@ class _Walk:
     def _describe(self, found: type | types.FunctionType) -> None:
         name = f"{found.__module__}.{found.__qualname__}"
         nodes = _nodes_of(found.__module__, found.__qualname__)
+        self.sources.extend(nodes)
         if nodes:
             text = " ".join(_text_of(node) for node in nodes)
         else:

@@ -11,7 +11,7 @@ import inspect
 import logging
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -35,6 +35,7 @@ from liferaft.replicated.command import Command, CommandKind, unpack
 from liferaft.replicated.determinism import CommandContext, QueryContext
 from liferaft.replicated.fingerprint import fingerprint_of
 from liferaft.replicated.log_time import LogTime
+from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
 from liferaft.replicated.snapshot import Contents, MachineHead, read_snapshot, write_snapshot
 from liferaft.replicated.state.digest import (
@@ -50,6 +51,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import encode, encode_expired, encode_failure, encode_raised
+from liferaft.rpc.wire.exceptions import ExceptionCodec
 from liferaft.rpc.wire.frames import Call, Reply
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.base import FRAME_BYTES_MAX
@@ -123,6 +125,8 @@ class ReplicatedObject:
                     " cache is not part of the state, so the nodes would differ; remove the cache"
                 )
         encoded_state(name, instance)
+        cls: type = type(instance)
+        self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
         # The time of the last log line for each exception of a method, and the number of exceptions
         # that were not logged since.
         self._logged: dict[tuple[str, str], tuple[float, int]] = {}
@@ -138,7 +142,8 @@ class ReplicatedObject:
             return encode_failure(call.number, missing)
         try:
             arguments = signature.arguments.decode(call.arguments)
-            result = signature.prepare(getattr(self.instance, call.method), arguments)()
+            method = signature.prepare(getattr(self.instance, call.method), arguments)
+            result = call_unspecialized(method) if call.method in self._unspecialized else method()
             try:
                 result = signature.result.pack(result)
                 if call.method in self.queries:
@@ -146,18 +151,28 @@ class ReplicatedObject:
                 return encode(Reply(call.number, result))
             except ENCODING_ERRORS as error:
                 raise signature.result.error(error) from error
-        except MemoryError:
-            raise  # this depends on the process, and not on the command
-        except BaseException as error:  # noqa: BLE001 - an exception is the command's result
-            is_expected = isinstance(
-                error, (InvalidArgument, *(codec.cls for codec in signature.declared))
-            )
-            if not is_expected:
+        except BaseException as error:
+            if _is_lack_of_memory(error):
+                raise MemoryError from error  # this depends on the process, and not on the command
+            return self._failure_of(call, error, signature.declared)
+
+    def _failure_of(
+        self, call: Call, error: BaseException, declared: Sequence[ExceptionCodec]
+    ) -> bytes:
+        """Return the reply for an exception of a method, and log it unless it is expected."""
+        try:
+            if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
                 self._log_exception(call, error)
             # The reply to a command is replicated state, and a traceback has file paths, which may
             # differ between the nodes.
             is_query = call.method in self.queries
-            return encode_raised(call.number, error, signature.declared, has_traceback=is_query)
+            return encode_raised(call.number, error, declared, has_traceback=is_query)
+        except BaseException as broken:  # noqa: BLE001 - formatting runs code of the exception
+            # An error here would stop every node, and again at each start.
+            name = type(error).__name__
+            text = f"formatting the exception raised {type(broken).__name__}"
+        _log.error("%s.%s raised %s; %s", self.name, call.method, name, text)
+        return encode_failure(call.number, RuntimeError(f"{name}: {text}"))
 
     def _log_exception(self, call: Call, error: BaseException) -> None:
         """Log an exception that the interface does not declare, with its traceback.
@@ -212,6 +227,20 @@ def _missing(call: Call) -> bytes:
     return encode_failure(call.number, NoSuchObject(f"there is no object {call.object!r}"))
 
 
+def _is_lack_of_memory(error: BaseException) -> bool:
+    """Return whether an exception is a `MemoryError`, or the class raised it because of one."""
+    waiting, seen = [error], set[int]()
+    while waiting:
+        error = waiting.pop()
+        if isinstance(error, MemoryError):
+            return True
+        if id(error) not in seen:
+            seen.add(id(error))
+            waiting += [each for each in (error.__cause__, error.__context__) if each is not None]
+            waiting += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return False
+
+
 class Prepared:
     """A decoded snapshot, which can be installed once, in the machine that prepared it."""
 
@@ -260,6 +289,8 @@ class ReplicatedMachine:
         self.objects: Final = {
             name: ReplicatedObject(name, instance) for name, instance in objects.items()
         }
+        self.is_initial = True
+        """Whether the objects are still as their constructors made them."""
         self.sessions: Final = SessionTable()
         self.applied_index = 0
         self.log_time = LogTime()
@@ -286,6 +317,7 @@ class ReplicatedMachine:
         self.applied_index = entry.index
         self.log_time.advance(entry.term, command.reading)
         if call is not None:
+            self.is_initial = False
             answer = self._call(command, call)
         elif command.kind == _OPEN_SESSION:
             is_open = self.sessions.open(command.session, self.log_time.seconds)
@@ -366,6 +398,7 @@ class ReplicatedMachine:
             )
         for name, pieces in contents.objects.items():
             self.objects[name].state.install(pieces)
+        self.is_initial = False
         self.sessions.replace(contents.sessions)
         self.applied_index = contents.machine.applied_index
         self.log_time = contents.machine.log_time
@@ -374,7 +407,7 @@ class ReplicatedMachine:
 
     def execute_query(self, call: Call) -> CallFrame:
         """Execute a query on the present state and return the encoded reply."""
-        hosted = self.objects.get(call.object)
+        hosted = self.objects.get(call.object.partition(VIEW_MARK)[0])
         if hosted is None:
             return _missing(call)
         if self._is_state_incomplete:

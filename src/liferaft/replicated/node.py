@@ -98,7 +98,7 @@ def _dispatchers(
         run_in_thread=run_in_thread,
     )
     dispatchers: dict[str, Dispatcher] = {}
-    for name, hosted in machine.objects.items():
+    for name in machine.objects:
         for suffix, reads in (("", ReadKind.QUORUM), (View.LEASE.value, ReadKind.LEASE)):
             dispatchers[name + suffix] = ReplicatedDispatcher(
                 name,
@@ -111,5 +111,5 @@ def _dispatchers(
                 reads=reads,
             )
         for view in READ_ONLY_VIEWS:
-            dispatchers[name + view.value] = ReadOnlyDispatcher(hosted, view, driver)
+            dispatchers[name + view.value] = ReadOnlyDispatcher(name, view, machine, driver)
     return dispatchers

@@ -1,0 +1,70 @@
+"""Makes recursive commands reach the recursion limit at the same depth in every process.
+
+`cluster.driver.RecursionDepth` gives each command the same free stack depth. On Python 3.11 that is
+not enough: a call of a builtin such as `sum` counts towards the limit until the interpreter has
+specialized the calling code, and not afterwards. A recursion through `sum` ended at depth 494 on a
+restarted node and at 497 on the others.
+
+The interpreter uses no specialized instructions while a trace function is set. That makes Python
+code several times slower, so only commands that may recurse run with one.
+"""
+
+import ast
+import sys
+from collections.abc import Callable
+from functools import cache
+from types import FrameType
+from typing import Final
+
+from liferaft.replicated.fingerprint import sources_of
+
+BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
+"""Later versions apply the recursion limit only to Python functions."""
+
+
+@cache
+def recursive_methods(cls: type) -> frozenset[str]:
+    """Return the names of the methods that may start a recursion in the application's code.
+
+    Calls are matched by name: `.size` is a call of any method or function `size` on a variable, and
+    `size` one of a plain function.
+    """
+    nodes = [node for source in sources_of(cls) for node in ast.walk(source)]
+    methods = {each for node in nodes if isinstance(node, ast.ClassDef) for each in node.body}
+    calls: dict[str, set[str]] = {}
+    for node in nodes:
+        if isinstance(node, ast.FunctionDef):
+            for name in [f".{node.name}"] if node in methods else [f".{node.name}", node.name]:
+                calls.setdefault(name, set()).update(_called_names(node))
+    # Without the functions that call no remaining one, only the paths into cycles are left.
+    while leaves := [name for name, called in calls.items() if calls.keys().isdisjoint(called)]:
+        for name in leaves:
+            del calls[name]
+    return frozenset(name[1:] for name in calls if name.startswith("."))
+
+
+def _called_names(function: ast.FunctionDef) -> set[str]:
+    """Return the names that a function calls, or passes to a call like `map(self.size, ...)`."""
+    names: set[str] = set()
+    for call in ast.walk(function):
+        for node in (call.func, *call.args) if isinstance(call, ast.Call) else ():
+            if isinstance(node, ast.Name):
+                names.add(node.id)
+            # In a method `get`, `self.items.get()` is nearly always a call of a container.
+            elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
+                names.add(f".{node.attr}")
+    return names
+
+
+def call_unspecialized(command: Callable[[], object]) -> object:
+    """Call `command` without specialized instructions, and return its result."""
+    before = sys.gettrace()  # that of a debugger has the same effect
+    sys.settrace(before or _trace_nothing)
+    try:
+        return command()
+    finally:
+        sys.settrace(before)
+
+
+def _trace_nothing(_frame: FrameType, _event: str, _argument: object) -> None:
+    """Decline to trace the lines of a function."""

@@ -1,0 +1,39 @@
+"""A recursion ends at the same depth on a node that was restarted and on one that was not."""
+
+from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.lock import LeaseLock
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.recursion import recursive_methods
+from tests.replicated.commands import ALICE, Log, failure_of
+
+
+class Book:
+    def __init__(self) -> None:
+        self.depths: list[int] = []
+
+    def count(self) -> int:
+        self.depths.append(0)
+        return self._chapters()
+
+    def clear(self) -> None:
+        self.depths.clear()
+
+    def _chapters(self) -> int:
+        self.depths[-1] += 1
+        return sum(self._chapters() for _ in range(1))
+
+
+def test_the_first_recursion_of_a_process_is_as_deep_as_later_ones() -> None:
+    log, book = Log(), Book()
+    machine = ReplicatedMachine({"Book": book})
+    machine.apply(log.opening(ALICE))
+    for number in range(1, 12):
+        answer = failure_of(machine.apply(log.call(ALICE, number, "count")))
+        assert "RecursionError" == answer.type_name
+
+    assert 1 == len(set(book.depths))
+
+
+def test_only_methods_that_may_recurse_are_slowed_down() -> None:
+    assert {"count", "_chapters"} == recursive_methods(Book)
+    assert not recursive_methods(KeyValue) | recursive_methods(LeaseLock)
