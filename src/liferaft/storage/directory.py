@@ -3,6 +3,7 @@
     lock                  locked (flock) by the process that uses the directory
     identity              the node, its disk and its cluster, as one line of JSON with a checksum
     000000000001.log      a segment of the log (wal/segment.py)
+    newest-000000000001   an empty file whose name has the number of the newest segment
     snapshots/            snapshots (snapshots/store.py)
     damaged-1/            files that `liferaft wal repair` has cut off (repair.py)
 
@@ -34,6 +35,7 @@ NEW_SUFFIX: Final = ".new"  # of a file that is renamed when it is complete
 
 _SEGMENT_SUFFIX: Final = ".log"
 _SEGMENT_DIGITS: Final = 12
+_NEWEST_PREFIX: Final = "newest-"
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -128,6 +130,25 @@ def segment_numbers(names: Sequence[str]) -> list[int]:
         if name.endswith(_SEGMENT_SUFFIX)
         and (stem := name.removesuffix(_SEGMENT_SUFFIX)).isdecimal()
     )
+
+
+def marked_segment(names: Sequence[str]) -> int:
+    """Return the number that `mark_newest_segment` has recorded, or 0."""
+    marks = [name.removeprefix(_NEWEST_PREFIX) for name in names if name.startswith(_NEWEST_PREFIX)]
+    return max((int(mark) for mark in marks if mark.isdecimal()), default=0)
+
+
+def mark_newest_segment(disk: Disk, directory: str, number: int) -> None:
+    """Record that a segment exists durably; blocking. Raises `OSError`, and can be repeated.
+
+    A log whose newest files were deleted, for example by a job that cleans up `*.log`, would
+    otherwise look complete. No sync is needed, because a lower number never refuses a valid log.
+    """
+    mark = f"{_NEWEST_PREFIX}{number:0{_SEGMENT_DIGITS}d}"
+    disk.open(f"{directory}/{mark}", create=True).close()
+    for name in disk.names(directory):
+        if name.startswith(_NEWEST_PREFIX) and name != mark:
+            disk.remove(f"{directory}/{name}")
 
 
 def lock_path(directory: str) -> str:

@@ -196,6 +196,20 @@ class SnapshotStore:
         """Return the path of a snapshot's file."""
         return f"{self._directory}/{snapshot_name(snapshot)}"
 
+    async def replace_deleted(self) -> None:
+        """Call `on_damaged` if another program has deleted snapshots. Raises `OSError`."""
+        kept = list(self._kept)
+        deleted = await self._disk.run_concurrently(
+            lambda: [each for each in kept if not self._disk.exists(self.path(each))]
+        )
+        # This store may have removed old ones meanwhile.
+        for each in [each for each in deleted if each in self._kept]:
+            _log.error(
+                "%s was deleted, but the node needs it: it takes a new snapshot", self.path(each)
+            )
+            self._kept.remove(each)
+            self.on_damaged()
+
     # Taking.
 
     async def take(

@@ -207,6 +207,11 @@ class Segments:
         self._headers = list(headers)
         self._strays = sorted(strays)
 
+    @property
+    def numbers(self) -> set[int]:
+        """The numbers of the segments that the log needs."""
+        return {header.number for header in self._headers}
+
     def add(self, header: SegmentHeader) -> None:
         """Add the newest segment."""
         self._headers.append(header)

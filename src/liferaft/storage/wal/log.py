@@ -31,6 +31,7 @@ from msgspec.structs import replace
 
 from liferaft.errors import DiskFailed, DiskFull, InvariantViolated, StorageError
 from liferaft.raft.types import Entry, EntryId, HardState
+from liferaft.storage.directory import mark_newest_segment, segment_numbers
 from liferaft.storage.disk import NO_DESCRIPTOR, Disk, File, ResultT, is_full, size_text
 from liferaft.storage.wal.index import EMPTY, Place, Places, Terms
 from liferaft.storage.wal.records import (
@@ -46,6 +47,7 @@ from liferaft.storage.wal.segment import (
     create_segment,
     drop_segment,
     finish_segment,
+    has_record,
     read_places,
     write_record,
 )
@@ -312,6 +314,13 @@ class WriteAheadLog:
         self._readers.append(written)
         await written
 
+    async def is_in_place(self) -> bool:
+        """Return False if another program has deleted or overwritten segments. Raises `OSError`.
+
+        Writes to such a file still succeed, so call this periodically.
+        """
+        return await self._stored.is_in_place()
+
     @property
     def last_written(self) -> int:
         """The highest index on stable storage. Entries that are queued may replace it."""
@@ -539,6 +548,8 @@ class StoredLog:
         self._segments = recovery.segments
         self._void_before = recovery.void_before
         self._file: File | None = None
+        self._last_record: Position | None = None
+        self._watched_record: Position | None = None
 
     @property
     def is_new(self) -> bool:
@@ -585,6 +596,7 @@ class StoredLog:
         self, batch: Batch, position: Position, record_bytes: int, seconds: float
     ) -> None:
         self.is_sealed = not batch.mark
+        self._last_record = position
         if batch.hard_state is not None:
             self._hard_state = batch.hard_state
         if batch.entries:
@@ -652,6 +664,25 @@ class StoredLog:
         )
         if position.segment > 0:
             await self._retry(partial(finish_segment, self._disk, self._directory, position, old))
+        await self._retry(partial(mark_newest_segment, self._disk, self._directory, header.number))
+
+    async def is_in_place(self) -> bool:
+        """Return whether all segments exist, with the newest record of the previous check.
+
+        A newer record proves nothing: it may have been written after the file was overwritten.
+        """
+        record, self._watched_record = self._watched_record, self._last_record
+        needed = self._segments.numbers
+
+        def check() -> bool:
+            if not needed <= set(segment_numbers(self._disk.names(self._directory))):
+                return False
+            if record is None or record.segment not in needed:
+                return True
+            return has_record(self._disk, self._directory, record)
+
+        # In the order of the writer's work, so that it drops no segment during the check.
+        return await self._disk.run(check)
 
     async def drop(self, covered: int, terms: Terms) -> None:
         """Remove the segments whose entries are covered by a snapshot, the newest of them first.

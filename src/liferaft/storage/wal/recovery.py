@@ -17,8 +17,7 @@ So each record proves that everything before it was synced. To prove the last on
 writes a seal, an empty record, when it starts, when it closes, and after a short pause. One case
 remains undetected: if the last record is damaged after its sync, and the node stops before the seal
 is written, the record looks like an interrupted write and is cut off. To detect this, every
-acknowledgement would have to wait for a second sync. Removing the newest segments by hand is not
-detected either.
+acknowledgement would have to wait for a second sync.
 
 If the log lacks the last entry of the newest snapshot, all its entries are void, and the next
 segment resets it. This happens when a snapshot was fetched from another node, and the node stopped
@@ -40,7 +39,7 @@ import msgspec
 from liferaft.errors import DamagedLog, DataDirectoryError, DiskFailed
 from liferaft.raft.types import CONFIGURATION, Entry, EntryId, HardState, TermRun
 from liferaft.storage.checksum import checksum
-from liferaft.storage.directory import segment_numbers, segment_path
+from liferaft.storage.directory import marked_segment, segment_numbers, segment_path
 from liferaft.storage.disk import Disk, read_file, sync, sync_directory
 from liferaft.storage.wal.index import Place, Places, Segments, Terms
 from liferaft.storage.wal.records import (
@@ -289,7 +288,8 @@ class _Reader:
 
     def _read_headers(self) -> tuple[list[SegmentHeader], Damage | None]:
         """Return the headers of the segments in order, up to a gap or a damaged header."""
-        numbers = segment_numbers(self._disk.names(self._directory))
+        names = self._disk.names(self._directory)
+        numbers = segment_numbers(names)
         headers: list[SegmentHeader] = []
         try:
             for number in numbers:
@@ -311,6 +311,8 @@ class _Reader:
                 headers.append(header)
         except _Damaged as damaged:
             return headers, damaged.damage
+        if (newest := marked_segment(names)) > max(numbers, default=0):
+            return headers, Damage(newest, 0, "the file is missing")
         return headers, None
 
     def _begin_with(self, header: SegmentHeader) -> None:

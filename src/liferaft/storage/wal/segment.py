@@ -104,6 +104,16 @@ def check_record(header: RecordHeader | None, position: Position) -> RecordHeade
     return header if place == (position.segment, position.offset, position.crc) else None
 
 
+def has_record(disk: Disk, directory: str, position: Position) -> bool:
+    """Return whether the header of a record is still at its position. Raises `OSError`."""
+    file = disk.open(segment_path(directory, position.segment))
+    try:
+        header = decode_record_header(file.read(position.offset, RECORD_HEADER_BYTES))
+    finally:
+        file.close()
+    return check_record(header, position) is not None
+
+
 def read_places(disk: Disk, directory: str, places: Sequence[Place]) -> list[Entry]:
     """Return the entries of the records at `places`, after checking their checksums.
 
