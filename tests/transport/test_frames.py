@@ -73,6 +73,11 @@ def test_an_invalid_length_is_refused_as_soon_as_its_header_is_complete(
         [splitter.feed(chunk) for chunk in chunks]
 
 
+def test_a_tls_handshake_is_named_in_the_error() -> None:
+    with pytest.raises(ProtocolError, match="The other end uses TLS"):
+        FrameSplitter(FRAME_BYTES_MAX).feed(bytes.fromhex("16030102"))
+
+
 def test_an_announced_length_allocates_no_memory() -> None:
     splitter = FrameSplitter(2**30)
     tracemalloc.start()

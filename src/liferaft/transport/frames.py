@@ -152,6 +152,9 @@ class FrameSplitter:
         return missing
 
     def _refusal(self, length: int) -> ProtocolError:
+        # A TLS handshake record begins with these two bytes (RFC 8446, section 5.1).
+        hint = ". The other end uses TLS: enable it on both ends" if length >> 16 == 0x1603 else ""
         return ProtocolError(
             f"received a frame length of {length} bytes; 1 to {self._frame_bytes_max} are allowed"
+            f"{hint}"
         )
