@@ -62,6 +62,10 @@ class ListMachine:
     def code(self) -> int:
         return 1
 
+    @property
+    def is_initial(self) -> bool:
+        return not self.lines
+
     def override(self, halt: Halt, last_index: int) -> bool:
         """Return False: there is no decision of an operator."""
         return False
@@ -122,6 +126,7 @@ class NodeCluster:
         self.data = dict.fromkeys(self.peers, "/data")
         self.given = {node_id: dict(self.peers) for node_id in self.peers}
         self.cluster_id = cluster_id
+        self.tokens: dict[NodeId, str] = {}  # the files with the tokens that the nodes accept
 
     async def start(self, *node_ids: NodeId, level: int = LEVEL) -> None:
         """Start these nodes, or all if none is named.
@@ -138,6 +143,7 @@ class NodeCluster:
                 data=self.data[node_id],
                 raft=self.raft,
                 segment_bytes=4096,
+                tokens=self.tokens.get(node_id, ""),
                 snapshots=self.policy,
             )
             node = self.nodes[node_id] = Node(

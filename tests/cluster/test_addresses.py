@@ -260,3 +260,19 @@ def test_an_announced_address_that_only_the_node_can_use_is_ignored(
     announced: str, known: str, is_taken: bool
 ) -> None:
     assert is_taken == is_usable(announced, known)
+
+
+async def test_a_restart_at_the_previous_address_is_not_a_second_node(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    cluster = NodeCluster()
+    await cluster.start()
+    for address in ("memory:elsewhere", "memory:n3"):
+        await cluster.stop("n3")
+        await cluster.write(1)
+        cluster.given["n3"]["n3"] = address
+        await cluster.start("n3")
+        await cluster.wait_equal()
+    await cluster.stop()
+
+    assert "two nodes run as" not in caplog.text

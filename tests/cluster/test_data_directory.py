@@ -8,10 +8,12 @@ import pytest
 from liferaft.cluster.envelope import NOTHING, NodeInfo
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.node import WATCH_INTERVAL
-from liferaft.errors import DataDirectoryError
+from liferaft.errors import DamagedLog, DataDirectoryError
 from liferaft.raft.messages import AppendEntriesReply, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId
 from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.inspection import inspect
+from liferaft.storage.repair import repair
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime
@@ -35,6 +37,86 @@ async def test_a_running_node_ends_soon_after_its_identity_is_gone(size: int) ->
 
     assert isinstance(failure, DataDirectoryError)
     assert "was deleted, replaced or moved away" in str(failure)
+
+
+def files_of(disk: FaultyDisk, suffix: str) -> list[str]:
+    return sorted(path for path in disk.paths() if path.endswith(suffix))
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_a_single_node_saves_its_state_and_ends_when_its_log_is_lost(
+    is_deleted: bool,
+) -> None:
+    cluster = NodeCluster(1)
+    await cluster.start()
+    await cluster.write(3)
+    await asyncio.sleep(2 * WATCH_INTERVAL)
+    disk = disk_of(cluster, "n1")
+    [path] = files_of(disk, ".log")
+    if is_deleted:
+        disk.forget(path)
+    else:
+        disk.overwrite(path, 0, bytes(len(disk.content(path))))
+    await cluster.write(1)
+    async with asyncio.timeout(4 * WATCH_INTERVAL):
+        failure = await cluster.nodes["n1"].wait_failed()
+    await cluster.stop()
+    repair(disk, inspect(disk, "/data"))
+    await cluster.start()
+    await cluster.write(1)
+    await cluster.stop()
+
+    assert "were deleted or overwritten" in str(failure)
+    assert 5 == len(cluster.machines["n1"].lines)
+
+
+@pytest.mark.parametrize("kept", [0, 1])
+async def test_a_node_does_not_start_without_its_newest_segments(kept: int) -> None:
+    cluster = NodeCluster(1)
+    for _ in range(2):  # each start begins a segment
+        await cluster.start()
+        await cluster.write(1)
+        await cluster.stop()
+    disk = disk_of(cluster, "n1")
+    for path in files_of(disk, ".log")[kept:]:
+        disk.forget(path)
+
+    with pytest.raises(DamagedLog, match="the file is missing"):
+        await cluster.start()
+
+
+async def test_a_running_node_replaces_deleted_snapshots() -> None:
+    cluster = NodeCluster(1)
+    await cluster.start()
+    await cluster.write(70, data=bytes(500))
+    await asyncio.sleep(WATCH_INTERVAL)
+    disk = disk_of(cluster, "n1")
+    for path in files_of(disk, ".snapshot"):
+        disk.forget(path)
+    await asyncio.sleep(4 * WATCH_INTERVAL)
+    await cluster.stop()
+    await cluster.start()
+    await cluster.stop()
+
+    assert 70 == len(cluster.machines["n1"].lines)
+
+
+async def test_a_former_leader_with_an_older_copy_of_its_data_stops() -> None:
+    """A leader sends no replies from which the others could learn how long its log is."""
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(3)
+    leader = (await cluster.leader()).config.node_id
+    copy = disk_of(cluster, leader).image()
+    await cluster.write(5)
+    await cluster.stop(leader)
+    disk_of(cluster, leader).restore(copy)
+    await cluster.start(leader)
+    async with asyncio.timeout(10):
+        failure = await cluster.nodes[leader].wait_failed()
+    await cluster.stop()
+
+    assert "was set back to an older copy" in str(failure)
 
 
 async def test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote() -> None:

@@ -7,7 +7,7 @@ from typing import Protocol
 import pytest
 
 import liferaft
-from liferaft.errors import LiferaftError, RemoteError
+from liferaft.errors import LiferaftError, Refused, RemoteError
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.world import Settings
@@ -243,6 +243,10 @@ class Greedy:
             raise MemoryError
         return len(self.lines)
 
+    @liferaft.query
+    def count(self) -> int:
+        return len(self.lines)
+
     def leave(self) -> None:
         raise SystemExit(0)
 
@@ -329,3 +333,60 @@ def test_an_exit_in_a_command_is_a_result() -> None:
         assert 1 == cluster.run(lines.add("small"))
         cluster.run(cluster.wait_equal)
         assert cluster.nodes == tuple(sorted(cluster.world.nodes))
+
+
+def test_a_stale_read_does_not_see_a_part_of_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    with SimulatedCluster(Greedy, size=1) as cluster:
+        make_poor(cluster, monkeypatch, "n1")
+        with pytest.raises(LiferaftError):
+            cluster.run(cluster.stub(Greedy).add("large"))
+
+        with pytest.raises(Refused, match="incomplete"):
+            cluster.run(cluster.stub(Greedy, reads="stale").count())
+
+
+@pytest.fixture
+def single() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster({"Till": OldTill}, size=1, settings=Settings()) as simulated:
+        yield simulated
+
+
+def test_a_stop_right_after_a_start_leaves_nothing_to_apply(single: SimulatedCluster) -> None:
+    single.run(single.stub(Till).sell(100))
+    single.kill("n1")
+    single.run(single.restart("n1"))
+    single.run(stop_in_order(single, "n1"))
+    deploy(single, NewTill)
+    single.run(single.restart("n1"))
+
+    assert 100 == single.run(single.stub(Till).total())
+
+
+def test_the_decision_of_an_operator_survives_a_crash(single: SimulatedCluster) -> None:
+    single.run(single.stub(Till).sell(100))
+    single.kill("n1")
+    deploy(single, NewTill)
+    single.run(single.restart("n1"))
+    machine(single, "n1")._accepts_changed_code = True
+    single.sleep(10.0)
+    single.kill("n1")
+    single.run(single.restart("n1"))
+
+    assert 110 == single.run(single.stub(Till).total())
+
+
+def test_a_constructor_that_changes_before_the_first_command_counts_on_all_nodes() -> None:
+    class FilledTill(OldTill):
+        def __init__(self) -> None:
+            self.sum = 50
+
+    with SimulatedCluster({"Till": OldTill}, settings=Settings()) as cluster:
+        cluster.run(cluster.stub(Till).total())
+        cluster.run(stop_in_order(cluster, "n1"))
+        cluster.kill("n2", "n3")
+        deploy(cluster, FilledTill)
+        for node_id in cluster.nodes:
+            cluster.run(cluster.restart(node_id))
+
+        assert 51 == cluster.run(cluster.stub(Till).sell(1))
+        cluster.run(cluster.wait_equal)

@@ -201,7 +201,7 @@ def _state_text(member: Member, commit_index: int) -> str:
             return f"unreachable for {member.silence:.0f} s, last reached {last}"
         # A leader knows nothing about the time before its election.
         return f"unreachable for at least {member.silence:.0f} s, last reached before {last}"
-    if member.state == "behind":
+    if member.state == "behind" and not member.problem:
         return f"behind by {commit_index - member.match_index} entries"
     return f"{member.state}: {member.problem}" if member.problem else member.state
 

@@ -116,12 +116,14 @@ class Addresses:
                 override = None
             self.current[node] = address if override is None else override.address
 
-    def announce(self, node: NodeId, address: str, now: float) -> bool:
+    def announce(
+        self, node: NodeId, address: str, now: float, *, is_new_process: bool = False
+    ) -> bool:
         """Record the address that a node announces; return False if two nodes use its name."""
         known = self.current.get(node)
         if address != known:
             left, left_at = self._left.get(node, ("", 0.0))
-            if address == left and now < left_at + MOVE_BACK_AFTER:
+            if address == left and now < left_at + MOVE_BACK_AFTER and not is_new_process:
                 return False
             if known is not None:
                 self._left[node] = (known, now)

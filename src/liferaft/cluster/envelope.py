@@ -57,6 +57,7 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True):
     messages: tuple[Message, ...]
     acknowledged: EntryId = NOTHING
     moved: dict[NodeId, str] = {}
+    stored: EntryId = NOTHING
 
 
 class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
@@ -67,13 +68,14 @@ class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
     messages: tuple[msgspec.Raw, ...]
     acknowledged: EntryId = NOTHING
     moved: dict[NodeId, str] = {}
+    stored: EntryId = NOTHING
 
 
 class Delivery(msgspec.Struct, frozen=True):
     """The contents of an envelope. `unknown` is the number of messages that were left out.
 
     `acknowledged` is the highest term, and the last entry in it, that the source knows to be on the
-    target's disk: see `MemberTable.acknowledged`.
+    target's disk: see `MemberTable.acknowledged`. `stored` is the same for the source's own disk.
 
     `moved` has addresses that other nodes announced to the source and that are not in the log yet.
     """
@@ -83,6 +85,7 @@ class Delivery(msgspec.Struct, frozen=True):
     messages: Sequence[Message]
     acknowledged: EntryId = NOTHING
     moved: Mapping[NodeId, str] = {}
+    stored: EntryId = NOTHING
     unknown: int = 0
 
 
@@ -100,9 +103,10 @@ def encode_envelope(
     *,
     acknowledged: EntryId = NOTHING,
     moved: dict[NodeId, str] | None = None,
+    stored: EntryId = NOTHING,
 ) -> bytes:
     """Return the envelope with these messages."""
-    return _encode(_Envelope(source, target_disk, messages, acknowledged, moved or {}))
+    return _encode(_Envelope(source, target_disk, messages, acknowledged, moved or {}, stored))
 
 
 def detach_large_data(message: Message) -> tuple[Message, bytes]:
@@ -129,7 +133,12 @@ def decode_envelope(envelope: bytes, data: bytes = b"") -> Delivery:
         delivery = _decode_known_messages(envelope)
     else:
         delivery = Delivery(
-            found.source, found.target_disk, found.messages, found.acknowledged, found.moved
+            found.source,
+            found.target_disk,
+            found.messages,
+            found.acknowledged,
+            found.moved,
+            found.stored,
         )
     return _with_data(delivery, data) if data else delivery
 
@@ -156,5 +165,11 @@ def _decode_known_messages(envelope: bytes) -> Delivery:
             continue
     unknown = len(found.messages) - len(messages)
     return Delivery(
-        found.source, found.target_disk, messages, found.acknowledged, found.moved, unknown
+        found.source,
+        found.target_disk,
+        messages,
+        found.acknowledged,
+        found.moved,
+        found.stored,
+        unknown,
     )

@@ -267,6 +267,14 @@ class EventLog:
                 seconds,
             )
 
+    @property
+    def disk_problem(self) -> str:
+        """Why the log stores no entries at present, empty if it does."""
+        if self._is_disk_full:
+            return "its disk is full"
+        is_slow = self._writes and self._loop.time() >= self._writes[0][1] + SLOW_WRITE
+        return "its disk is slow" if is_slow else ""
+
     def disk_full(self, reason: DiskFull | None) -> None:
         """Log that writes wait for space on the disk, or that they continue (None)."""
         self._is_disk_full = reason is not None

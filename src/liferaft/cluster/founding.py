@@ -47,7 +47,7 @@ ASK_AGAIN_AFTER: Final = 0.05
 ASK_AGAIN_AFTER_MAX: Final = 1.0
 """Seconds between two requests to a peer. The interval doubles while nothing changes."""
 
-SILENT_AFTER: Final = 10.0
+SILENT_AFTER: Final = 5.0
 """Seconds after which a node logs that it waits for an unreachable peer."""
 
 LOG_INTERVAL: Final = 60.0
@@ -194,13 +194,14 @@ class ClusterDiscovery:
         changed, seconds, pause = self._changed[address], ASK_SECONDS, ASK_AGAIN_AFTER
         silent_since = self._loop.time()
         while self._directory.founding is None:
-            report = await self._ask_once(address, seconds)
-            if report is None and address not in self._addresses.values():
-                return  # the next message from that node restarts the polling
-            if report is None:
+            try:
+                report = await identify(self._reach, address, seconds)
+            except (LiferaftError, OSError) as error:
+                if address not in self._addresses.values():
+                    return  # the next message from that node restarts the polling
                 seconds = min(2 * seconds, ASK_SECONDS_MAX)
                 if self._loop.time() > silent_since + SILENT_AFTER:
-                    self._log_unreachable(node_id, address)
+                    self._log_unreachable(node_id, address, error)
             else:
                 seconds, silent_since = ASK_SECONDS, self._loop.time()
                 await self._process_report(node_id, address, report)
@@ -209,15 +210,6 @@ class ClusterDiscovery:
                     await changed.wait()
             pause = ASK_AGAIN_AFTER if changed.is_set() else min(2 * pause, ASK_AGAIN_AFTER_MAX)
             changed.clear()
-
-    async def _ask_once(self, address: str, seconds: float) -> IdentityReport | None:
-        try:
-            with deadline(seconds):
-                async with self._reach(address) as source:
-                    return await source.identify()
-        except (LiferaftError, OSError) as error:
-            _log.debug("node %s: %s did not report its identity: %s", self._own, address, error)
-            return None
 
     # Processing their reports.
 
@@ -294,7 +286,13 @@ class ClusterDiscovery:
                 subject=founding.cluster,
             )
         elif report.members[own] not in ("", directory.disk_id):
-            self._on_failure(wrong_directory_error(directory.path, own, founding.cluster))
+            # Clusters often have the same name and the same names of nodes.
+            self._on_failure(
+                DataDirectoryError(
+                    f"{wrong_directory_error(directory.path, own, founding.cluster)}. If {own} is a"
+                    f" node of a new cluster, {address} belongs to another cluster: correct --peers"
+                )
+            )
         elif founding.disks.get(own) == directory.disk_id:
             await self._join(founding)
         elif directory.origin:
@@ -334,12 +332,11 @@ class ClusterDiscovery:
 
     # Log lines.
 
-    def _log_unreachable(self, node_id: NodeId, address: str) -> None:
+    def _log_unreachable(self, node_id: NodeId, address: str, error: Exception) -> None:
+        reason = f"node {node_id} at {address} does not answer"
         if node_id in self._founders:
-            self._log_waiting(
-                f"node {node_id} at {address} does not answer, and a cluster is founded only when"
-                " all its first members run"
-            )
+            reason += ", and a cluster is founded only when all its first members run"
+        self._log_waiting(f"{reason} ({error})", subject=f"{address} {type(error).__name__}")
 
     def _log_waiting(self, reason: str, *, subject: str = "") -> None:
         """Log why the node waits; at most once a minute for each reason or subject."""
@@ -347,6 +344,13 @@ class ClusterDiscovery:
         if now >= self._logged_at.get(subject, float("-inf")) + LOG_INTERVAL:
             self._logged_at[subject] = now
             _log.warning("node %s waits: %s", self._own, reason)
+
+
+async def identify(reach: Reach, address: str, seconds: float = ASK_SECONDS) -> IdentityReport:
+    """Ask the node at an address for its identity. Raises the errors of calls."""
+    with deadline(seconds):
+        async with reach(address) as source:
+            return await source.identify()
 
 
 def wrong_directory_error(path: str, node_id: NodeId, cluster: str) -> DataDirectoryError:
@@ -363,7 +367,8 @@ def replacement_advice(node_id: NodeId) -> str:
     return (
         "if other members of the cluster have the data, start the node under a new name with"
         " `--join` and a new data directory, and run"
-        f" `liferaft member replace ADDRESSES {node_id} NEW_NAME NEW_ADDRESS`"
+        f" `liferaft member replace ADDRESSES {node_id} NEW_NAME NEW_ADDRESS`; if a majority has"
+        " lost its data, use `liferaft recover` on a remaining member instead"
     )
 
 

@@ -16,6 +16,7 @@ older programs can no longer take part.
 
 import asyncio
 import contextlib
+from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -48,7 +49,11 @@ class MemberTable:
         self._disks: Mapping[NodeId, str] = {}
         self.addresses = Addresses(StoredPeers())
         self._acknowledged: dict[NodeId, tuple[str, EntryId]] = {}
+        self.stored = NOTHING
+        """The last entry that this node has synced as a leader; followers report it in replies."""
         self._infos: dict[NodeId, NodeInfo] = {node_id: own}
+        # The last two of each node, because two processes with one name send in turns.
+        self._boot_ids: dict[NodeId, deque[int]] = {}
         self._info_changed_at = 0.0
         # A configuration that already contains all information. Most messages bring nothing new,
         # and this saves the comparison.
@@ -103,9 +108,14 @@ class MemberTable:
                 stored = EntryId(message.term, 0)
             else:
                 continue
-            known_disk, known = self._acknowledged.get(message.source, ("", NOTHING))
-            if disk_id != known_disk or stored > known:
-                self._acknowledged[message.source] = (disk_id, stored)
+            self.note_stored(message.source, disk_id, stored)
+
+    def note_stored(self, node_id: NodeId, disk_id: str, stored: EntryId) -> None:
+        """Remember a term and an entry that a node has on stable storage."""
+        known_disk, known = self._acknowledged.get(node_id, ("", NOTHING))
+        # A forwarded message has no disk id.
+        if disk_id and (disk_id != known_disk or stored > known):
+            self._acknowledged[node_id] = (disk_id, stored)
 
     def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> None:
         """Store the information that a node sends about itself, and write it to the log if due.
@@ -115,11 +125,23 @@ class MemberTable:
         if not info.level:
             return
         if self._infos.get(node_id) != info:
+            if self.is_new_process(node_id, info.boot_id):
+                self._boot_ids.setdefault(node_id, deque(maxlen=2)).append(info.boot_id)
             self._infos[node_id] = info
             self._info_changed_at = asyncio.get_running_loop().time()
             self._complete_configuration = None
-        if driver.core.role == "leader" and not self._writing:
-            self._write_if_due(driver)
+        core = driver.core
+        if core.role == "leader":
+            stable = core.state.log.stable_index
+            # Only a synced entry of the present term proves that the term is synced, too.
+            if stable > self.stored.index and core.state.log.has(stable, core.current_term):
+                self.stored = EntryId(core.current_term, stable)
+            if not self._writing:
+                self._write_if_due(driver)
+
+    def is_new_process(self, node_id: NodeId, boot_id: int) -> bool:
+        """Return whether a node was restarted since its last messages."""
+        return boot_id not in self._boot_ids.get(node_id, ())
 
     def has_updates(self, configuration: Configuration) -> bool:
         """Return whether the configuration lacks some of the known information."""

@@ -88,8 +88,9 @@ from liferaft.storage.directory import (
     is_in_place,
     join_cluster,
     open_directory,
+    rejoin_advice,
 )
-from liferaft.storage.disk import Disk
+from liferaft.storage.disk import NO_DESCRIPTOR, Disk
 from liferaft.storage.snapshots.store import SnapshotStore, open_snapshots
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered
@@ -116,6 +117,10 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
     @property
     def code(self) -> int:
         """The fingerprint of the code that executes the commands."""
+
+    @property
+    def is_initial(self) -> bool:
+        """Whether no command and no snapshot has changed the initial state."""
 
     def digest(self) -> str:
         """Return the digest of the whole state."""
@@ -267,16 +272,17 @@ class Node:
         peers.start()
         driver.start()
         discovery.start()
-        work = [self._watch_directory(directory, driver)]
+        check = PeersOptionCheck(
+            config.node_id,
+            self._cluster,
+            config.peers,
+            peers_before,
+            addresses=self.addresses,
+            driver=driver,
+            reach=peers.reach_identity,
+        )
+        work = [self._watch_directory(directory, wal, driver), check.watch_addresses()]
         if directory.founding is not None:
-            check = PeersOptionCheck(
-                config.node_id,
-                directory.founding.cluster,
-                config.peers,
-                peers_before,
-                driver=driver,
-                reach=peers.reach_identity,
-            )
             work.append(check.run())
         self._tasks = [self._loop.create_task(each) for each in work]
 
@@ -451,6 +457,10 @@ class Node:
         """
         if self._driver is not None and not self._driver.is_stopped:
             await self._shutdown.run()
+            # Before the first command, a snapshot would keep the values of the old constructors,
+            # while a node that is added later starts with those of the new ones.
+            if not self._machine.is_initial:
+                await self._shutdown.store_state()
 
     async def stop(self) -> None:
         """Stop the node, and close all its tasks, timers, sockets and files."""
@@ -491,27 +501,41 @@ class Node:
         failure = self._failure
         return failure.result() if failure.done() and not failure.cancelled() else None
 
-    async def _watch_directory(self, directory: Directory, driver: Driver) -> None:
-        """Stop the node if its data directory was deleted, replaced or moved away."""
-        while True:
+    async def _watch_directory(
+        self, directory: Directory, wal: WriteAheadLog, driver: Driver
+    ) -> None:
+        """Stop the node if its data directory or its log was deleted, replaced or moved away."""
+        while not driver.is_stopped:
             await asyncio.sleep(WATCH_INTERVAL)
             try:
-                is_there = await self._disk.run_concurrently(
-                    lambda: is_in_place(self._disk, directory)
-                )
+                await self._check_directory(directory, wal, driver)
+            except DataDirectoryError as error:
+                driver.fail(error)
             except OSError as error:
-                driver.fail(DiskFailed(f"{directory.path} cannot be read any more: {error}"))
-                return
-            if not is_there:
-                own = self.config.node_id
-                driver.fail(
-                    DataDirectoryError(
-                        f"{directory.path} was deleted, replaced or moved away while node {own} was"
-                        " running, so nothing more can be stored in it. Put the directory back and"
-                        f" start the node again, or {replacement_advice(own)}"
-                    )
-                )
-                return
+                if error.errno not in NO_DESCRIPTOR:
+                    driver.fail(DiskFailed(f"{directory.path} cannot be read any more: {error}"))
+
+    async def _check_directory(
+        self, directory: Directory, wal: WriteAheadLog, driver: Driver
+    ) -> None:
+        own = self.config.node_id
+        if not await self._disk.run_concurrently(partial(is_in_place, self._disk, directory)):
+            raise DataDirectoryError(
+                f"{directory.path} was deleted, replaced or moved away while node {own} was"
+                " running, so nothing more can be stored in it. Put the directory back and"
+                f" start the node again, or {replacement_advice(own)}"
+            )
+        if not await wal.is_in_place():
+            if members(driver.core.configuration) == (own,):
+                # The state in memory is the last copy of the data.
+                await self.prepare_stop()
+            raise DataDirectoryError(
+                f"files *.log in {directory.path} were deleted or overwritten while node {own} was"
+                " running. They contain its data: exclude them from log rotation and cleanup jobs."
+                f" {rejoin_advice(directory.path)}"
+            )
+        if driver.halt is None:  # the state of a halted node may be incomplete
+            await self._store.replace_deleted()
 
     # The node's view of itself and of the cluster.
 
@@ -578,6 +602,7 @@ class Node:
             reach=self._describe_reach(),
             cluster=self._cluster(),
             problem="" if driver.halt is None else str(driver.halt.error),
+            disk_problem=self._event_log.disk_problem,
         )
 
     def statistics(self) -> NodeStatistics:
@@ -621,6 +646,7 @@ class Node:
             ):
                 table.addresses.note_forwarded(node_id, address)
                 self._reach(node_id)
+        table.note_stored(peer, source.disk_id, delivery.stored)
         table.note_acknowledged(source.disk_id, messages)
         table.note_message(peer, source, self._driver)
         if source.level:
@@ -670,7 +696,8 @@ class Node:
             return info  # Another node passed the message on, and may know an older address.
         if not is_usable(info.address, known):
             return replace(info, address=known)
-        if addresses.announce(node_id, info.address, self._loop.time()):
+        is_new = self.member_table.is_new_process(node_id, info.boot_id)
+        if addresses.announce(node_id, info.address, self._loop.time(), is_new_process=is_new):
             _log.debug("node %s moved from %s to %s", node_id, known, info.address)
             self._reach(node_id)
             return info

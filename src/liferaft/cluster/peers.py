@@ -314,7 +314,8 @@ class Mailbox:
         if problem not in self._warned and len(self._warned) < 100:
             self._warned.add(problem)
             _log.warning(
-                "node %s of cluster %s got %s, and dropped them: correct the address in --peers",
+                "node %s of cluster %s got %s, and dropped them: correct the address in --peers,"
+                " or --data if a node has the directory of another cluster",
                 self._node_id,
                 self._cluster(),
                 problem,
@@ -342,6 +343,7 @@ def envelopes(
                 messages,
                 acknowledged=known.acknowledged(target),
                 moved=known.addresses.announced,
+                stored=known.stored,
             )
         ]
     separate: list[bytes] = []

@@ -1,24 +1,27 @@
-"""Warns when `--peers` differs from the members of an existing cluster.
+"""Warns when `--peers` differs from the members of an existing cluster, or an address is wrong.
 
 `--peers` determines the members only when the cluster is founded. Later it only supplies addresses,
 so adding a node to it or removing one does not change the membership.
 """
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from liferaft.cluster.driver import Driver
-from liferaft.cluster.founding import ASK_SECONDS, Reach
+from liferaft.cluster.founding import Reach, identify
 from liferaft.cluster.pending import Barrier, ReadKind
-from liferaft.errors import LiferaftError, NoLeader
+from liferaft.errors import LiferaftError, NoLeader, PermissionDenied, Unauthenticated
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
-from liferaft.rpc.protocol.deadline import deadline
 
 TRY_AGAIN_AFTER: Final = 0.5
 """Seconds between two attempts to catch up with the leader."""
+
+CHECK_INTERVAL: Final = 10
+"""Election timeouts between two checks of the addresses. An election needs one or two."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -29,10 +32,11 @@ class PeersOptionCheck:
     def __init__(
         self,
         node_id: NodeId,
-        cluster: str,
+        cluster: Callable[[], str],
         peers: Mapping[NodeId, str],
         before: Mapping[NodeId, str],
         *,
+        addresses: Mapping[NodeId, str],
         driver: Driver,
         reach: Reach,
     ) -> None:
@@ -40,14 +44,21 @@ class PeersOptionCheck:
         self._cluster = cluster
         self._peers = peers
         self._before = before
+        self._addresses = addresses
         self._driver = driver
         self._reach = reach
+        self._interval = CHECK_INTERVAL * driver.core.state.config.election_timeout
 
     async def run(self) -> None:
         """Log one line for each difference, with the command that makes the change."""
         if not (self._missing() or self._dropped()):
             return
-        await self._catch_up()
+        # The changed option may be the reason why there is no leader. With an unchanged one, the
+        # log of this node may only be behind.
+        is_changed = self._peers != self._before
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._interval if is_changed else None):
+                await self._catch_up()
         own = self._peers[self._node_id]
         for node in self._missing():
             address = self._peers[node]
@@ -57,20 +68,77 @@ class PeersOptionCheck:
                     "node %s: --peers names %s at %s, which belongs to another cluster, %s, and not"
                     " to %s: correct its address. To let that node join this cluster, start it with"
                     " --join and an empty data directory, and run: liferaft member add %s %s %s",
-                    *(self._node_id, node, address, other, self._cluster, own, node, address),
+                    *(self._node_id, node, address, other, self._cluster(), own, node, address),
                 )
             else:
                 _log.warning(
                     "node %s: --peers names %s at %s, which is not a member of cluster %s, and"
                     " --peers adds no members. Add it: liferaft member add %s %s %s",
-                    *(self._node_id, node, address, self._cluster, own, node, address),
+                    *(self._node_id, node, address, self._cluster(), own, node, address),
                 )
         for node in self._dropped():
             _log.warning(
                 "node %s: --peers no longer names %s, which is still a member of cluster %s. Remove"
                 " it: liferaft member remove %s %s",
-                *(self._node_id, node, self._cluster, own, node),
+                *(self._node_id, node, self._cluster(), own, node),
             )
+
+    async def watch_addresses(self) -> None:
+        """Log once if a member refuses this node, or its address is wrong.
+
+        Raft messages are one-way calls, so their sender does not learn that they were dropped.
+        """
+        logged: dict[NodeId, str] = {}
+        # A follower with a wrong token still receives heartbeats, so all members are asked once.
+        asked = self._addresses.keys() - {self._node_id}
+        while True:
+            await asyncio.sleep(self._interval)
+            asked |= self._silent_members()
+            for node in members(self._driver.core.configuration):
+                problem = await self._diagnose(node) if node in asked else ""
+                problem = problem or self._unused_address(node)
+                if problem and logged.get(node) != problem:
+                    logged[node] = problem
+                    _log.warning("node %s: %s", self._node_id, problem)
+            asked.clear()
+
+    def _silent_members(self) -> set[NodeId]:
+        """Return the members from which this node expects messages and gets none."""
+        core = self._driver.core
+        if core.leader is None:
+            return self._addresses.keys() - {self._node_id}
+        since = asyncio.get_running_loop().time() - self._interval
+        silent = {each.node_id for each in core.statistics().followers if each.contact < since}
+        return silent & self._addresses.keys()
+
+    async def _diagnose(self, node: NodeId) -> str:
+        """Return the mistake that keeps messages from a member, empty if none is found."""
+        address = self._addresses[node]
+        try:
+            report = await identify(self._reach, address)
+        except (PermissionDenied, Unauthenticated) as error:
+            return (
+                f"{node} at {address} refuses this node ({error}): correct --token-file or --tokens"
+            )
+        except (LiferaftError, OSError):
+            return ""  # The event log and `member list` report nodes that are down.
+        if report.founding is None or report.founding.cluster == self._cluster():
+            return ""
+        return (
+            f"{address}, the address of {node}, belongs to node {report.node_id} of another"
+            f" cluster, {report.founding.cluster}: start {node} at a free address with its own"
+            " --data, or correct --peers"
+        )
+
+    def _unused_address(self, node: NodeId) -> str:
+        """Return a warning if `--peers` has a new address for a member that did not move."""
+        given, used = self._peers.get(node), self._addresses.get(node)
+        if given in (None, used, self._before.get(node, given)) or node == self._node_id:
+            return ""
+        return (
+            f"--peers names {node} at {given}, which has no effect, because {node} announces"
+            f" {used}: correct --peers, or restart {node} with the new address"
+        )
 
     def _missing(self) -> list[NodeId]:
         """Return the nodes in `--peers` that have never been members."""
@@ -98,10 +166,8 @@ class PeersOptionCheck:
     async def _other_cluster(self, address: str) -> str:
         """Return the cluster of the node at an address; empty for this one, or if it has none."""
         try:
-            with deadline(ASK_SECONDS):
-                async with self._reach(address) as source:
-                    founding = (await source.identify()).founding
+            founding = (await identify(self._reach, address)).founding
         except (LiferaftError, OSError) as error:
             _log.debug("node %s: %s did not report its identity: %s", self._node_id, address, error)
             return ""
-        return "" if founding is None or founding.cluster == self._cluster else founding.cluster
+        return "" if founding is None or founding.cluster == self._cluster() else founding.cluster

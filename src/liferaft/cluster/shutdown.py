@@ -84,6 +84,9 @@ class Shutdown:
         driver = self._driver
         seconds = 2 * driver.core.state.config.election_timeout
         driver.refuse_commands("shutdown", is_active=True)  # it may be elected meanwhile
+        if driver.applied_index < driver.core.last_index and driver.halt is None:
+            # A node that has just started applies its log only after an election.
+            await driver.wait_leader(2 * seconds)
         if driver.core.role == "leader":
             await self._wait_applied()
             await self._hand_over(seconds)
@@ -91,7 +94,6 @@ class Shutdown:
         await self._tell_leader(seconds)
         await self._wait_applied()
         await self._wait_copied()
-        await self._store_state()
 
     async def _wait_applied(self) -> None:
         """Wait until all entries of the log are applied, unless that has become impossible."""
@@ -146,7 +148,8 @@ class Shutdown:
             async with self._reach(leader) as stub:
                 await stub.leave(self._cluster(), self._node_id, self._boot_id)
 
-    async def _store_state(self) -> None:
+    async def store_state(self) -> None:
+        """Take a snapshot, so that the next start applies no entry again."""
         if not self._driver.core.configuration.voters:
             return  # the node is not part of a cluster yet
         try:

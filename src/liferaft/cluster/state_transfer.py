@@ -71,6 +71,7 @@ class StateTransfer:
         self._reach = reach
         self._has_leaders_code = has_leaders_code
         self._task: asyncio.Task[None] | None = None
+        self._storing: list[asyncio.Task[None]] = []
         self._explained: tuple[int, float] = (0, 0.0)
 
     def begin(self) -> None:
@@ -80,7 +81,7 @@ class StateTransfer:
 
     async def stop(self) -> None:
         """Cancel the recovery."""
-        await cancel_and_wait(self._task)
+        await cancel_and_wait(self._task, *self._storing)
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
@@ -126,6 +127,7 @@ class StateTransfer:
                 self._driver.core.last_index,
             )
             self._driver.resume()
+            self._storing.append(asyncio.create_task(self._store_decision()))
             return True
         elif halt.error.is_code:
             self._explain(
@@ -140,6 +142,16 @@ class StateTransfer:
                 f" of them with --skip-entry {halt.index} to leave it out.",
             )
         return False
+
+    async def _store_decision(self) -> None:
+        """Take a snapshot after the overridden entries, so that no later start needs the option."""
+        await self._driver.wait_applied(self._driver.core.commit_index)
+        try:
+            await self._driver.take_snapshot()
+        except (LiferaftError, OSError) as error:
+            _log.warning(
+                "node %s may need the same options at its next start: %s", self._node_id, error
+            )
 
     async def _take_state(self, source: NodeId, halt: Halt) -> bool:
         """Install the state of a member; return whether that was done."""

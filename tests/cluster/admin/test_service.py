@@ -13,6 +13,8 @@ from liferaft.cluster.admin.service import Admin, AdministeredNode
 from liferaft.errors import ChangeRefused, Unreachable
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, Promotion
+from liferaft.sim.environment.faulty_disk import FaultyDisk
+from tests.cluster.harness import NodeCluster
 from tests.raft.harness import Cluster
 
 pytestmark = pytest.mark.looptime
@@ -315,3 +317,25 @@ async def test_the_address_of_a_member_is_accepted_only_for_its_replacement() ->
     await admin.add("d", at, is_learner=False, replaces="c")
 
     assert 1 == len(targets)
+
+
+async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
+    """It answers heartbeats, and under light load it lacks only a few entries."""
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    leader = await cluster.leader()
+    full, healthy = (each for each in cluster.peers if each != leader.config.node_id)
+    disk = cluster.disks[full]
+    assert isinstance(disk, FaultyDisk)
+    disk.capacity_bytes = disk.used_bytes()
+    await cluster.write(5, data=bytes(2000))
+    await asyncio.sleep(0.5)
+    service = Admin(leader, reach=leader._peers.reach_admin)
+    listed = await service.members()
+    with pytest.raises(ChangeRefused, match="fewer than a majority are up to date"):
+        await service.remove(healthy, is_forced=False)
+    await cluster.stop()
+
+    [member] = [each for each in listed.members if each.node_id == full]
+    assert ("behind", "its disk is full", 0) == (member.state, member.problem, listed.spare)

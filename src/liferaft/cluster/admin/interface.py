@@ -22,6 +22,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `cluster`: the identity of its cluster, empty while it belongs to none.
     - `problem`: why the node does not apply committed entries, empty while it does.
     - `reach`: which voters the node can reach, as a text that explains why there is no leader.
+    - `disk_problem`: why the node does not store new entries, empty while it does.
     """
 
     node_id: NodeId
@@ -39,6 +40,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cluster: str = ""
     problem: str = ""
     reach: str = ""
+    disk_problem: str = ""
 
 
 class NodeStatistics(msgspec.Struct, frozen=True):
@@ -84,7 +86,8 @@ class Member(msgspec.Struct, frozen=True):
     `state` is one of:
 
     - "up to date": its log is at most a moment behind;
-    - "behind": it answers, and `match_index` is well below the leader's `commit_index`;
+    - "behind": it answers, and `match_index` is well below the leader's `commit_index`, or its
+      disk is full or slow, which `problem` then says;
     - "stopped applying": its log is complete, and it cannot apply an entry; `problem` says why;
     - "unreachable": it has not answered for `silence` seconds;
     - "never answered": it was added and has never taken part;

@@ -43,6 +43,9 @@ UP_TO_DATE_ENTRIES: Final = 1000
 
 Under full load that is a fraction of a second."""
 
+_Problems = dict[NodeId, tuple[MemberState, str]]
+"""The state and its reason, for the members that report a problem."""
+
 Reach = Callable[[str], AbstractAsyncContextManager[NodeAdmin]]
 """Connects to the `NodeAdmin` of the node at an address."""
 
@@ -116,15 +119,12 @@ class Admin:
         problems = await self._problems()
         core, now = self._node.driver.core, asyncio.get_running_loop().time()
         configuration = core.configuration
-        states = member_states(core, now)
-        for node in problems:
-            if states.get(node) == "up to date":
-                states[node] = "stopped applying"
+        states = self._states(problems)
         followers = {each.node_id: each for each in core.statistics().followers}
         listed = tuple(
             replace(
                 self._member(node, states[node], followers.get(node), now),
-                problem=problems.get(node, ""),
+                problem=problems[node][1] if node in problems else "",
             )
             for node in members(configuration)
         )
@@ -164,6 +164,7 @@ class Admin:
 
     async def remove(self, node_id: NodeId, *, is_forced: bool) -> None:
         """Remove a member."""
+        problems = {} if is_forced else await self._problems()
         current = self._configuration()
         if node_id not in members(current):
             raise ChangeRefused(
@@ -173,7 +174,7 @@ class Admin:
         if not target.voters:
             raise ChangeRefused(f"{node_id} is the only voter, and a cluster needs one")
         if not is_forced:
-            self._check_spare(current, target)
+            self._check_spare(current, target, problems)
         await self._node.driver.change(target)
 
     async def promote(self, node_id: NodeId) -> None:
@@ -305,27 +306,36 @@ class Admin:
             state=state,
         )
 
-    async def _problems(self) -> dict[NodeId, str]:
-        """Return the reason for each up-to-date member that has stopped applying entries."""
+    async def _problems(self) -> _Problems:
+        """Ask the members that look up to date: they answer heartbeats also with a full disk."""
         core, now = self._node.driver.core, asyncio.get_running_loop().time()
+        problems: _Problems = {}
 
-        async def ask(node: NodeId) -> tuple[NodeId, str]:
-            if node == core.state.node_id:
-                return node, self._node.status().problem
+        async def ask(node: NodeId) -> None:
             try:
-                return node, (
-                    await self._status_of(self._node.addresses[node], STATUS_SECONDS)
-                ).problem
+                if node == core.state.node_id:
+                    status = self._node.status()
+                else:
+                    status = await self._status_of(self._node.addresses[node], STATUS_SECONDS)
             except (LiferaftError, OSError, KeyError):
-                return node, ""  # Its heartbeats tell whether it is reachable.
+                return  # Its heartbeats tell whether it is reachable.
+            if status.problem:
+                problems[node] = "stopped applying", status.problem
+            elif status.disk_problem:
+                problems[node] = "behind", status.disk_problem
 
-        asked = [node for node, state in member_states(core, now).items() if state == "up to date"]
-        answers = await asyncio.gather(*map(ask, asked))
-        return {node: problem for node, problem in answers if problem}
+        await asyncio.gather(*map(ask, sorted(_up_to_date(member_states(core, now)))))
+        return problems
 
-    def _check_spare(self, current: Configuration, target: Configuration) -> None:
-        """Refuse a removal that stops the cluster, or lets one more failure stop it."""
+    def _states(self, problems: _Problems) -> dict[NodeId, MemberState]:
         states = member_states(self._node.driver.core, asyncio.get_running_loop().time())
+        return states | {node: problems[node][0] for node in _up_to_date(states) & problems.keys()}
+
+    def _check_spare(
+        self, current: Configuration, target: Configuration, problems: _Problems
+    ) -> None:
+        """Refuse a removal that stops the cluster, or lets one more failure stop it."""
+        states = self._states(problems)
         up_to_date = _up_to_date(states)
         before, after = _spare(current, up_to_date), _spare(target, up_to_date)
         if after < 0:

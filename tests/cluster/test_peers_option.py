@@ -1,0 +1,86 @@
+"""Each mistake in the addresses or tokens of the nodes produces one log line."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.harness import NodeCluster
+
+pytestmark = pytest.mark.looptime
+
+
+async def running() -> NodeCluster:
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    await asyncio.sleep(4)  # the first check of the addresses is over
+    return cluster
+
+
+async def test_a_member_that_is_started_alone(caplog: pytest.LogCaptureFixture) -> None:
+    cluster = await running()
+    await cluster.stop()
+    cluster.given["n1"] = {"n1": "memory:n1"}
+    await cluster.start("n1")
+    await asyncio.sleep(10)
+    await cluster.stop()
+
+    assert 1 == caplog.text.count("--peers no longer names n2")
+
+
+async def test_a_new_address_of_a_member_that_did_not_move(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    cluster = await running()
+    await cluster.stop("n3")
+    leader = (await cluster.leader()).config.node_id
+    cluster.given["n3"][leader] = "memory:typo"
+    await cluster.start("n3")
+    await asyncio.sleep(10)
+    await cluster.stop()
+
+    assert 1 == caplog.text.count(f"--peers names {leader} at memory:typo, which has no effect")
+
+
+async def test_another_cluster_at_the_address_of_a_member(caplog: pytest.LogCaptureFixture) -> None:
+    cluster, other = await running(), NodeCluster(1)
+    await cluster.stop("n3")
+    other.network, other.given["n1"] = cluster.network, {"n1": "memory:n3"}
+    await other.start()
+    await asyncio.sleep(12)
+    await cluster.stop()
+    await other.stop()
+
+    assert 1 == caplog.text.count("the address of n3, belongs to node n1 of another cluster")
+
+
+async def test_a_founder_that_meets_a_cluster_with_the_same_names() -> None:
+    cluster, new = await running(), NodeCluster()
+    new.network, new.lives = cluster.network, cluster.lives
+    new.given["n1"] = {"n1": "memory:new1", "n2": "memory:new2", "n3": "memory:n3"}
+    await new.start("n1")
+    failure = await new.nodes["n1"].wait_failed()
+    await cluster.stop()
+    await new.stop()
+
+    assert "memory:n3 belongs to another cluster: correct --peers" in str(failure)
+    assert "liferaft recover" in str(failure)
+
+
+@pytest.mark.parametrize("is_founded", [False, True])
+async def test_a_node_without_the_token_that_another_requires(
+    caplog: pytest.LogCaptureFixture, tmp_path: Path, is_founded: bool
+) -> None:
+    cluster = await running() if is_founded else NodeCluster()
+    await cluster.stop()
+    (tmp_path / "tokens").write_text(json.dumps({"t" * 32: ["peer"]}))
+    cluster.tokens["n3"] = str(tmp_path / "tokens")
+    await cluster.start("n1", "n2", "n3")
+    await asyncio.sleep(10)
+    await cluster.stop()
+
+    for node_id in ("n1", "n2"):
+        lines = [line for line in caplog.messages if line.startswith(f"node {node_id}")]
+        assert 1 == sum("n3 at memory:n3" in line and "token" in line for line in lines)
