@@ -253,7 +253,7 @@ CLIENTS = (
     Guard(
         47,
         "replicated.machine:ReplicatedObject.execute",
-        "except BaseException as error:  # noqa: BLE001 - an exception is the command's result",
+        "except BaseException as error:",
         "except ZeroDivisionError as error:",
         "tests/replicated/test_machine.py::test_a_declared_exception_is_the_result_of_the_command",
     ),

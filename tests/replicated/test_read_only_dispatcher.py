@@ -320,8 +320,8 @@ class Arrived:
 
 def dispatched(view: View, driver: Asked, request: Arrived) -> object:
     """Return the immediate answer to a request."""
-    hosted = ReplicatedMachine({"Guarded": Guarded()}).objects["Guarded"]
-    dispatcher: Any = ReadOnlyDispatcher(hosted, view, driver)  # type: ignore[arg-type] # a part
+    machine = ReplicatedMachine({"Guarded": Guarded()})
+    dispatcher: Any = ReadOnlyDispatcher("Guarded", view, machine, driver)  # type: ignore[arg-type] # a part
     dispatcher.dispatch(request)
     return request.outcome
 
@@ -336,9 +336,9 @@ def test_a_read_beyond_its_connections_limit_is_refused(view: View) -> None:
 
 @pytest.mark.parametrize("view", READ_ONLY_VIEWS)
 async def test_only_follower_reads_wait_for_a_leader(view: View) -> None:
-    hosted = ReplicatedMachine({"Guarded": Guarded()}).objects["Guarded"]
+    machine = ReplicatedMachine({"Guarded": Guarded()})
     driver = Asked(age=0.0)
-    dispatcher = ReadOnlyDispatcher(hosted, view, driver)  # type: ignore[arg-type] # a part of it
+    dispatcher = ReadOnlyDispatcher("Guarded", view, machine, driver)  # type: ignore[arg-type] # a part
     await dispatcher.admit(b"s" * 16, is_resumed=False, send=list[CallFrame]().append)
 
     assert (view is View.FOLLOWER) == driver.has_waited

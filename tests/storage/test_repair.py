@@ -93,7 +93,7 @@ async def test_segments_after_a_damaged_or_missing_one_are_moved(
     _, entries = await read_log(disk)
 
     assert log_after([record for record in records if record.segment < number]) == entries
-    assert {path for path in image if path.endswith(".log")} == {
+    assert {path for path in image if path.endswith(".log") or "newest-" in path} == {
         path.replace(BACKUP, DIRECTORY)
         for path in disk.image()
         if path.startswith(BACKUP) or path < segment_path(DIRECTORY, number)

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.storage.checksum import checksum
-from liferaft.storage.disk import Disk, read_file, sync
+from liferaft.storage.disk import Disk, read_file, sync, sync_directory
 
 _VERSION: Final = 3
 _IDENTITY: Final = "identity"
@@ -142,13 +142,14 @@ def mark_newest_segment(disk: Disk, directory: str, number: int) -> None:
     """Record that a segment exists durably; blocking. Raises `OSError`, and can be repeated.
 
     A log whose newest files were deleted, for example by a job that cleans up `*.log`, would
-    otherwise look complete. No sync is needed, because a lower number never refuses a valid log.
+    otherwise look complete.
     """
     mark = f"{_NEWEST_PREFIX}{number:0{_SEGMENT_DIGITS}d}"
     disk.open(f"{directory}/{mark}", create=True).close()
     for name in disk.names(directory):
         if name.startswith(_NEWEST_PREFIX) and name != mark:
             disk.remove(f"{directory}/{name}")
+    sync_directory(disk, directory)
 
 
 def lock_path(directory: str) -> str:

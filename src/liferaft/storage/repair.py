@@ -10,7 +10,7 @@ it, or cut completely.
 """
 
 from liferaft.errors import DiskFailed, InvariantViolated, StorageError
-from liferaft.storage.directory import mark_newest_segment, segment_path
+from liferaft.storage.directory import marked_segment, segment_path
 from liferaft.storage.disk import Disk, File, sync, sync_directory
 from liferaft.storage.inspection import Inspection, inspect
 
@@ -68,7 +68,9 @@ def _cut(disk: Disk, inspection: Inspection, backup: str) -> None:
     later = [segment.number for segment in inspection.segments if segment.number > end.segment]
     for number in reversed(later):
         disk.rename(segment_path(directory, number), segment_path(backup, number))
-    mark_newest_segment(disk, directory, end.segment)
+    for name in disk.names(directory):
+        if marked_segment([name]) > end.segment:
+            disk.rename(f"{directory}/{name}", f"{backup}/{name}")
     sync_directory(disk, backup)
     sync_directory(disk, directory)
 

@@ -53,7 +53,7 @@ from liferaft.storage.wal.segment import (
 )
 
 SEGMENT_BYTES = 64 * 1024 * 1024
-"""Default size of a segment. Creating one costs two syncs, once in about 200,000 small entries."""
+"""Default size of a segment. Creating one costs three syncs, once in 200,000 small entries."""
 
 TAIL_BYTES = 4 * 1024 * 1024
 """Default size of the tail that `open` returns. The Raft core keeps as much in memory anyway."""
