@@ -13,7 +13,6 @@ from liferaft.recipes.todo import AsyncTodo, NoSuchItem, TodoList
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
-from liferaft.rpc.server.server import Limits
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.sim.environment.loop import run_simulated
@@ -219,7 +218,8 @@ async def test_a_duplicate_of_an_answered_command_gets_its_reply_even_at_the_cal
     add = wire.Call(1, 1, "TodoList", "add", None, msgspec.Raw(encode(("milk", "me"))))
     answer = await stranger.say(add)
     server: Any = world.nodes["n1"]._server
-    server.limits = Limits(in_flight_max=0)
+    for connection in server._transports:
+        connection._protocol._in_flight_max = 0
     copy = await stranger.say(add)
     refused = await stranger.say(msgspec.structs.replace(add, number=2))
     refused += await stranger.say(wire.Call(3, 1, "TodoList", "items", None, msgspec.Raw(b"\x90")))

@@ -1,4 +1,4 @@
-"""The clients of the simulation record only what they were answered."""
+"""The clients of the simulation match each reply with its request."""
 
 from random import Random
 
@@ -9,7 +9,7 @@ from tools.core_sim.world import CoreWorld
 
 
 def test_a_late_reply_is_not_taken_for_that_of_the_next_read() -> None:
-    """Both reads were asked for once; the first one's answer comes twice, late the second time."""
+    """A duplicate of the first read's reply arrives while the second read waits."""
     world = CoreWorld(1, CoreOptions(profile="calm"))
     history = History()
     client = Client(
@@ -23,7 +23,7 @@ def test_a_late_reply_is_not_taken_for_that_of_the_next_read() -> None:
         load=Load(),
         marks=no_marks(),
     )
-    client.is_over = True  # so that it asks for nothing by itself
+    client.is_over = True  # so that it starts no operation by itself
     client.read(1)
     first = _Reply(client._attempt, [], version=3)
     client._answered(first)

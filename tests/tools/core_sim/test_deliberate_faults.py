@@ -18,14 +18,14 @@ SEEDS_MAX = 1000
 
 @pytest.mark.slow
 @pytest.mark.parametrize("breaker", BREAKERS, ids=lambda breaker: breaker.__name__)
-def test_the_core_fidelity_finds(breaker: Breaker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_removed_guard_is_detected(breaker: Breaker, monkeypatch: pytest.MonkeyPatch) -> None:
     breaker(monkeypatch)
     search(breaker, SEARCH.get(breaker.__name__, DEFAULT))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("breaker", change_breakers.BREAKERS, ids=lambda breaker: breaker.__name__)
-def test_the_core_fidelity_finds_with_an_operator(
+def test_a_removed_membership_or_snapshot_guard_is_detected(
     breaker: Breaker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     breaker(monkeypatch)
@@ -33,7 +33,7 @@ def test_the_core_fidelity_finds_with_an_operator(
 
 
 def search(breaker: Breaker, options: SimulationOptions) -> None:
-    """Run seeds until one shows what was taken out; fails when none does."""
+    """Run seeds until one detects the removed guard; fail if no seed does."""
     found = None
     for seed in range(SEEDS_MAX):
         try:
@@ -47,8 +47,8 @@ def search(breaker: Breaker, options: SimulationOptions) -> None:
 
 
 @pytest.mark.slow
-def test_the_same_seeds_find_nothing_in_what_ships() -> None:
-    """Or else a breaker's failure could be anybody's."""
+def test_the_same_seeds_pass_with_all_guards() -> None:
+    """Otherwise the violations in the tests above could have another cause."""
     searched: list[SimulationOptions] = [DEFAULT, CHANGING]
     searched += [options for options in SEARCH.values() if options not in searched]
     for options in searched:

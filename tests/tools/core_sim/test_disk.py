@@ -13,7 +13,7 @@ from tools.core_sim.scheduler import Scheduler
 
 
 class User:
-    """One life of a node; remembers what it was told."""
+    """A fake node that records the callbacks of its disk."""
 
     def __init__(self) -> None:
         self.marks: list[int] = []
@@ -30,7 +30,7 @@ class User:
 
 
 class Bench:
-    """A disk, and the time that passes on it."""
+    """A disk with its scheduler."""
 
     def __init__(self, seed: int = 1) -> None:
         self.scheduler = Scheduler()
@@ -66,7 +66,7 @@ def bench_with(terms: list[int], snapshot: Snapshot, *, seed: int = 1) -> Bench:
     return bench
 
 
-def test_a_log_that_meets_the_snapshot_is_kept() -> None:
+def test_a_log_that_matches_the_snapshot_is_kept() -> None:
     bench = bench_with([1, 1, 2], snapshot_at(2, 1))
     bench.restart()
 
@@ -77,8 +77,8 @@ def test_a_log_that_meets_the_snapshot_is_kept() -> None:
     )
 
 
-def test_a_log_that_does_not_meet_the_snapshot_is_void_at_a_start() -> None:
-    """Too short, or of another term there: a crash came between the snapshot and the reset."""
+def test_a_log_that_conflicts_with_the_snapshot_is_discarded_at_the_start() -> None:
+    """The node crashed after it stored the snapshot and before it reset the log."""
     for snapshot in (snapshot_at(5, 2), snapshot_at(2, 2)):
         bench = bench_with([1, 1, 2], snapshot)
         bench.restart()
@@ -97,7 +97,7 @@ def test_a_reset_is_written_in_its_order() -> None:
     assert (6, 6, 2) == (bench.held.log.first, bench.held.log.last, bench.held.log.prior_term)
 
 
-def test_what_was_compacted_is_gone_and_the_rest_is_read() -> None:
+def test_only_entries_after_the_compaction_can_be_read() -> None:
     bench = bench_with([1, 1, 2, 2], snapshot_at(3, 2))
     while bench.disk.base_index < 2:  # it may drop less than it is asked to
         bench.disk.compact(2)
@@ -132,7 +132,7 @@ def test_a_write_of_a_snapshot_that_fails_leaves_the_old_one() -> None:
     assert b"state" == bench.disk.snapshots.find(snapshot_at(2, 1))
 
 
-def test_the_last_two_snapshots_are_kept_by_what_they_cover() -> None:
+def test_the_two_snapshots_with_the_highest_indexes_are_kept() -> None:
     bench = bench_with([1, 1, 1, 1], snapshot_at(2, 1))
     for index in (4, 3):
         stored = StoredSnapshot(snapshot_at(index, 1), b"%d" % index)
@@ -147,7 +147,7 @@ def test_the_last_two_snapshots_are_kept_by_what_they_cover() -> None:
 
 
 def test_a_snapshot_that_was_just_fetched_is_kept_beside_two_later_ones() -> None:
-    """Whose fetches were given up just as they were stored."""
+    """The later snapshots remain from fetches that were cancelled as they completed."""
     bench = bench_with([1, 1, 1, 1], snapshot_at(3, 1))
     for index in (4, 2):
         stored = StoredSnapshot(snapshot_at(index, 1), b"%d" % index)

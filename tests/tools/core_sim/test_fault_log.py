@@ -1,4 +1,4 @@
-"""The fault_log of a simulation of the cores names the faults and the nodes that they hit."""
+"""The fault log of a simulation of the cores names the faults and the nodes that they hit."""
 
 import re
 
@@ -14,7 +14,7 @@ from tools.core_sim.world import CoreWorld, simulate_core
 
 
 def core_chronicle(kind: str, *, changes: Changes = "no") -> FaultLog:
-    """Return the fault_log of a core simulation whose only fault is of the given kind."""
+    """Return the fault log of a core simulation whose only fault is of the given kind."""
     options = CoreOptions(changes=changes, seconds=4.0)
     for seed in range(100):
         schedule = CoreWorld(seed, options).schedule
@@ -28,7 +28,7 @@ def core_chronicle(kind: str, *, changes: Changes = "no") -> FaultLog:
     raise AssertionError(f"no {kind} in so many runs")
 
 
-def test_a_crash_is_told_with_whom_it_struck_and_for_how_long() -> None:
+def test_a_crash_is_recorded_with_its_node_and_duration() -> None:
     fault_log = core_chronicle("crash")
     (fault,) = fault_log.faults
     (down,) = fault_log.nodes
@@ -40,7 +40,7 @@ def test_a_crash_is_told_with_whom_it_struck_and_for_how_long() -> None:
     assert fault.begin <= down.begin < down.end <= fault_log.ended_at
 
 
-def test_a_pause_is_told_until_its_end() -> None:
+def test_a_pause_is_recorded_until_its_end() -> None:
     fault_log = core_chronicle("pause")
     (fault,) = fault_log.faults
     (paused,) = fault_log.nodes
@@ -49,7 +49,7 @@ def test_a_pause_is_told_until_its_end() -> None:
     assert (fault.begin, fault.end) == pytest.approx((paused.begin, paused.end))
 
 
-def test_cuts_and_weather_are_told_in_words() -> None:
+def test_cuts_and_message_faults_have_descriptions() -> None:
     (cut,) = core_chronicle("one-way cut").faults
     (loss,) = core_chronicle("loss").faults
 
@@ -58,13 +58,13 @@ def test_cuts_and_weather_are_told_in_words() -> None:
     assert ("network", "network") == (cut.family, loss.family)
 
 
-def test_a_node_whose_disk_failed_is_told() -> None:
+def test_a_disk_failure_is_recorded() -> None:
     (down,) = core_chronicle("failed sync").nodes
 
     assert ("down", "its disk failed") == (down.condition, down.why)
 
 
-def test_a_node_that_crashes_while_it_is_paused_is_down_alone() -> None:
+def test_a_crash_ends_the_recorded_pause() -> None:
     fault_log = FaultLog()
     world = CoreWorld(1, CoreOptions(), fault_log=fault_log)
     machine = world.machines[0]
@@ -76,13 +76,13 @@ def test_a_node_that_crashes_while_it_is_paused_is_down_alone() -> None:
     assert [("paused", False), ("down", True)] == conditions
 
 
-def test_a_node_that_is_removed_is_told() -> None:
+def test_the_removal_of_a_node_is_recorded() -> None:
     fault_log = core_chronicle("remove a node", changes="all")
 
     assert ["it was removed"] == [span.why for span in fault_log.nodes]
 
 
-def test_a_broken_promise_is_told_with_its_time(
+def test_a_violation_is_recorded_with_its_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     breakers.win_with_a_minority(monkeypatch)

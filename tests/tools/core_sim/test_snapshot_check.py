@@ -29,7 +29,7 @@ def state_at(index: int) -> bytes:
     return machine.encoded()
 
 
-def test_what_the_log_makes_is_right_in_any_order() -> None:
+def test_snapshots_that_match_the_log_pass_in_any_order() -> None:
     reference = SnapshotCheck(log(), FIRST)
     for index in (4, 2, 5, 4):
         members = FIRST if index < 3 else LATER
@@ -46,7 +46,9 @@ def test_what_the_log_makes_is_right_in_any_order() -> None:
     ],
     ids=["state", "members", "term", "index"],
 )
-def test_what_it_does_not_make_is_found(snapshot: Snapshot, state: int, says: str) -> None:
+def test_a_snapshot_that_differs_from_the_log_is_detected(
+    snapshot: Snapshot, state: int, says: str
+) -> None:
     reference = SnapshotCheck(log(), FIRST)
     with pytest.raises(InvariantViolated, match=f"snapshot: a has .*{says}"):
         reference.check("a", snapshot, state_at(state))

@@ -7,7 +7,7 @@ def command(number: int, *, acked_below: int = 1, key: int = 1) -> bytes:
     return encode_command(Command(1, number, acked_below, key))
 
 
-def test_a_restored_machine_answers_as_the_one_that_it_is_of() -> None:
+def test_a_restored_machine_gives_the_same_results_as_the_original() -> None:
     one, other = RegisterMachine(), RegisterMachine()
     for number in (1, 2, 3):
         one.apply(command(number))

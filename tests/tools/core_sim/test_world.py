@@ -14,11 +14,11 @@ from tools.core_sim.world import CoreWorld, simulate_core
 
 SEEDS = 3_000
 MARKED = 200
-"""So many of them must make every fault and come by nearly every mark, and as many every change."""
+"""This many seeds must inject every fault or change, and hit nearly every coverage mark."""
 
 BATCH = 100
 SECONDS = 2.5
-"""Of virtual time: 25 ms of a core for a seed, so that all of them take about 75 s of one."""
+"""Virtual time per run. One seed takes about 25 ms of CPU time, and all seeds about 75 s."""
 
 SIZES = (3, 5, 3, 7)
 
@@ -28,7 +28,7 @@ NEVER_IN_A_FEW_SEEDS = frozenset({"entries to read were gone", "a read waited fo
 """Marks that take more seeds than these: both need a truncation while the disk is being read."""
 
 NEVER_IN_A_FEW_CHANGES = frozenset({"snapshot installed, log kept"})
-"""It needs entries that arrive, uncommitted, while the snapshot that stands for them is fetched."""
+"""It needs entries that arrive, uncommitted, while the snapshot that covers them is fetched."""
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
@@ -68,7 +68,7 @@ def test_the_order_of_hashes_changes_nothing() -> None:
     assert {f"{simulate_core(3, options).digest}\n"} == digests
 
 
-def test_without_faults_one_leader_serves_everybody() -> None:
+def test_without_faults_one_leader_serves_all_clients() -> None:
     calm = CoreOptions(profile="calm", seconds=1.0)
     result = simulate_core(1, calm)
 
@@ -79,8 +79,8 @@ def test_without_faults_one_leader_serves_everybody() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(2 * MARKED, SEEDS, BATCH))
-def test_the_cores_keep_their_promises_under_random_faults(first: int) -> None:
-    """Safety is checked after every turn; linearizability, exactly once and progress besides."""
+def test_the_guarantees_hold_under_random_faults(first: int) -> None:
+    """Checks safety after every turn, and also linearizability, exactly once and progress."""
     results = [
         simulate_core(
             seed,
@@ -123,8 +123,8 @@ def test_every_kind_of_change_is_made_and_every_mark_of_it_is_hit() -> None:
     assert [] == [mark for mark in CHANGE_MARKS if not hit[mark] and mark not in rare]
 
 
-def test_without_an_operator_a_seed_is_the_run_that_it_was() -> None:
-    """Where "some" draws none, it is byte for byte the run of "no": seeds keep their meaning."""
+def test_a_seed_that_draws_no_changes_runs_as_with_changes_disabled() -> None:
+    """If "some" draws no changes, the run has the same digest as with "no"."""
     same = []
     for seed in range(12):
         one, other = (
@@ -136,8 +136,8 @@ def test_without_an_operator_a_seed_is_the_run_that_it_was() -> None:
     assert {True, False} == set(same)
 
 
-def test_an_operator_leaves_the_other_faults_what_they_are() -> None:
-    """Its steps are numbered after theirs, and drawn from a separate random generator."""
+def test_membership_changes_do_not_alter_the_other_faults() -> None:
+    """Changes are numbered after the faults, and drawn from a separate random generator."""
     without = CoreWorld(3, msgspec.structs.replace(SHORT, changes="no")).schedule
     with_operator = CoreWorld(3, msgspec.structs.replace(SHORT, changes="all")).schedule
 
@@ -145,7 +145,7 @@ def test_an_operator_leaves_the_other_faults_what_they_are() -> None:
     assert {step.kind for step in with_operator[len(without) :]} <= set(CHANGES)
 
 
-def test_without_faults_members_come_and_go_all_the_same() -> None:
+def test_members_also_change_in_runs_without_faults() -> None:
     calm = CoreOptions(profile="calm", seconds=4.0, changes="all")
     hit: Counter[str] = Counter()
     for seed in range(4):
