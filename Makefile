@@ -6,7 +6,7 @@ BIN    := .venv/bin
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: setup demo test verify fix lint types layers unit docs wheel-test lock clean
-.PHONY: soak chaos hostile core-sim exhaustive bench
+.PHONY: soak chaos hostile core-sim exhaustive seeds bench
 
 setup: .venv/.ready
 
@@ -79,6 +79,10 @@ core-sim: .venv/.ready
 exhaustive: MINUTES ?= 10
 exhaustive: .venv/.ready
 	@$(BIN)/python -m tools.exhaustive --minutes $(MINUTES)
+
+# Write tests/sim/known_seeds.json again, when the tests with removed guards have become slow.
+seeds: .venv/.ready
+	@LIFERAFT_WRITE_SEEDS=1 $(BIN)/python -m pytest -q -n 2 tests/{sim,tools/core_sim}/test_deliberate_faults.py
 
 bench: .venv/.ready
 	@$(BIN)/python -m tools.bench rpc

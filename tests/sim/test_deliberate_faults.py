@@ -4,10 +4,13 @@ import msgspec
 import pytest
 
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, simulate
+from liferaft.sim.run import simulate
 from tests.sim.breakers import BREAKERS, LOAD, PROFILE, Breaker
 from tests.sim.member_breakers import MEMBER_BREAKERS
+from tests.sim.seed_search import find_failing_seed
 from tests.sim.upgrade_breakers import UPGRADE_BREAKERS
+
+pytestmark = pytest.mark.timeout(900)  # a search without a valid known seed
 
 SEEDS_MAX = 150
 
@@ -44,17 +47,9 @@ def test_the_simulator_detects_a_removed_upgrade_guard(
 
 
 def search(breaker: Breaker, options: SimulationOptions) -> None:
-    """Run seeds until one reveals the removed guard; fail if none does."""
-    found = None
-    for seed in range(SEEDS_MAX):
-        try:
-            simulate(seed, options)
-        except SimulationFailed as failure:
-            found = seed
-            print(f"{breaker.__name__}: seed {seed}: {failure.violation}"[:200])  # noqa: T201
-            break
-
-    assert found is not None, f"{SEEDS_MAX} seeds did not show {breaker.__name__}"
+    find_failing_seed(
+        f"cluster: {breaker.__name__}", lambda seed: simulate(seed, options), SEEDS_MAX
+    )
 
 
 @pytest.mark.slow

@@ -58,6 +58,7 @@ def test_a_cluster_stays_correct_under_random_faults(first: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
     """A run proves nothing about faults that never occur or branches that are never taken."""
     results = [run(seed) for seed in range(MARKED)]

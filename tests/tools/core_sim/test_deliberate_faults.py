@@ -6,12 +6,14 @@ Otherwise thousands of seeds without a violation would prove nothing.
 import pytest
 
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed
 from tests.sim.breakers import Breaker
+from tests.sim.seed_search import find_failing_seed
 from tests.tools.core_sim import change_breakers
 from tests.tools.core_sim.breakers import BREAKERS, DEFAULT, SEARCH
 from tests.tools.core_sim.change_breakers import CHANGING
 from tools.core_sim.world import simulate_core
+
+pytestmark = pytest.mark.timeout(900)  # a search without a valid known seed
 
 SEEDS_MAX = 1000
 
@@ -33,17 +35,9 @@ def test_a_removed_membership_or_snapshot_guard_is_detected(
 
 
 def search(breaker: Breaker, options: SimulationOptions) -> None:
-    """Run seeds until one detects the removed guard; fail if no seed does."""
-    found = None
-    for seed in range(SEEDS_MAX):
-        try:
-            simulate_core(seed, options)
-        except SimulationFailed as failure:
-            found = seed
-            print(f"{breaker.__name__}: seed {seed}: {failure.violation}"[:200])  # noqa: T201
-            break
-
-    assert found is not None, f"{SEEDS_MAX} seeds did not show {breaker.__name__}"
+    find_failing_seed(
+        f"core: {breaker.__name__}", lambda seed: simulate_core(seed, options), SEEDS_MAX
+    )
 
 
 @pytest.mark.slow
