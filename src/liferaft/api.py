@@ -1,7 +1,7 @@
 """The public functions: `serve` an object, `connect` to one, `describe` an unknown one, `close`.
 
-Each has a blocking form and an asyncio form, whose name begins with "a". Blocking forms use one
-background thread with an event loop. All of them share it, and it ends with the last stub.
+Each has a blocking form and an asyncio form, whose name begins with "a". All blocking forms share
+one background thread that runs an event loop. The thread ends when the last stub is closed.
 
 `serve` makes a `CalleeStub` (`rpc.server`). `connect` makes a connection, which chooses the server
 and reconnects, and a stub with the methods of the interface (`rpc.protocol.stub`).
@@ -65,8 +65,8 @@ def serve(
         address: "127.0.0.1:7400", "[::1]:7400" or "unix:/path". With port 0 the operating system
             chooses the port; the `address` of the returned stub contains it.
         name: the name under which clients connect; by default the name of the interface.
-        threads: number of threads for methods that are not `async def`. With 0 they run on the
-            event loop and block it.
+        threads: number of threads for methods that are not `async def`. With 0 these methods run on
+            the event loop and block it.
         is_serial: whether to execute one call at a time.
         interceptors: called around each call, the first one outermost.
         callback_interceptors: called around the calls that this server makes to objects of its
@@ -148,8 +148,8 @@ def connect(
     """Connect to an object and return a stub with the methods of its interface.
 
     The methods must be declared with `def`; for `async def` use `aconnect`. Threads can share the
-    stub, and in a forked process it connects again. It is closed by `close`, at the end of a `with`
-    statement, or when it is deleted.
+    stub. After a fork, the stub opens a new connection in the child process. The stub is closed by
+    `close`, at the end of a `with` statement, or when it is garbage-collected.
 
     Raises `InterfaceError`, `AddressError`, `ConfigurationError`, `InterfaceMismatch`,
     `NoSuchObject`, `NoLeader` or `Unreachable`; and `UsageError` while the interpreter exits.
@@ -212,7 +212,7 @@ async def aconnect(
     """Connect to an object from the running event loop; see `connect`.
 
     The methods of the interface must be `async def`, or return async iterators. The stub belongs to
-    this event loop: on another one its methods raise `ConfigurationError`.
+    this event loop: on a different event loop its methods raise `ConfigurationError`.
     """
     reflected = Interface.of(interface)
     _check_form(reflected, is_async=True)
@@ -246,9 +246,9 @@ def describe(
 ) -> Description:
     """Return the description of an object whose interface this program does not have.
 
-    `interface_class` makes a class from it that `connect` accepts, and `python_source` makes the
-    source of a module. The parameters are those of `connect`. Raises `AddressError`, `NoSuchObject`
-    or `Unreachable`.
+    From the description, `interface_class` makes a class that `connect` accepts, and
+    `python_source` makes the source of a module. The parameters are those of `connect`. Raises
+    `AddressError`, `NoSuchObject` or `Unreachable`.
     """
     bridge = Bridge.acquire()
     try:
@@ -296,7 +296,7 @@ async def aconnect_directory(
     is_insecure: bool = False,
     network: Network | None = None,
 ) -> Directory:
-    """Connect to the list of all objects of a server."""
+    """Connect to a server's directory, the built-in object that lists all served objects."""
     return await aconnect(
         Directory,
         address,
@@ -320,7 +320,7 @@ async def aclose(stub: object) -> None:
 
 
 def _check_form(interface: Interface, *, is_async: bool) -> None:
-    """Raise `InterfaceError` unless all methods are awaited, or all of them block."""
+    """Raise `InterfaceError` unless all methods are async (with `is_async`) or all blocking."""
     wrong = [each.name for each in interface.methods.values() if each.is_async != is_async]
     if not wrong:
         return

@@ -15,7 +15,7 @@ library has a class with the same meaning, the exception derives from that class
     |-- ConnectionLost (ConnectionError) the connection ended; the stub reconnects and resends
     |   `-- Unreachable                  no server could be reached; nothing executed
     |-- DeadlineExceeded (TimeoutError)  no reply in time; the call may have been executed
-    |-- OutcomeUnknown                   the server restarted; the call may have been executed
+    |-- OutcomeUnknown                   the result is lost; the call may have been executed
     |   `-- SessionExpired               the server deleted the session with its stored replies
     |-- Refused                          the server rejected the call; nothing executed
     |   |-- NoSuchObject (LookupError)   the server has no such object or method
@@ -45,9 +45,10 @@ This module imports nothing.
 class LiferaftError(Exception):
     """Base class of all exceptions that liferaft raises on purpose.
 
-    `is_call_error` is True if a stub raised the exception for one of its calls. If a served method
-    makes such a call and does not catch the exception, the method itself was already running. The
-    server therefore does not report the exception as "nothing was executed" to its own client.
+    `is_call_error` is True if a stub raised the exception for one of its calls. Suppose that a
+    served method makes such a call and does not catch the exception. Part of that method has then
+    been executed, so the server must not pass the exception on to its own client as one that means
+    "nothing was executed".
     """
 
     is_call_error = False
@@ -99,19 +100,41 @@ class Unreachable(ConnectionLost):
 class DeadlineExceeded(LiferaftError, TimeoutError):
     """The reply did not arrive before the deadline.
 
-    The server may have executed the call, may still be executing it, or may never execute it. It
-    executes it at most once.
+    The server may have executed the call, may still be executing it, or may never execute it. The
+    server executes the call at most once.
     """
 
 
 class OutcomeUnknown(LiferaftError):
-    """The reply is lost, and the server cannot tell the result any more.
+    """The call may have been executed, but its result cannot be obtained.
 
-    The server restarted or stopped, deleted the session, or dropped the stored reply. Or an
-    operator skipped the command (`liferaft node --skip-entry`).
+    The call was executed at most once, unless its method is declared as safe to repeat. Read the
+    state of the object before you repeat the call. The causes are listed below, each with the
+    module that detects it.
 
-    The call was executed at most once, but it is unknown whether it was. Read the state of the
-    object before you repeat the call.
+    Detected by the client:
+
+    - The server restarted after the call was sent (`rpc.protocol.outgoing`).
+    - The server stopped without answering the call (`rpc.protocol.outgoing`).
+    - The server has deleted the client's session. The client raises the subclass `SessionExpired`
+      for the calls that it had sent (`rpc.protocol.outgoing`).
+    - A load-balancing stub lost its connection after it sent the call, and the next server refused
+      the call or was unreachable (`rpc.client.balancing`).
+
+    Detected by a single server:
+
+    - The server is stopping, and cancels the call (`rpc.protocol.workers`) or ends its streams
+      (`rpc.protocol.object_dispatcher`).
+    - The client resent the call, but the server no longer stores the reply
+      (`rpc.protocol.object_dispatcher`).
+
+    Detected by a node of a cluster:
+
+    - The client resent a command whose reply was dropped to free memory, or whose reply the client
+      had already acknowledged (`replicated.machine`).
+    - An operator skipped the command with `liferaft node --skip-entry` (`replicated.machine`).
+    - The node lost its leadership during a membership change (`cluster.pending`).
+    - The node stopped during a membership change or a leadership transfer (`cluster.pending`).
     """
 
 
@@ -150,7 +173,7 @@ class Removed(LiferaftError):
 
 
 class ReplicaDiverged(LiferaftError):
-    """The state of this node differs from the majority, or no majority has equal states.
+    """This node's state differs from the majority's state, or no majority agrees on a state.
 
     The log is intact, but the same commands had different effects on different nodes. Earlier
     replies of this node may have been wrong. The node stops, and the message says how to continue.
@@ -160,11 +183,11 @@ class ReplicaDiverged(LiferaftError):
 class CannotApply(LiferaftError):
     """This node cannot apply an entry of the log; the message says why.
 
-    The node keeps running: it stores the log, votes, and takes the state from another member that
-    could apply the entry, if there is one.
+    The node keeps running: it stores the log and votes. If another member was able to apply the
+    entry, the node copies that member's state.
 
-    `is_code` is True if another version of the hosted classes is needed, and `is_state_lost` if
-    a part of the entry's command was executed, so that this node's state cannot be used any longer.
+    `is_code` is True if the entry needs a different version of the hosted classes. `is_state_lost`
+    is True if the entry's command was partly executed, which makes this node's state unusable.
     """
 
     def __init__(self, message: str, *, is_code: bool = False, is_state_lost: bool = False) -> None:
@@ -174,7 +197,7 @@ class CannotApply(LiferaftError):
 
 
 class Unauthenticated(Refused, PermissionError):
-    """The server requires a token, and does not know the one it received. Nothing was executed."""
+    """The server requires a token, and the client's is missing or unknown. Nothing was executed."""
 
 
 class PermissionDenied(Refused, PermissionError):
@@ -215,7 +238,7 @@ class RemoteError(LiferaftError):
 
 
 class ProtocolError(LiferaftError):
-    """The other process sent invalid data. Only the connection to it was closed."""
+    """The other process sent invalid data. Only the connection to that process was closed."""
 
 
 class StorageError(LiferaftError, OSError):
@@ -229,22 +252,23 @@ class DataDirectoryError(StorageError):
 class DamagedLog(StorageError):
     """A record before the end of the log is damaged, so acknowledged entries may be lost.
 
-    The node does not start with this log. If other members have the data, it can rejoin as a new
-    member.
+    The node does not start with this log. If other members have the data, the node can rejoin as a
+    new member.
     """
 
 
 class DamagedSnapshot(StorageError):
     """The snapshot is damaged, incomplete, or of a format that this version does not know.
 
-    Nothing of it was loaded. Use an older snapshot, or copy one from another node.
+    No part of the snapshot was loaded. Use an older snapshot, or copy one from another node.
     """
 
 
 class DiskFull(StorageError):
     """The disk is full. No acknowledged write is lost.
 
-    Writes wait and continue as soon as there is space. A node stops only if it has no log yet.
+    Writes wait and continue as soon as there is space. A full disk stops a node only if the node
+    has not yet created its log.
     """
 
 

@@ -29,8 +29,8 @@ def next_commit_index(
 def advance_commit_index(state: RaftState, leader: Leader) -> None:
     """Commit the entries that a quorum has on stable storage.
 
-    The leader sends entries before its own write is finished (dissertation, section 10.2.1), so for
-    itself it counts only `stable_index`.
+    The leader sends entries before its own write is finished (dissertation, section 10.2.1), so it
+    uses `stable_index` as its own match index.
     """
     match_index = {peer: progress.match_index for peer, progress in leader.progress.items()}
     match_index[state.node_id] = state.log.stable_index

@@ -12,14 +12,14 @@ import msgspec
 from liferaft.errors import ConfigurationError
 
 HEARTBEATS_PER_ELECTION_TIMEOUT_MIN = 2
-"""With fewer, a single lost heartbeat would cause an election."""
+"""With fewer heartbeats per election timeout, a single lost heartbeat would cause an election."""
 
 WORK_BYTES_PER_SECOND_MIN: Final = 64 * 1024 * 1024
 """The assumed lowest speed at which a node copies or applies a large entry. Measured: 60 MB blocked
 a node for 0.05 s on an idle machine, and for 0.4 s with four busy processes per CPU core."""
 
 WORK_BYTES_MIN: Final = 1024 * 1024
-"""The time for smaller entries is negligible."""
+"""Entries up to this size take a negligible time to copy or apply."""
 
 
 def work_seconds(size_bytes: int) -> float:
@@ -38,20 +38,23 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
       a random time in [T, 2T). It refuses to vote for others for T after each message of its
       leader. A leader steps down when no quorum has answered it for 2T.
     - `heartbeat_interval`: the longest time between two heartbeats of a leader.
-    - `append_bytes_max`: entries in one AppendEntries. A larger single entry is sent alone.
-    - `inflight_messages_max`, `inflight_bytes_max`: entries sent to one follower that it has not
-      acknowledged.
-    - `tail_bytes_max`: entries kept in memory after they were stored and applied.
-    - `uncommitted_bytes_max`: accepted proposals that are not committed yet. The leader rejects
-      further proposals as overload.
-    - `apply_bytes_max`: entries in one `Apply`. A larger single entry is applied alone.
-    - `read_bytes_max`: entries requested from the disk in one `ReadEntries`.
+    - `append_bytes_max`: the total size of the entries in one AppendEntries. A larger single entry
+      is sent alone.
+    - `inflight_messages_max`, `inflight_bytes_max`: limits for the AppendEntries messages that one
+      follower has not acknowledged yet.
+    - `tail_bytes_max`: the total size of the entries kept in memory after they were stored and
+      applied.
+    - `uncommitted_bytes_max`: the total size of accepted proposals that are not committed yet.
+      Above this limit the leader is overloaded and rejects proposals.
+    - `apply_bytes_max`: the total size of the entries in one `Apply`. A larger single entry is
+      applied alone.
+    - `read_bytes_max`: the total size of the entries requested from the disk in one `ReadEntries`.
     - `keep_entries`: the number of entries before a snapshot that stay in the log, so that a
       follower that is only slightly behind does not need the snapshot.
-    - `disk_stall_max`: a leader steps down when a write to its disk takes longer.
+    - `disk_stall_max`: a leader steps down when a write to its disk takes longer than this.
     - `lease_clock_error`: None disables leader leases. Otherwise the largest relative difference
-      between the speeds of two nodes' clocks, such as 0.1. A restarted node then does not vote for
-      an election timeout.
+      between the speeds of two nodes' clocks, such as 0.1. With leases, a restarted node waits one
+      election timeout before it votes.
     """
 
     election_timeout: float = 0.3

@@ -55,7 +55,7 @@ def members(configuration: Configuration) -> tuple[NodeId, ...]:
 
 
 def is_voter(configuration: Configuration, node_id: NodeId) -> bool:
-    """Return whether the vote of the node counts, in joint consensus for either majority."""
+    """Return whether the node is a voter; in joint consensus, in the old or the new voter set."""
     return node_id in configuration.voters or node_id in configuration.voters_outgoing
 
 
@@ -152,8 +152,9 @@ def decoded(data: bytes) -> Configuration:
 class ConfigurationLog:
     """The configurations of the log that are still needed, with the indexes of their entries.
 
-    `latest` is in effect; its entry is at `latest_index`. Earlier ones are kept because the entry
-    of a later one may be deleted, and because a snapshot contains the configuration at its index.
+    `latest` is in effect; its entry is at `latest_index`. Earlier configurations are kept because
+    the entry of a later one may be deleted, and because a snapshot contains the configuration at
+    its index.
     """
 
     def __init__(self, base: Configuration, index: int, entries: Sequence[Entry]) -> None:

@@ -120,7 +120,7 @@ class RaftCore:
 
     - `config`: timeouts and limits.
     - `configuration`: the members that the node was started with, in effect until the log or the
-      snapshot contains others. Without voters, the node waits to be added to a cluster.
+      snapshot contains a configuration. Without voters, the node waits to be added to a cluster.
     - `hard_state`, `log`, `snapshot`: the contents of the disk when the node started.
     - `now`: the time in seconds, from the same monotonic clock as that of every `step`.
 
@@ -259,8 +259,8 @@ class RaftCore:
             become_follower(state, None, self._outbox)
         self._handle_event[type(event)](event)
         if state.role is not role or state.hard_state is not self._reported_hard_state:
-            # In this order: a leader that was removed reports the end of the change, then that it
-            # stepped down. Clients that wait for the change then learn that it succeeded.
+            # The order matters: a leader that was removed reports the end of the change, then that
+            # it stepped down. Clients that wait for the change then learn that it succeeded.
             self._report_configuration()
             self._report_role()
 
@@ -286,8 +286,9 @@ class RaftCore:
         if is_behind and not self._apply(effects):
             missing = state.last_applied + 1
         if missing is not None and not self._is_reading:
-            # Entries that are not in memory. One request at a time; other followers that need
-            # entries are served when this one has caught up with them.
+            # Ask the driver for entries that are not in memory, one request at a time. The follower
+            # that is furthest behind is served first. Other followers are served when the reads
+            # reach the entries that they need.
             self._is_reading = True
             last = state.log.first_held - 1
             effects.append(ReadEntries(missing, last, state.config.read_bytes_max))
@@ -359,8 +360,9 @@ class RaftCore:
         if message.term == state.current_term or isinstance(message, RequestVote):
             return True
         # AppendEntries and InstallSnapshot, step 1: reply false if term < currentTerm. A former
-        # leader learns from the reply that it must step down. A leader whose term is lower than
-        # that of a node that could not win an election learns that it needs a higher term.
+        # leader learns from the reply that it must step down. The reply also matters if this node
+        # raised its term in an election that it lost: it can only follow again after the cluster
+        # has reached that term.
         if isinstance(message, AppendEntries):
             self._outbox.send(refuse_entries(state, message))
         elif isinstance(message, InstallSnapshot):
@@ -560,7 +562,8 @@ class TermLimit:
     Every node adopts any higher term that it receives. So a single message with a term near the
     maximum, from a defective or hostile node, would leave no terms for further elections. The limit
     makes the term increase in steps. That is always safe, because a term without a leader is
-    normal. A node that was pushed ahead in this way is reached by the others in similar steps.
+    normal. If such a message has raised one node's term, the other nodes catch up in steps of the
+    same size.
     """
 
     def __init__(self, window: float) -> None:
@@ -592,8 +595,8 @@ def _initial_state(
     raft_log = RaftLog(log)
     if snapshot is not None and snapshot.term > hard_state.current_term:
         # A fetched snapshot is stored separately, so after a crash it can be on disk without the
-        # term in which it was offered. The node has not voted in that term: the vote would be
-        # stored.
+        # term in which it was offered. The node has not voted in that term: otherwise the term
+        # would have been stored with the vote.
         hard_state = HardState(snapshot.term)
     if raft_log.last_term > hard_state.current_term:
         raise InvariantViolated(

@@ -15,10 +15,11 @@ from liferaft.raft.types import Configuration, Entry, HardState, NodeId, Snapsho
 
 
 class Persist(msgspec.Struct, frozen=True):
-    """Write to stable storage, in the order of the marks, then step `Stored(mark)`.
+    """Write to stable storage, then pass `Stored(mark)` to `RaftCore.step`.
 
-    `hard_state` is None if it did not change. `entries` are consecutive; they replace everything in
-    the log from the index of the first one.
+    `mark` is the sequence number of the write; the driver must write in that order. `hard_state` is
+    None if it did not change. `entries` are consecutive; they replace everything in the log from
+    the index of the first one.
     """
 
     mark: int
@@ -45,7 +46,8 @@ class Apply(msgspec.Struct, frozen=True):
 class ReadEntries(msgspec.Struct, frozen=True):
     """Read entries that the core no longer holds in memory, then step `EntriesRead`.
 
-    Read from `first` to `last` (inclusive) at least one entry, and as many as fit into `bytes_max`.
+    Start at `first` and stop at `last` (inclusive) or when `bytes_max` is reached, but always read
+    at least one entry.
     """
 
     first: int
@@ -56,8 +58,8 @@ class ReadEntries(msgspec.Struct, frozen=True):
 class Accepted(msgspec.Struct, frozen=True):
     """The commands of the oldest unanswered `Proposed` are in the log, starting at `first`.
 
-    They are not committed yet. A command took effect when an entry with its index and this `term`
-    is applied. It had no effect when an entry with its index and another term is applied.
+    They are not committed yet. A command takes effect when an entry with its index and this `term`
+    is applied. If the applied entry at that index has a different term, the command was lost.
     """
 
     term: int
@@ -79,8 +81,8 @@ class Rejected(msgspec.Struct, frozen=True):
 class ChangeAccepted(msgspec.Struct, frozen=True):
     """The first configuration of the change is in the log at `index` and in effect.
 
-    The change is complete when a later `ConfigurationChanged` is committed and not joint. It failed
-    when the entry at `index` is overwritten.
+    The change is complete when a later `ConfigurationChanged` is committed and not joint. The
+    change has failed if the entry at `index` is overwritten.
     """
 
     term: int
@@ -95,7 +97,7 @@ class ChangeRejected(msgspec.Struct, frozen=True):
 
 
 class ConfigurationChanged(msgspec.Struct, frozen=True):
-    """Another configuration is in effect, or the one in effect is now committed.
+    """A different configuration is in effect, or the current configuration is now committed.
 
     A node must stop when a committed configuration names it as retired. A node that the
     configuration does not name at all was added later and has not received that entry yet.
@@ -126,8 +128,9 @@ class FetchSnapshot(msgspec.Struct, frozen=True):
 class RestoreSnapshot(msgspec.Struct, frozen=True):
     """Replace the state of the state machine by the fetched snapshot.
 
-    Without `keeps_log`, also discard the whole log, so that it continues after the snapshot. A node
-    that crashed in between must discard it at its next start.
+    Without `keeps_log`, also discard the whole log, so that it continues after the snapshot. If the
+    node crashes after storing the snapshot and before discarding the log, it must discard the log
+    at its next start.
     """
 
     snapshot: Snapshot
@@ -135,7 +138,7 @@ class RestoreSnapshot(msgspec.Struct, frozen=True):
 
 
 class Compact(msgspec.Struct, frozen=True):
-    """Delete the log up to `index`. A stored snapshot contains its effects."""
+    """Delete the log up to `index`. A stored snapshot contains the effects of these entries."""
 
     index: int
 
@@ -226,9 +229,9 @@ class Outbox:
     def take(self, hard_state: HardState, log: RaftLog, now: float) -> list[Effect]:
         """Return the queued effects, one `Persist` for all new state, and the queued messages.
 
-        A message that must wait, waits for that `Persist`. It may contain later state than the
-        message describes. This is safe, because no later state withdraws a vote or an
-        acknowledgement.
+        If a message must wait for the disk, it waits for the latest `Persist`, which may contain
+        newer state than the message describes. This is safe, because no later state withdraws a
+        vote or an acknowledgement.
         """
         effects, self._answers = self._answers, []
         if log.handed_index != log.last_index or not self._is_handed(hard_state):

@@ -68,7 +68,8 @@ def start_election(state: RaftState, outbox: Outbox, *, is_transfer: bool = Fals
     Candidates, rule 1: "On conversion to candidate, start election."
     """
     reject_forwarded(state, None, outbox)
-    # "Increment currentTerm. Vote for self." The vote counts once it is stored; see `Stored`.
+    # "Increment currentTerm. Vote for self." The vote is counted only once it is stored; see
+    # `Stored`.
     state.hard_state = HardState(current_term=state.current_term + 1, voted_for=state.node_id)
     state.role = Candidate(is_transfer=is_transfer)
     # "Reset election timer."
@@ -107,8 +108,8 @@ def count_vote(state: RaftState, reply: RequestVoteReply, outbox: Outbox) -> Non
 def is_current_reply(state: RaftState, reply: RequestVoteReply) -> bool:
     """Return whether the reply answers a request of the present election or pre-vote.
 
-    Replies of earlier terms were dropped before. But a granted pre-vote has the term that the
-    request asked for, so a late one can have the present term.
+    Replies of earlier terms have already been dropped by the core. But a granted pre-vote has the
+    term that the request asked for, so a late pre-vote reply can have the present term.
     """
     if isinstance(state.role, PreCandidate):
         is_late = reply.is_granted and reply.term != state.current_term + 1
@@ -155,7 +156,8 @@ def become_leader(state: RaftState) -> None:
 def answer_vote_request(state: RaftState, request: RequestVote) -> RequestVoteReply:
     """Figure 2, RequestVote RPC, receiver implementation.
 
-    The node has adopted the term of the request before, unless it hears from a leader.
+    The core has already adopted a higher term of the request, unless the request is a pre-vote or
+    this node still hears from a leader.
     """
     if not _can_grant(state, request):
         return _vote_reply(state, request, term=state.current_term, is_granted=False)
@@ -242,8 +244,9 @@ def become_follower(state: RaftState, leader: NodeId | None, outbox: Outbox) -> 
     state.role = Follower(leader)
     reject_forwarded(state, leader, outbox)
     if not isinstance(before, Leader):
-        # The timer continues: only a granted vote and the leader restart it (Followers, rule 2).
-        # Otherwise a candidate that cannot win would keep the others from starting an election.
+        # The timer continues: only granting a vote or a message from the leader restarts it
+        # (Followers, rule 2). Otherwise a candidate that cannot win would keep the others from
+        # starting an election.
         return
     state.restart_election_timer()
     end_transfer(before, outbox, None)

@@ -89,7 +89,8 @@ class SnapshotStored(msgspec.Struct, frozen=True):
     """A snapshot of this node's own state machine is on stable storage.
 
     Take no snapshot while `RaftCore.configuration_at` has no voters: the core cannot use it. A node
-    that was added to a cluster may apply many entries before the first that contains the members.
+    that was added to a cluster may apply many entries before the first entry that contains the
+    members.
     """
 
     snapshot: Snapshot

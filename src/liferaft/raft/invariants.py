@@ -156,5 +156,5 @@ def _terms(observation: Observation, base: int, index: int) -> tuple[TermRun, ..
     if observation.last_index < index:
         return None
     at_base = [run for run in observation.runs if run.first <= base][-1]
-    behind = [run for run in observation.runs if base < run.first <= index]
-    return (TermRun(at_base.term, base), *behind)
+    later = [run for run in observation.runs if base < run.first <= index]
+    return (TermRun(at_base.term, base), *later)

@@ -1,7 +1,8 @@
 """Figure 2, persistent state: log[].
 
-The core holds the terms of all entries, but only the last entries themselves, the *tail*. Earlier
-entries are on disk; the driver reads them back on request (`ReadEntries`) into the *window*.
+The core holds the terms of all entries, but keeps only the newest entries in memory; these are the
+*tail*. Earlier entries are on disk; the driver reads them back on request (`ReadEntries`) into the
+*window*.
 
 Four indexes describe the log. Each increases, except when conflicting entries are deleted:
 
@@ -42,7 +43,7 @@ class LogSummary(msgspec.Struct, frozen=True):
     - `runs`: the terms of all entries.
     - `tail`: the last entries, ending at `last`; may be empty.
     - `prior_term`: the term of the entry before `first`.
-    - `configurations`: all entries of that kind, in order.
+    - `configurations`: all configuration entries of the log, in order.
     """
 
     first: int = 1
@@ -214,7 +215,7 @@ class RaftLog:
         self._in_flight.clear()
 
     def hand_out(self, mark: int) -> tuple[Entry, ...]:
-        """Return the entries that no `Persist` contained yet, for the one with this mark."""
+        """Return the entries not yet handed to the driver, and assign them to `Persist` `mark`."""
         if self.handed_index == self.last_index:
             return ()
         entries = tuple(self._tail[self.handed_index + 1 - self._tail_first :])
@@ -291,7 +292,7 @@ class RaftLog:
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Return the size of an entry as it counts for all limits in bytes."""
+    """Return the size of an entry including its overhead. All byte limits use this size."""
     return len(entry.data) + ENTRY_OVERHEAD_BYTES
 
 

@@ -2,8 +2,8 @@
 
 An operator asks for new members (`begin_change`). If the voters change, the leader appends the
 joint configuration C_old,new; when it is committed, the leader appends C_new (`continue_change`),
-also if another node began the change. A learner becomes a voter in the same way, once it has caught
-up.
+even if a previous leader began the change. A learner becomes a voter in the same way, once it has
+caught up.
 
 Only one change is in progress at a time, and none begins before the leader has committed an entry
 of its current term. Otherwise two leaders could use majorities that do not overlap (Ongaro, "bug in
@@ -79,7 +79,8 @@ def resign_if_removed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
     """Step down when a committed configuration does not contain this leader as a voter.
 
     Section 6: "The leader steps down (returns to follower state) once it has committed the C_new
-    log entry." Like a transfer, `TimeoutNow` spares the others the election timeout.
+    log entry." As in a leadership transfer, the leader sends `TimeoutNow`, so that the cluster need
+    not wait for an election timeout.
     """
     is_committed = state.configurations.latest_index <= state.commit_index
     if not is_committed or is_voter(state.configuration, state.node_id):
@@ -159,8 +160,8 @@ def _has_caught_up(state: RaftState, leader: Leader, node_id: NodeId) -> bool:
 def inform_removed(state: RaftState, request: RequestVote, outbox: Outbox) -> None:
     """Help a removed member that asks for votes to learn of its removal.
 
-    Only the leader can send it the log. A follower forwards requests for pre-votes to the leader,
-    which the removed member may not know.
+    Only the leader can send the log to the removed member. A follower forwards requests for
+    pre-votes to the leader, which the removed member may not know.
     """
     if isinstance(state.role, Leader):
         leader = state.role
@@ -168,7 +169,7 @@ def inform_removed(state: RaftState, request: RequestVote, outbox: Outbox) -> No
             leader.progress[request.source] = _new_progress(state)
             leader.departing[request.source] = state.configurations.latest_index
     elif request.is_prevote and state.leader is not None:
-        # This cannot go in circles: terms do not decrease on the way, and a term has one leader.
+        # Forwarding cannot loop: terms do not decrease on the way, and a term has one leader.
         outbox.send(replace(request, target=state.leader))
 
 
@@ -177,8 +178,9 @@ def forget_departed(state: RaftState, leader: Leader) -> None:
     timeout = DEPARTING_TIMEOUTS * state.config.election_timeout
     for node_id, index in list(leader.departing.items()):
         progress = leader.progress[node_id]
-        # The member has the entry that removes it. It must also learn that the entry is committed:
-        # from a heartbeat that was sent after both.
+        # The member has the entry that removes it. It must also learn that the entry is committed,
+        # so wait until it answers a heartbeat that was sent after the entry was both replicated and
+        # committed.
         is_known = progress.match_index >= index and state.commit_index >= index
         if is_known and progress.informed_round == 0:
             progress.informed_round = leader.round + 1

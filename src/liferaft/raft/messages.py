@@ -18,7 +18,7 @@ NUMBER_MAX: Final = 2**62
 on disk."""
 
 NODE_ID_CHARACTERS_MAX: Final = 255
-"""A limit for names, because a node stores the name of the candidate that it voted for."""
+"""The maximum length of a node name. A limit is needed because votes are stored with the name."""
 
 KIND_MAX: Final = 255
 """The kind of an entry is one byte on disk."""
@@ -28,7 +28,7 @@ class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Figure 2, RequestVote RPC: "invoked by candidates to gather votes".
 
     - `term`: "candidate's term". In a pre-vote (dissertation, section 9.6) it is the term of the
-      election that the sender would start; the sender itself is still in the term before.
+      election that the sender would start; the sender itself is still in the previous term.
     - `source`: "candidate requesting vote".
     - `last_log_index`, `last_log_term`: "index of candidate's last log entry", "term of candidate's
       last log entry".
@@ -73,7 +73,7 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
       efficiency)".
     - `leader_commit`: "leader's commitIndex".
     - `round`: the number of the leader's latest round of heartbeats in this term. A reply repeats
-      it and so proves that its sender still followed this leader after the round began.
+      this number and so proves that its sender still followed this leader after the round began.
       Check-quorum and ReadIndex (dissertation, sections 6.2 and 6.4) rely on that. Without entries
       and with round 0 the message checks whether earlier entries were lost; see `is_heartbeat`.
     """
@@ -102,8 +102,8 @@ class AppendEntriesReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
     - `term`: "currentTerm, for leader to update itself".
     - `is_success`: "true if follower contained entry matching prevLogIndex and prevLogTerm".
-    - `match_index`: after a success, the follower's log equals the leader's up to here and is on
-      stable storage up to here.
+    - `match_index`: after a success, the follower's log equals the leader's up to this index, and
+      these entries are on stable storage.
     - `rejected_index`: after a rejection, the `prev_log_index` of the request.
     - `conflict_term`, `conflict_index`: after a rejection, the follower's last entry whose index is
       at most `rejected_index` and whose term is at most the request's `prev_log_term`. The logs
@@ -148,7 +148,8 @@ class InstallSnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Figure 13, InstallSnapshot RPC, results.
 
     - `term`: "currentTerm, for leader to update itself".
-    - `match_index`: the follower's log equals the leader's up to here; 0 while it fetches.
+    - `match_index`: the follower's log equals the leader's up to this index; 0 while the follower
+      is still fetching the snapshot.
     - `is_failed`: the snapshot at `snapshot_index` could not be fetched.
     """
 
@@ -164,7 +165,7 @@ class InstallSnapshotReply(msgspec.Struct, frozen=True, array_like=True, tag=7):
 class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """A follower asks its leader for a read index (dissertation, section 6.4).
 
-    `read` numbers the request. A node never uses the same number twice, also after a restart.
+    `read` numbers the request. A node never uses the same number twice, even after a restart.
     """
 
     term: int

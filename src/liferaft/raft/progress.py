@@ -27,8 +27,8 @@ class ProgressState(Enum):
 PROBE: Final = ProgressState.PROBE
 REPLICATE: Final = ProgressState.REPLICATE
 SNAPSHOT: Final = ProgressState.SNAPSHOT
-# For code that runs once per message: in Python 3.11 reading a member of an enumeration costs as
-# much as a function call.
+# These aliases are for code that runs once per message: in Python 3.11 reading a member of an
+# enumeration costs as much as a function call.
 
 
 @dataclass(slots=True)
@@ -41,13 +41,14 @@ class Progress:
       increases monotonically)", on stable storage.
     - `round_sent`, `round_acked`: the latest round of heartbeats sent, and the latest answered.
     - `acked_at`: the time at which the round `round_acked` began. Leader leases depend on it.
-    - `contact`: the same, but initially the time at which the leader began to send to this
-      follower. Check-quorum uses it, so that a new leader or member has time to get its first
+    - `contact`: the same as `acked_at`, but initially the time at which the leader began to send to
+      this follower. Check-quorum uses it, so that a new leader or member has time to get its first
       answer.
     - `informed_round`: for a removed member, the round whose answer proves that it knows of its
       removal; 0 if that round has not begun.
-    - `snapshot`: the snapshot that is offered. A newer one does not replace it while the follower
-      fetches, or a slow follower would start again each time.
+    - `snapshot`: the snapshot that is offered. A newer snapshot does not replace it while the
+      follower is fetching it. Otherwise a slow follower would restart its download with each new
+      snapshot.
     - `checked_for`: the `Leader.heartbeat_due` at which the leader last checked for lost entries.
     - `inflight`: (last index, size) of each message with entries that is not acknowledged.
     """
@@ -107,7 +108,7 @@ class Progress:
         if self.state is PROBE:
             self.state = REPLICATE
             if self.inflight:
-                # The probe is still under way. If it was lost, the next message is rejected.
+                # The probe is still in flight. If it was lost, the next message is rejected.
                 self.next_index = max(self.next_index, self.inflight[-1][0] + 1)
         if self.next_index <= self.match_index:
             self.next_index = self.match_index + 1

@@ -23,10 +23,13 @@ from liferaft.raft.state import Follower, ForwardedRead, Leader, RaftState, Read
 from liferaft.raft.types import NodeId
 
 REMOTE_READS_MAX = 10_000
-"""Requests of followers that can wait for a round. Further ones are ignored, and repeated later."""
+"""The maximum number of `ReadIndex` requests that wait for a round of heartbeats.
+
+The leader ignores further requests, and the followers repeat them later.
+"""
 
 READ_NUMBER_BITS = 48
-"""The size of the random first number of a node's requests, far below the limit of 2^62."""
+"""Bits in the random number of a node's first `ReadIndex` request; far below the limit of 62."""
 
 
 def ask_read(state: RaftState, event: ReadAsked, outbox: Outbox) -> None:
@@ -98,9 +101,9 @@ def has_lease(state: RaftState, leader: Leader) -> bool:
     """Return whether no other node can have been elected yet, if the clocks are accurate enough.
 
     Section 6.4.1: each follower that answered a heartbeat votes for no other candidate for an
-    election timeout. The lease counts from the time at which the round of heartbeats began, because
-    the answers may have been delayed. It is shorter than the election timeout by the possible error
-    of the clocks.
+    election timeout. The lease starts at the time at which the round of heartbeats began, because
+    the answers may have been delayed. The lease is shorter than the election timeout by the
+    possible error of the clocks.
     """
     error = state.config.lease_clock_error
     if error is None or leader.is_lease_void or state.commit_index < leader.term_start:
@@ -145,7 +148,7 @@ def receive_read_index(leader: Leader, message: ReadIndex) -> None:
 
 
 def receive_read_index_reply(state: RaftState, reply: ReadIndexReply, outbox: Outbox) -> None:
-    """Answer the reads of a forwarded request. An unknown number was answered before."""
+    """Answer the reads of a forwarded request. Ignore a reply if its request no longer waits."""
     for read in state.forwarded:
         if read.number == reply.read:
             state.forwarded.remove(read)

@@ -22,7 +22,7 @@ from liferaft.raft.types import COMMAND, Entry, NodeId
 
 
 def propose(state: RaftState, leader: Leader, commands: tuple[bytes, ...]) -> Accepted | Rejected:
-    """Append commands to the log; reject them during a transfer and as overload.
+    """Append commands to the log; reject them during a leadership transfer or when overloaded.
 
     Leaders, rule 2: "If command received from client: append entry to local log, respond after
     entry applied to state machine." The driver does the second part.
@@ -62,9 +62,10 @@ def has_quorum_contact(state: RaftState, leader: Leader) -> bool:
     """Return whether a quorum answered a round that began less than two election timeouts ago.
 
     Check-quorum; dissertation, section 6.2: "A leader in Raft steps down if an election timeout
-    elapses without a successful round of heartbeats to a majority of its cluster." Here it waits
-    twice as long, the longest time that a follower waits before it starts an election. Otherwise a
-    leader on a busy machine would step down for late answers although no other node wants to lead.
+    elapses without a successful round of heartbeats to a majority of its cluster." This
+    implementation waits twice as long, the longest time that a follower waits before it starts an
+    election. Otherwise a leader on a busy machine would step down for late answers although no
+    other node wants to lead.
 
     The core calls this before every event, so that a leader that was paused steps down before it
     answers anything.
@@ -195,8 +196,8 @@ def receive_entries(state: RaftState, message: AppendEntries) -> AppendEntriesRe
     prev_log_index, entries = message.prev_log_index, message.entries
     # 1. "Reply false if term < currentTerm": see `refuse_entries`.
     if prev_log_index < state.commit_index:
-        # Committed entries are equal in the logs of all leaders, so the message is only compared
-        # after them. Entries before a snapshot could not be compared at all.
+        # Committed entries are equal in the logs of all leaders, so only the entries after
+        # `commit_index` are compared. Entries before a snapshot could not be compared at all.
         entries = entries[state.commit_index - prev_log_index :]
         prev_log_index = state.commit_index
     # 2. "Reply false if log doesn't contain an entry at prevLogIndex whose term matches
@@ -229,7 +230,7 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> None:
     for position, entry in enumerate(entries):
         if entry.index <= log.last_index:
             # An entry that matches is kept, with all that follow it: the message may be old, and
-            # the leader may have counted later entries since.
+            # the leader may already rely on this follower's acknowledgement of later entries.
             if log.term_at(entry.index) == entry.term:
                 continue
             # 3. "If an existing entry conflicts with a new one (same index but different terms),

@@ -22,7 +22,8 @@ from liferaft.raft.types import NodeId, Snapshot
 def needs_offer(state: RaftState, progress: Progress) -> bool:
     """Return whether a follower needs an offer of the latest snapshot.
 
-    A follower that fetches an older snapshot continues with it, or it would start again and again.
+    A follower that is fetching an older snapshot gets no new offer. Otherwise each new snapshot
+    would restart its download.
     """
     if progress.state is not SNAPSHOT:
         return progress.next_index <= state.log.base_index
@@ -66,7 +67,8 @@ def receive_offer(state: RaftState, message: InstallSnapshot, outbox: Outbox) ->
         state.commit_index = snapshot.index
         match_index = min(snapshot.index, state.log.stable_index)
     elif state.fetching != snapshot:
-        # 2. to 5. The driver fetches and saves the file. Repeated offers do not start it again.
+        # 2. to 5. The driver fetches and saves the file. Repeated offers do not restart the
+        # download.
         state.fetching = snapshot
         outbox.answer(FetchSnapshot(message.source, snapshot))
     outbox.send(_reply(state, message.source, snapshot.index, match_index, message.round))
@@ -149,7 +151,7 @@ def snapshot_stored(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> Non
             f" {state.last_applied} were applied"
         )
     if not snapshot.configuration.voters:
-        return  # a node that starts from it, or installs it, would not know the members
+        return  # a node that loads this snapshot would not know the members
     if state.snapshot is None or snapshot.index > state.snapshot.index:
         state.snapshot = snapshot
         compact(state, outbox)
@@ -173,7 +175,8 @@ def compact(state: RaftState, outbox: Outbox) -> None:
                 index = min(index, progress.snapshot.index)
     if index > state.log.base_index:
         state.log.compact(index)
-        # Not up to `last_applied`: the driver needs the configuration at the index that its state
-        # machine has reached, which can be lower. It is never lower than the latest snapshot.
+        # Do not discard up to `last_applied`. The driver's state machine can lag behind
+        # `last_applied`, and the driver needs the configuration at the state machine's index. That
+        # index is never below the index of the latest snapshot.
         state.configurations.discard_before(index)
         outbox.answer(Compact(index))

@@ -25,7 +25,8 @@ from liferaft.raft.types import Configuration, Entry, HardState, NodeId, Snapsho
 class Follower:
     """Follows the leader of the current term.
 
-    `leader` is None until the node knows the leader; `contact` is the time of its last message.
+    `leader` is None until the node knows the leader; `contact` is the time at which the leader's
+    last message arrived.
     """
 
     name: ClassVar = "follower"
@@ -71,7 +72,7 @@ class ReadBatch(msgspec.Struct, frozen=True):
 
 
 class ForwardedRead(msgspec.Struct):
-    """Reads for which a follower asked its leader; it repeats the request at `again_at`."""
+    """Reads that wait for the leader's read index. The follower asks again at `again_at`."""
 
     number: int
     read_ids: tuple[int, ...]
@@ -156,8 +157,8 @@ class Leader:
             return None
         if number > progress.round_acked:
             progress.round_acked = number
-            # The time at which the round began, not that of the reply: the follower may have
-            # answered long ago. None if the round is too old to prove anything.
+            # Use the time at which the round began, not the arrival time of the reply: the follower
+            # may have answered long ago. `started` is None if the round is too old to matter.
             started = self.round_started.get(number)
             if started is not None:
                 progress.acked_at = started
@@ -267,7 +268,8 @@ class RaftState:
         """
         timeouts = 1 + self.random.random()
         if is_outranked(self.configuration, self.node_id, except_for=self.leader):
-            # A voter of higher priority, other than the leader that may have failed, goes first.
+            # Wait one extra timeout, so that a voter of higher priority starts its election first.
+            # The leader's priority is ignored, because the leader may have failed.
             timeouts += 1
         self.election_deadline = self.now + timeouts * self.config.election_timeout
 
@@ -290,7 +292,7 @@ class FollowerStatistics(msgspec.Struct, frozen=True):
 
 
 class CoreStatistics(msgspec.Struct, frozen=True):
-    """A core at one moment. `elections_started` and `invalid_messages` count from its start."""
+    """Statistics of a core. `elections_started` and `invalid_messages` count from its start."""
 
     node_id: NodeId
     role: str

@@ -25,7 +25,7 @@ proposals by an election timeout."""
 def begin_transfer(state: RaftState, leader: Leader, target: NodeId | None, outbox: Outbox) -> None:
     """Start a transfer, or report why it is impossible.
 
-    A transfer to another target replaces the one in progress. From now on the leader rejects
+    A transfer to a different target replaces the one in progress. From now on the leader rejects
     proposals (step 1).
     """
     chosen = best_target(state, leader) if target is None else target

@@ -75,7 +75,7 @@ class Promotion(msgspec.Struct, frozen=True, array_like=True):
 class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     """The members of the cluster. Each tuple of names is sorted and has no duplicates.
 
-    - `voters`: the members whose votes and copies of the log count.
+    - `voters`: the members whose votes and copies of the log count towards a majority.
     - `voters_outgoing`: the previous voters during joint consensus (section 6), otherwise empty.
       Every decision then needs a majority of `voters` and a majority of `voters_outgoing`.
     - `learners`: members that receive the log and do not count for any majority.

@@ -27,7 +27,10 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach the address. Of all names, only localhost counts."""
+        """Whether only this machine can reach the address.
+
+        Host names are not resolved, so "localhost" is the only name that is treated as local.
+        """
         if self.kind != "tcp":
             return True
         try:

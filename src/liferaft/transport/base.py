@@ -32,11 +32,11 @@ low-water mark."""
 class Receiver(Protocol):
     """Callbacks of a connection.
 
-    None is called before `Transport.start`, nor from inside a method of the transport.
+    No callback runs before `Transport.start`, nor from inside a method of the transport.
     """
 
     def frames_received(self, frames: list[bytes]) -> None:
-        """Take the frames of one socket read in order of arrival; the list is never empty."""
+        """Handle the frames of one socket read in order of arrival; the list is never empty."""
 
     def bytes_received(self) -> None:
         """Note that a part of a frame arrived, but no complete one: the peer is alive."""
@@ -70,10 +70,10 @@ class Transport(Protocol):
         """Begin to deliver frames; called once. Frames that arrived earlier are delivered first."""
 
     def send(self, frame: Sendable) -> None:
-        """Send a frame; never blocks. The frames of one iteration of the event loop are combined.
+        """Send a frame; never blocks. Frames sent in one event loop iteration are batched.
 
         On a closed connection the frame is lost, as it could be in the network. A sender that needs
-        to know whether it arrived waits for a reply.
+        to know whether the frame arrived must wait for a reply.
         """
 
     def close(self) -> None:
@@ -102,7 +102,7 @@ class Network(Protocol):
 
     @property
     def frame_bytes_max(self) -> int:
-        """The size limit of a frame on its connections."""
+        """The maximum size of a frame on the connections of this network."""
 
     async def connect(self, address: Address) -> Transport:
         """Connect to the listener at `address`.

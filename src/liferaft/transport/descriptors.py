@@ -1,7 +1,7 @@
-"""File descriptors: how many connections may use, and that forked processes inherit none.
+"""File descriptors: the limit on connections, and closing sockets in forked processes.
 
 Each socket uses a file descriptor, and a process without a free one cannot create its next log
-segment. So a server refuses new clients before that.
+segment. So a server refuses new clients before it runs out of descriptors.
 """
 
 import contextlib
@@ -14,7 +14,10 @@ if sys.platform != "win32":  # Windows has no such limit
     import resource
 
 RAISED_TO_MAX: Final = 65_536
-"""More descriptors than the clients of one Python process need. macOS rejects "unlimited"."""
+"""The highest limit that `raise_limit` sets.
+
+One Python process cannot serve more clients, and macOS rejects "unlimited".
+"""
 
 OTHER_FILES: Final = 64
 """Descriptors that accepted connections leave free: for log segments, snapshots, snapshot
@@ -76,8 +79,9 @@ def _close_inherited() -> None:
     for descriptor, identity in _sockets.items():
         # The number of a socket that was just closed may already belong to a file of the user.
         if identity is not None and identity == _identity(descriptor):
-            # The number must stay in use, because the inherited socket object closes it later.
-            # Closing comes first, because the process may have no free descriptor.
+            # Keep the descriptor number occupied, because the inherited socket object closes that
+            # number later. Close the socket before opening the placeholder, because the process may
+            # have no free descriptor.
             os.close(descriptor)
             placeholder = os.open(os.devnull, os.O_RDWR)
             if placeholder != descriptor:

@@ -1,6 +1,6 @@
 """How the clients of one server share its time and memory.
 
-`Turns` limits time: no client can keep the event loop from the others, however many frames it
+`Turns` limits time: no client can monopolize the event loop, however many frames it
 sends. `Budget` limits memory: a single connection may hold a large incomplete frame or unsent
 replies, but a thousand connections must not hold a thousand times as much.
 """
@@ -28,15 +28,16 @@ its calls.
 """
 
 ALONE_AFTER: Final = 0.002
-"""Seconds without frames delivered at once, after which waiting connections get full turns."""
+"""Waiting connections get full turns after all other clients were idle for this many seconds."""
 
 CREDIT_MAX: Final = 4 * FRAMES_OF_ALL_MAX
 """Limit for the saved-up credit of the waiting connections, in frames."""
 
 FRAME_SECONDS: Final = 30e-6
 """Least processing time of a frame. It converts the time of other work into frames. A leader that
-executes commands most of the time receives few frames except from its peers. If only those counted,
-clients would wait a quarter of a second for the reply that the leader is overloaded."""
+executes commands most of the time receives few frames except from its peers. If only received
+frames earned credit, clients would wait a quarter of a second for the reply that the leader is
+overloaded."""
 
 
 class Waiting(Protocol):
@@ -53,11 +54,13 @@ class Turns:
     once. A connection with many waits for turns, at most one in each iteration of the event loop:
 
     - While other clients are active, the waiting connections together get half as many frames as
-      were served at once, so that clients that wait for each reply keep two thirds of the server.
-      They get these frames in groups, because a turn costs more than a frame.
-    - They also get up to twice the time that the event loop spent on other work, because calls must
-      be read before the server can refuse them.
-    - While no other client is active, each turn is full.
+      were delivered without waiting. Clients that wait for each reply thus keep two thirds of the
+      server's time. The waiting connections get their frames in groups, because a turn costs more
+      than a frame.
+    - The waiting connections also get up to twice the time that the event loop spent on other work,
+      because calls must be read before the server can refuse them.
+    - While no other client is active, each turn delivers up to `FRAMES_PER_TURN_MAX` frames of a
+      connection.
 
     Frames of one connection keep their order, and none is lost.
     """
@@ -137,8 +140,8 @@ class Budget(Generic[HolderT]):
     """Limits the memory that several holders use together.
 
     `measure` returns the bytes of a holder. When their sum exceeds `bytes_max`, the holder with the
-    lowest `priority` is closed. Values are measured again before that, so it does no harm if a
-    holder reports late, or not at all, that it now needs less.
+    lowest `priority` is closed. All holders are measured again before one is closed, so a holder
+    need not report that it has freed memory.
     """
 
     def __init__(
@@ -160,7 +163,7 @@ class Budget(Generic[HolderT]):
         return self._total_bytes
 
     def note(self, holder: HolderT) -> None:
-        """Measure a holder that may have grown; closes this or another one if necessary."""
+        """Measure a holder that may have grown; close holders while the budget is exceeded."""
         self._measure_again(holder)
         if self._total_bytes > self._bytes_max:
             for each in list(self._noted):

@@ -79,13 +79,13 @@ class FrameSplitter:
     `held_bytes` is the number of received bytes of the incomplete frame, including its header.
     """
 
-    __slots__ = ("_begun", "_frame", "_frame_bytes_max", "_length", "held_bytes")
+    __slots__ = ("_frame", "_frame_bytes_max", "_length", "_partial_header", "held_bytes")
 
     def __init__(self, frame_bytes_max: int) -> None:
         self.held_bytes = 0
         self._frame_bytes_max = frame_bytes_max
         # The received bytes of an incomplete header.
-        self._begun = b""
+        self._partial_header = b""
         # The length of the incomplete frame (0 before it is known) and its received bytes.
         self._length = 0
         self._frame = BytesIO()
@@ -110,8 +110,8 @@ class FrameSplitter:
         offset = 0
         if self._length:
             offset = self._complete(chunk, frames)
-        elif self._begun:
-            chunk, self._begun = self._begun + chunk, b""
+        elif self._partial_header:
+            chunk, self._partial_header = self._partial_header + chunk, b""
             self.held_bytes = 0
         stop = len(chunk)
         length_max = self._frame_bytes_max
@@ -129,18 +129,18 @@ class FrameSplitter:
             frames.append(chunk[frame_start:frame_stop])
             offset = frame_stop
         if offset < stop:
-            self._begun = chunk[offset:]
+            self._partial_header = chunk[offset:]
             self.held_bytes = stop - offset
         return frames
 
     def drop(self) -> None:
         """Drop the incomplete frame, because the stream has ended."""
-        self._begun = b""
+        self._partial_header = b""
         self._length = self.held_bytes = 0
         self._frame = BytesIO()
 
     def _complete(self, chunk: bytes, frames: list[bytes]) -> int:
-        """Add bytes of the chunk to the incomplete frame; return how many it took."""
+        """Add bytes of the chunk to the incomplete frame; return how many bytes were used."""
         missing = HEADER_BYTES + self._length - self.held_bytes
         if len(chunk) < missing:
             self._frame.write(chunk)

@@ -1,6 +1,6 @@
 """`LeakySocket` and `LeakyNetwork`: transports that drop, delay, duplicate and reorder frames.
 
-Both wrap another transport and implement its interface, so all code above runs on them unchanged.
+Both wrap another transport and implement its interface, so the higher layers run on them unchanged.
 `Leak` holds the settings of one direction. They may change at any time.
 
 Whole frames are affected; the byte stream below stays reliable. The faults are reproducible: each
@@ -8,7 +8,7 @@ direction has its own random generator, so the fault of the hundredth frame depe
 seed, the settings and the number of frames before it.
 
     LeakyNetwork     wraps a Network; each of its connections becomes a LeakySocket
-    LeakySocket      wraps a Connection; one LeakyDirection for sent and one for received frames
+    LeakySocket      wraps a Transport; one LeakyDirection for sent and one for received frames
     LeakyDirection   applies a Leak to frames and holds those that are delayed
 """
 
@@ -91,7 +91,7 @@ class LeakCounts(msgspec.Struct, frozen=True, kw_only=True):
     sent: int = 0
     """Frames that entered this direction."""
     delivered: int = 0
-    """Frames that left it, copies included."""
+    """Frames that this direction passed on, including duplicates."""
     lost: int = 0
     """Frames dropped at random."""
     cut: int = 0
@@ -230,7 +230,7 @@ class LeakyDirection:
         return 1
 
     def _draw_due(self, leak: Leak, now: float, size_bytes: int) -> float:
-        """Return when a frame that arrived now leaves."""
+        """Return the time at which to forward a frame that arrives at `now`."""
         due = now
         if leak.bytes_per_second:
             due = max(now, self._bandwidth_free_at) + size_bytes / leak.bytes_per_second
@@ -305,8 +305,9 @@ class LeakySocket:
     It behaves like a real connection on a bad network:
 
     - `close` waits until delayed frames have left; `abort` drops them.
-    - The end of the connection is reported after the delayed frames that arrived before it, and not
-      while the incoming direction is cut: the connection seems open until `heal`.
+    - The end of the connection is reported only after all delayed incoming frames have been
+      delivered. While the incoming direction is cut, the end is not reported, so the connection
+      seems open until `heal`.
 
     `ended` is called once, when the connection can neither carry frames nor call its receiver any
     longer.
@@ -393,7 +394,7 @@ class LeakySocket:
         """Return the counters of both directions."""
         return LeakyStatistics(self._outgoing.counts(), self._incoming.counts())
 
-    # The methods of Connection.
+    # The methods of Transport.
 
     def start(self, receiver: Receiver) -> None:
         """Begin to deliver frames; called once."""
@@ -484,7 +485,7 @@ class LeakySocket:
             self._schedule_progress()
 
     def _settle(self) -> None:
-        """Close the inner connection, and call the receiver, where the state now requires it."""
+        """Finish a pending close, and report an end or a change of backpressure to the receiver."""
         self._close_when_drained()
         if self._is_ended or self._receiver is None:
             return
@@ -540,7 +541,7 @@ class Leaks(msgspec.Struct, frozen=True):
 class LeakyNetwork:
     """A `Network` that wraps another one and applies faults to all of its connections.
 
-    Settings for a peer apply to the connections that were connected to its address. Accepted
+    Settings for a peer apply to the outgoing connections to that peer's address. Accepted
     connections have no such address, so only the settings for all connections apply to them.
 
     The random generator of each connection depends on `seed` and the number of the connection: the

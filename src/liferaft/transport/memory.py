@@ -182,7 +182,8 @@ class MemoryTransport:
             self._receiver.sending_resumed()
 
     def _peer_ended(self) -> None:
-        # A socket that is not read does not show its end either, so wait for `start`.
+        # Report the end only after `start`. A real socket also reports its end only when it is
+        # read.
         if self._receiver is not None and not self._is_closed:
             self._end(ConnectionLost(f"{self._peer} closed the connection"))
 

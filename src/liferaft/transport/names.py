@@ -17,7 +17,7 @@ from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
 
 ATTEMPT_DELAY: Final = 0.25
-"""Seconds after which the next address is tried in addition. Source: RFC 8305, section 5."""
+"""Seconds after which the next address is tried in parallel. Source: RFC 8305, section 5."""
 
 NAMES_MAX: Final = 256
 """Maximum number of names whose attempts are remembered, because redirects can add names."""
@@ -30,7 +30,7 @@ class NameConnector:
     """Connects to the first IP address of a name that accepts the connection.
 
     The address that was used least recently comes first. A server that hangs still accepts TCP
-    connections, so a client that connects again must not get the same one.
+    connections, so a client that connects again should try a different address first.
     """
 
     def __init__(self) -> None:

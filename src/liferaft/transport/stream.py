@@ -1,12 +1,12 @@
 """`StreamTransport`: one connected socket, TCP or Unix, as a `Transport`.
 
-It is the asyncio protocol of the socket. Besides framing it provides:
+The class is the `asyncio.Protocol` of the socket. Besides framing it provides:
 
 Few system calls, low latency. The frames that are sent in one iteration of the event loop are
 written together at its end, in groups of `FRAMES_PER_WRITE_MAX`, so that the peer can start on the
-first group early. Large frames are written separately, because joining would copy them. A frame is
-written at once if the last read was also followed by a single frame: this is a client that waits
-for each reply, or the server that answers it, and more frames are not to be expected.
+first group early. Large frames are written separately, because joining would copy them. The first
+frame after a socket read is written at once if exactly one frame was sent between the last two
+reads. That pattern means that the client waits for each reply, so no further frames are expected.
 
 Limits for the peer:
 
@@ -14,10 +14,10 @@ Limits for the peer:
 - A frame must be complete within a time that depends on its length; otherwise the connection is
   closed.
 - If many frames arrive at once, most of them wait for a turn (`fairness.Turns`), and the socket is
-  not read until they were delivered.
+  not read until they have been delivered.
 - A server stops reading from a client that does not read its replies. If the client reads nothing
-  for `frame_timeout` seconds, the connection is closed. A client continues to read, because both
-  ends would wait forever if both stopped.
+  for `frame_timeout` seconds, the connection is closed. A client never pauses reading for this
+  reason, because both ends would wait forever if both stopped.
 - All connections of one listener share a memory limit (`fairness.Budget`).
 - After `close`, a peer that reads nothing cannot keep the socket open.
 
@@ -56,7 +56,7 @@ limit of one, two clients that stored or read 40 MB at the same time broke each 
 connections."""
 
 SPARE_BYTES = 1024 * 1024
-"""Bytes of a budget in addition to these frames."""
+"""Bytes of a budget in addition to the space for `LARGE_FRAMES_MAX` frames."""
 
 ACCEPTED_HIGH_WATER_BYTES = 128 * 1024
 ACCEPTED_LOW_WATER_BYTES = 32 * 1024
@@ -96,7 +96,8 @@ class StreamTransport(asyncio.Protocol):
     """One connected socket that carries frames; a `Transport`. Made by `tcp` and `unix`.
 
     `describe` returns the name of the other end when the socket is connected. On the listening
-    side, `accept` is called with the connected connection, and `shares` are the listener's.
+    side, `accept` is called with this transport once it is connected, and `shares` holds the
+    listener's turns and memory budgets.
     """
 
     def __init__(
@@ -135,7 +136,8 @@ class StreamTransport(asyncio.Protocol):
         self._written_bytes = 0
         # Headers and frames that were not written yet. A flush is scheduled if there are any.
         self._outgoing: list[bytes | memoryview] = []
-        # Frames sent since the last read, and whether it was exactly one before that read.
+        # The number of frames sent since the last read, and whether exactly one frame was sent
+        # between the last two reads.
         self._sent_count = 0
         self._is_alternating = False
         self._frame_since: float | None = None
@@ -168,7 +170,7 @@ class StreamTransport(asyncio.Protocol):
 
     @property
     def unsent_bytes(self) -> int:
-        """Sent bytes that the peer has not accepted."""
+        """Bytes that wait in the write buffer because the peer has not accepted them yet."""
         return 0 if self._lost.is_set() else self._stream.get_write_buffer_size()
 
     def end_over_budget(self) -> None:
@@ -182,7 +184,7 @@ class StreamTransport(asyncio.Protocol):
         self._loop.call_soon(self._begin, receiver)
 
     def send(self, frame: Sendable) -> None:
-        """Send a frame together with the others of this iteration.
+        """Send a frame together with the other frames of this event loop iteration.
 
         On a closed connection the frame is lost. Raises `InvalidArgument` if the frame is empty or
         too large. The bytes are not copied and must not change.
@@ -215,7 +217,7 @@ class StreamTransport(asyncio.Protocol):
     def close(self) -> None:
         """Close the connection after all sent frames have left.
 
-        If the peer accepts no data for `frame_timeout` seconds, the rest is dropped.
+        If the peer accepts no data for `frame_timeout` seconds, the unsent frames are dropped.
         """
         if self._is_closed:
             return
@@ -268,7 +270,8 @@ class StreamTransport(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Deliver the frames that are now complete; before `start`, store the data."""
         if self._receiver is None:
-            # Not in connection_made: uvloop starts to read after it, even if it is paused there.
+            # Pause here, not in `connection_made`: uvloop starts reading after that callback even
+            # if the callback paused reading.
             self._stream.pause_reading()
             self._early.append(data)
             return
@@ -361,7 +364,7 @@ class StreamTransport(asyncio.Protocol):
             receiver.connection_closed(self._reason)
 
     def _deliver_early(self, receiver: Receiver) -> None:
-        """Deliver what happened before `start`."""
+        """Pass the data and any `sending_paused` event from before `start` to the receiver."""
         early, self._early = self._early, []
         if self._is_closed and self._reason is None:
             return
@@ -371,7 +374,7 @@ class StreamTransport(asyncio.Protocol):
             self.data_received(data)
 
     def _queue_for_turns(self, frames: list[bytes]) -> None:
-        """Put the frames behind those that already wait for a turn."""
+        """Queue the frames after those that already wait for a turn."""
         if not self._backlog:
             self._shares.turns.wait(self)
         self._backlog = frames[::-1] + self._backlog
@@ -398,13 +401,13 @@ class StreamTransport(asyncio.Protocol):
             self._stream.pause_reading()
 
     def _resume_reading(self) -> None:
-        """Read from the socket again, unless there is still a reason not to."""
+        """Read from the socket again, unless too many received frames or unsent replies wait."""
         is_held = self._is_backlog_long or (self._is_sending_paused and self._accept is not None)
         if self._receiver is not None and not is_held and not self._stream.is_closing():
             self._stream.resume_reading()
 
     def _flush(self) -> None:
-        """Write all frames that were sent and not yet written."""
+        """Write all frames that `send` has queued to the socket."""
         if self._outgoing:
             waiting, self._outgoing = self._outgoing, []
             self._write(waiting)

@@ -18,8 +18,8 @@ class SystemNetwork:
 
     `frame_bytes_max` limits a frame in both directions. `frame_timeout` limits, in seconds, how
     long a frame may stay incomplete (large frames get more time, in proportion to their length) and
-    how long the peer may accept no data. With `tls`, TCP connections are encrypted. Without it, the
-    network listens on addresses of other machines only if `is_insecure` is true.
+    how long the peer may accept no data. With `tls`, TCP connections are encrypted. Without `tls`,
+    the network listens on an address that other machines can reach only if `is_insecure` is true.
     """
 
     def __init__(
@@ -44,7 +44,8 @@ class SystemNetwork:
         self._names = NameConnector()
         self._tls = tls
         self._is_insecure = is_insecure
-        # Clients and servers verify certificates differently. Each kind is loaded on first use.
+        # Clients and servers verify certificates differently. Each set of credentials is loaded on
+        # first use.
         self._client_credentials: Credentials | None = None
         self._server_credentials: Credentials | None = None
 

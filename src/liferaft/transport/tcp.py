@@ -25,7 +25,7 @@ BACKLOG = 1024
 
 KERNEL_UNSENT_BYTES_MAX = 128 * 1024
 """Unsent bytes that the kernel buffers for a connection of a server. Its default is several
-megabytes, and a client that never reads would go unnoticed for that long."""
+megabytes, and a client that never reads would go unnoticed until that buffer is full."""
 
 
 async def connect_tcp(
@@ -133,7 +133,7 @@ def _bind(ips: list[str], port: int) -> list[socket.socket]:
             # Accepted sockets inherit this. asyncio sets it only for sockets that it has created.
             listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if not port:
-                break  # each further address would get another port
+                break  # with port 0, each further address would get a different port
         on_error.pop_all()
     if not sockets:
         raise OSError(errno.EADDRNOTAVAIL, os_reason(errno.EADDRNOTAVAIL))
@@ -150,9 +150,9 @@ def _limit_kernel_buffer(listening: socket.socket) -> None:
 def is_connected_to_itself(stream: asyncio.BaseTransport) -> bool:
     """Whether both ends of the connection are the same socket.
 
-    A client that connects to a free port of the same machine may be given this port itself. TCP
-    then connects the socket to itself ("simultaneous open"), and a server can no longer bind the
-    port. Frequent reconnecting makes this likely.
+    A client that connects to a free port of the same machine may be assigned that same port as its
+    source port. TCP then connects the socket to itself ("simultaneous open"), and a server can no
+    longer bind the port. Frequent reconnecting makes this likely.
     """
     own: object = stream.get_extra_info("sockname")
     return own is not None and own == stream.get_extra_info("peername")

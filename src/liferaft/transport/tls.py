@@ -2,7 +2,7 @@
 
 A client always verifies the server's certificate and its name. A server with an `authority` also
 requires a certificate from each client (mutual TLS). Changed files are used for new connections;
-existing connections continue. `rpc.access` decides which calls a client may make.
+existing connections continue. `rpc.server.access` decides which calls a client may make.
 """
 
 import logging
@@ -37,7 +37,7 @@ class Tls(msgspec.Struct, frozen=True):
 
 
 class Credentials:
-    """The certificates of a client or a server, as the files contain them now."""
+    """The certificates of a client or a server, reloaded when their files change."""
 
     def __init__(self, tls: Tls, *, is_server: bool) -> None:
         """Raise `ConfigurationError` if the files are not usable."""
@@ -46,7 +46,7 @@ class Credentials:
         if is_server and not tls.certificate:
             raise ConfigurationError("a server needs a certificate and its key for TLS")
         self.tls = tls
-        self._is_host = is_server
+        self._is_server = is_server
         self._context = _new_context(tls, is_server=is_server)
         self._files = self._state_of_files()
         try:
@@ -56,7 +56,7 @@ class Credentials:
 
     @property
     def context(self) -> ssl.SSLContext:
-        """The context for the next handshake, after changed files were loaded."""
+        """The SSL context for the next handshake. Reading this property reloads changed files."""
         self.refresh()
         return self._context
 
@@ -66,8 +66,9 @@ class Credentials:
         if files != self._files:
             self._files = files
             try:
-                # Try a new context first: a certificate without its key would break this one.
-                self._load(_new_context(self.tls, is_server=self._is_host))
+                # Test the files on a new context first. Loading a certificate without its matching
+                # key would break the context that is in use.
+                self._load(_new_context(self.tls, is_server=self._is_server))
                 self._load(self._context)
             except (OSError, ssl.SSLError) as error:
                 logger.warning("%s; the previous certificates stay in use", self._explain(error))
