@@ -242,7 +242,7 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> None:
 
 
 def refuse_entries(state: RaftState, message: AppendEntries) -> AppendEntriesReply:
-    """Reject entries (steps 1 and 2), with the last entry at which the logs could match."""
+    """Return a rejection (steps 1 and 2) that names the last entry where the logs could match."""
     conflict = state.log.last_at_or_below(message.prev_log_index, message.prev_log_term)
     return AppendEntriesReply(
         term=state.current_term,

@@ -15,6 +15,6 @@ Modules and packages, from the bottom up:
 - `snapshots/`: snapshot files (`SnapshotStore`)
 - `inspection`, `repair`: examine a data directory and cut a damaged log (`liferaft wal`)
 
-After a snapshot, the log drops the segments that it covers. A node that lacks entries which the
-other nodes have dropped fetches a snapshot from them and resets its log.
+After a snapshot, the log drops the segments that the snapshot covers. A node that lacks entries
+which the other nodes have dropped fetches a snapshot from them and resets its log.
 """

@@ -11,9 +11,9 @@
 node, and a voter that lost its log must not start with an empty one under its old name: it could
 vote a second time in the same term.
 
-The file is written with the node's name when the directory is created. The cluster is added when
-all first members of the cluster have met (`liferaft.cluster.founding`). After that it changes only
-when `liferaft recover` makes a new cluster from a surviving node.
+The `identity` file is written with the node's name when the directory is created. The cluster is
+added when all first members of the cluster have met (`liferaft.cluster.founding`). After that it
+changes only when `liferaft recover` makes a new cluster from a surviving node.
 """
 
 import hashlib
@@ -245,7 +245,7 @@ def _file_ids(disk: Disk, path: str) -> tuple[object, ...]:
 async def join_cluster(disk: Disk, directory: Directory, founding: Founding) -> Directory:
     """Store the founding of the node's cluster in a directory that has none yet.
 
-    Returns the changed directory when that is on stable storage. Raises `DiskFailed`.
+    Returns the changed directory once the founding is on stable storage. Raises `DiskFailed`.
     """
     assert directory.founding is None, "a directory never changes its cluster"
 
@@ -260,7 +260,7 @@ async def join_cluster(disk: Disk, directory: Directory, founding: Founding) -> 
 def found_alone(disk: Disk, path: str, cluster_id: str) -> None:
     """Move a directory to a new cluster whose only member is its node; blocking.
 
-    Only for the recovery of a cluster that lost its majority. The caller holds the lock. Raises the
+    Use this only to recover a cluster that lost its majority. The caller holds the lock. Raises the
     same errors as `read_identity`.
     """
     content = _read(disk, path)
@@ -335,7 +335,7 @@ def _read(disk: Disk, path: str) -> _Content:
 
 
 def rejoin_advice(directory: str) -> str:
-    """Return how to continue when a data directory cannot be used any more.
+    """Return the advice for the operator when a data directory cannot be used any more.
 
     A node without its directory has lost its votes and its part of the log. So every error that
     tells an operator to move a directory away uses this text, which says when that is safe.
@@ -349,7 +349,7 @@ def rejoin_advice(directory: str) -> str:
 
 
 def unreadable_directory(path: str, error: OSError) -> DataDirectoryError:
-    """Return the error for a path that is no directory, or one that the user may not read."""
+    """Return the error for a path that is not a directory, or that the user may not read."""
     return DataDirectoryError(
         f"{path} cannot be read as a data directory: {error.strerror}. Give the directory that was"
         " given to `liferaft node --data`"
@@ -385,7 +385,8 @@ def write_line(disk: Disk, directory: str, name: str, line: bytes) -> None:
     try:
         file.truncate(0)
         file.write(0, line + _checksum_line(line))
-        # Before the rename: otherwise a power failure can leave the new name with empty content.
+        # Sync before the rename: otherwise a power failure can leave the new name with empty
+        # content.
         sync(file, target)
     finally:
         file.close()

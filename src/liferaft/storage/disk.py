@@ -38,7 +38,7 @@ Connections can take all descriptors for a while. Nothing was written, so openin
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 LOCK_RELEASE_TIMEOUT: Final = 5.0
-"""Seconds to wait for a lock whose owner has ended, while a forked copy of it still exits."""
+"""Seconds to wait for a lock whose owner has ended, but whose forked child is still exiting."""
 
 _LOCK_POLL_INTERVAL: Final = 0.01
 
@@ -69,7 +69,10 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """A file system as far as the log needs one. Paths are strings with `/` between the parts."""
+    """The file system operations that the log needs.
+
+    Paths are strings with `/` between the parts.
+    """
 
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work` off the event loop, after all earlier work, and return its result."""
@@ -77,7 +80,7 @@ class Disk(Protocol):
     async def run_concurrently(self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work` off the event loop, concurrently with the work that was given to `run`.
 
-        For long reads and writes, which must not delay the log.
+        Use this for long reads and writes, which must not delay the log.
         """
 
     async def prepare_background_write(self) -> None:
@@ -387,9 +390,9 @@ def _unlock(descriptor: int) -> None:
 def _wait_for_lock(descriptor: int) -> None:
     """Lock a file. Raises `BlockingIOError` if a running process holds the lock.
 
-    If the process that locked the file was killed, a forked copy of it (see fork.py) holds the lock
-    until it notices that and exits. Without the wait, a node that is restarted at once would be
-    refused.
+    If the process that locked the file was killed, its forked child (see fork.py) may hold the lock
+    until the child notices the parent's death and exits. Without the wait, a node that is restarted
+    at once would be refused.
     """
     until = time.monotonic() + LOCK_RELEASE_TIMEOUT
     while True:

@@ -1,16 +1,16 @@
-"""Work in a forked copy of the process, which sees the state of one moment.
+"""Runs work in a forked child process, which sees the memory as it was at the fork.
 
-A snapshot of a large state takes seconds to write. `run_forked` starts a copy of the process for
-it (fork(2)): the copy sees the memory as it was at that moment, needs no lock, and the process
-continues at once. The system copies a page of memory only when one of the two changes it.
+A snapshot of a large state takes seconds to write. `run_forked` forks a child process to write it.
+The child sees the memory as it was at the fork and needs no lock, and the parent continues at once.
+The kernel copies a memory page only when the parent or the child changes it.
 
-The copy keeps nothing of the process open: no socket, no lock, no terminal. It ends when the
-process ends.
+The child closes all inherited sockets, lock files and terminals. It exits when the parent ends.
 
 fork(2) copies the page tables of the process, and the process cannot run during that time: about
 20 ms per GiB of memory in pages of 4 KiB, but 1 ms in huge pages of 2 MiB. So `collapse_memory`
-moves the memory to huge pages before. Linux 6.1 and later do this on request while the process runs
-(madvise(2), MADV_COLLAPSE). On other systems it does nothing, and fork(2) takes longer.
+moves the memory to huge pages before the fork. Linux 6.1 and later do this on request while the
+process runs (madvise(2), MADV_COLLAPSE). On other systems `collapse_memory` does nothing, and
+fork(2) takes longer.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ FROZEN_BY_PYTHON_MAX: Final = 2_000
 
 _READ_BYTES = 65_536
 _NICENESS = 10
-"""The copy runs with lower priority, so that it does not delay the calls that the node serves."""
+"""The child runs with lower priority, so that it does not delay the calls that the node serves."""
 
 
 class _Outcome(msgspec.Struct, frozen=True):
@@ -54,12 +54,12 @@ class _Outcome(msgspec.Struct, frozen=True):
 
 
 def run_forked(work: Callable[[], bytes]) -> Awaitable[bytes]:
-    """Start `work` in a copy of the process and return an awaitable of its result.
+    """Start `work` in a forked child and return an awaitable of its result.
 
-    Awaiting it raises `OSError` if a system call failed in the copy, and `DiskFailed` for any other
-    exception. Cancelling it kills the copy. `work` must not use the event loop, nor a lock that
-    another thread may hold: only the thread that forks exists in the copy, so the lock would never
-    be released.
+    Awaiting the result raises `OSError` if a system call failed in the child, and `DiskFailed` for
+    any other exception. Cancelling the awaitable kills the child. `work` must not use the event
+    loop, nor a lock that another thread may hold: only the thread that forks exists in the child,
+    so the lock would never be released.
     """
     parent = os.getpid()
     reader, writer = os.pipe()
@@ -95,7 +95,7 @@ def _run_in_child(work: Callable[[], bytes], writer: int, parent: int) -> NoRetu
             outcome = _Outcome(work())
         except OSError as error:
             outcome = _Outcome(problem=error.strerror or str(error), errno=error.errno or 0)
-        except BaseException as error:  # noqa: BLE001 - the process raises it
+        except BaseException as error:  # noqa: BLE001 - the parent raises it
             outcome = _Outcome(problem=f"{type(error).__name__}: {error}")
         if os.getppid() == parent:
             # Only the exit closes the pipe, so end-of-file tells the parent that the child is gone.
@@ -114,7 +114,7 @@ def _close_all_but(descriptor: int) -> None:
     signal.set_wakeup_fd(-1)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_DFL)
-    # A program that reads the output of the process to its end must not wait for the copy.
+    # A program that reads the parent's output until end-of-file must not wait for the child.
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):
         os.dup2(nothing, standard)
@@ -125,10 +125,10 @@ def _close_all_but(descriptor: int) -> None:
 
 
 class _SharedObjects:
-    """Hides the objects that copies share from the garbage collector while there are copies.
+    """Hides existing objects from the garbage collector while forked children share them.
 
     The collector writes to each object that it visits, so the system would have to copy nearly all
-    pages. A program that has called `gc.freeze` itself is left alone.
+    pages. If the program has called `gc.freeze` itself, this class does nothing.
     """
 
     def __init__(self) -> None:
@@ -136,7 +136,7 @@ class _SharedObjects:
         self._is_ours = False
 
     def share(self) -> None:
-        """Freeze all present objects for a new copy."""
+        """Freeze all present objects before a child is forked."""
         if self._copies == 0:
             self._is_ours = gc.get_freeze_count() < FROZEN_BY_PYTHON_MAX
         self._copies += 1
@@ -144,7 +144,7 @@ class _SharedObjects:
             gc.freeze()
 
     def release(self) -> None:
-        """Unfreeze the objects if the last copy has ended."""
+        """Unfreeze the objects if the last child has ended."""
         self._copies -= 1
         if self._copies == 0 and self._is_ours:
             gc.unfreeze()
@@ -191,15 +191,15 @@ class _Child:
             self.result.set_result(outcome.result)
 
     def _clean_up(self, result: asyncio.Future[bytes]) -> None:
-        """Close the pipe and reap the copy, which still runs only if the result was cancelled."""
+        """Close the pipe and reap the child, which still runs only if the result was cancelled."""
         self._loop.remove_reader(self._reader)
         os.close(self._reader)
         if result.cancelled():
             os.kill(self._child, signal.SIGKILL)
         _shared_objects.release()
         try:
-            # On a thread, because waitpid returns only when the system has freed the copy's memory,
-            # and that runs with the low priority of the copy.
+            # Wait on a thread: waitpid returns only when the kernel has freed the child's memory,
+            # and the kernel does that at the child's low priority.
             self._loop.run_in_executor(None, os.waitpid, self._child, 0)
         except RuntimeError:
             os.waitpid(self._child, 0)  # the loop is shutting down and has no threads any more
@@ -210,13 +210,16 @@ class _Child:
 _MADV_COLLAPSE: Final = 25
 _HUGE_BYTES: Final = 2 * 1024 * 1024
 _COLLAPSE_BYTES_MIN: Final = 128 * 1024 * 1024
-"""With less memory, fork(2) takes a few milliseconds anyway."""
+"""Smaller processes are not moved to huge pages: their fork(2) takes only a few milliseconds."""
 
 _USED_MIN: Final = 0.75
-"""The part of a huge page that must be in use. Collapsing allocates memory for the unused rest."""
+"""The fraction of a huge page that must be in use for it to be collapsed.
+
+Collapsing allocates memory for the unused rest.
+"""
 
 _PAUSE_FACTOR: Final = 2.0
-"""The pause after each huge page, as a multiple of the time that it took."""
+"""The pause after each huge page, as a multiple of the time that collapsing the page took."""
 
 _REGION: Final = re.compile(r"([0-9a-f]+)-([0-9a-f]+) rw.p 0+ 00:00 0 *(\[heap\])?$", re.MULTILINE)
 
@@ -233,7 +236,7 @@ async def collapse_memory() -> int:
     collapsed at a time, with pauses.
     """
     collapsed = 0
-    # Where the system has no such call, or forbids it, the process works as before.
+    # Where the system has no such call, or forbids it, the memory stays in small pages.
     with contextlib.suppress(OSError, AttributeError):
         for address in await asyncio.to_thread(_candidates):
             began = time.monotonic()
@@ -252,7 +255,8 @@ def _candidates() -> list[int]:
 
 def _regions() -> Iterator[range]:
     """Yield, for each region of private memory, the addresses of the huge pages that fit in."""
-    # Not smaps: to count the pages in use, the system would lock the memory map for a long time.
+    # Read maps, not smaps: to count the pages in use, the system would lock the memory map for a
+    # long time.
     for region in _REGION.finditer(Path("/proc/self/maps").read_text()):
         start, stop = int(region[1], 16), int(region[2], 16)
         first = -(-start // _HUGE_BYTES) * _HUGE_BYTES

@@ -1,8 +1,8 @@
 """Inspection of a data directory without changing it, for `liferaft wal`.
 
 All functions block and only read. `inspect` reads the log exactly as a start of the node does
-(recovery.py), and also decodes the entries. So a log without damage here can be read completely by
-the node. A damaged log is described up to the damage, and `inspect_after_damage` tells what can
+(recovery.py), and also decodes the entries. So if `inspect` finds no damage, the node can read the
+whole log. A damaged log is described up to the damage, and `inspect_after_damage` tells what can
 still be recognized after it.
 """
 
@@ -41,7 +41,7 @@ from liferaft.storage.wal.recovery import Damage, Examined, TornTail, examine, f
 from liferaft.storage.wal.segment import Position, read_places
 
 ATTEMPTS_MAX: Final = 10
-"""How often `inspect_running` reads a directory that changes or seems to be damaged."""
+"""How many times `inspect_running` reads a directory that changes or seems to be damaged."""
 
 _PAUSE_FIRST: Final = 0.01
 _PAUSE_MAX: Final = 0.2
@@ -143,7 +143,7 @@ class Inspection(msgspec.Struct, frozen=True):
 
     @property
     def torn(self) -> TornTail | None:
-        """An interrupted last write. It is no damage; the next start of the node cuts it off."""
+        """An interrupted last write. It is not damage; the next start of the node cuts it off."""
         return self.examined.torn
 
     @property
@@ -163,8 +163,8 @@ class Inspection(msgspec.Struct, frozen=True):
 class AfterDamage(msgspec.Struct, frozen=True):
     """The highest index and the latest hard state that can be recognized after the damage.
 
-    There may have been later ones. `last` is 0 if no entry was found. `hard_state` is None unless
-    it is later than the last one before the damage.
+    Later entries and hard states may have existed and become unreadable. `last` is 0 if no entry
+    was found. `hard_state` is None unless it is later than the last one before the damage.
     """
 
     last: int
@@ -176,8 +176,8 @@ def inspect(
 ) -> Inspection:
     """Return the content of a data directory. `on_record` is called with each valid record.
 
-    Raises `DataDirectoryError` if it is no data directory or has an unknown format version, and
-    `DiskFailed`.
+    Raises `DataDirectoryError` if `directory` is not a data directory or has an unknown format
+    version, and `DiskFailed`.
     """
     segments: dict[int, SegmentSummary] = {}
 
@@ -256,7 +256,7 @@ def _unreadable(directory: str, error: OSError) -> DiskFailed:
 
 
 def read_entries(disk: Disk, inspection: Inspection, first: int, last: int) -> Iterator[Entry]:
-    """Yield the entries of the log from `first` to `last`, as far as it has them.
+    """Yield those entries from `first` to `last` that the log contains.
 
     Raises `DamagedLog` if the log has changed since the inspection, and `OSError`.
     """
@@ -272,8 +272,9 @@ def read_entries(disk: Disk, inspection: Inspection, first: int, last: int) -> I
 def records_after_damage(disk: Disk, inspection: Inspection) -> Iterator[RecordSummary]:
     """Yield the records that can be recognized after the last valid one before the damage.
 
-    A record is recognized if its header is valid and names its own place. Its own checksum decides
-    whether it `is_valid`; the chain to the record before it is not checked. Raises `OSError`.
+    A record is recognized if its header is valid and names the segment and offset where it was
+    found. Its own checksum decides whether it `is_valid`; the chain to the record before it is not
+    checked. Raises `OSError`.
     """
     end = inspection.examined.position
     for segment in inspection.segments:
@@ -307,7 +308,7 @@ def inspect_after_damage(disk: Disk, inspection: Inspection) -> AfterDamage:
 
 
 def _last_before(disk: Disk, inspection: Inspection, number: int) -> int:
-    """Return the last index before a segment after the damage, from the segment's header."""
+    """Return the last index before segment `number` if the segment follows the damage, else 0."""
     if number <= inspection.examined.position.segment:
         return 0
     try:

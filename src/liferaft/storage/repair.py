@@ -1,8 +1,8 @@
 """Repair of a damaged log: cuts it after the last valid record before the damage.
 
 This is never done automatically, only by `liferaft wal repair`. The lost part may contain
-acknowledged entries and a vote. The rest is the log as it was at an earlier moment; no data is
-corrected or guessed.
+acknowledged entries and a vote. The remaining part is the log as it was at an earlier moment; no
+data is corrected or guessed.
 
 Nothing is deleted: the damaged segment is copied, and later ones are moved, to the directory
 `damaged-<n>`. If the repair is interrupted, the log is either still damaged, so no node starts from
@@ -58,8 +58,9 @@ def repair(disk: Disk, inspection: Inspection) -> str:
 def _cut(disk: Disk, inspection: Inspection, backup: str) -> None:
     """Cut the damaged segment after a copy of it is durable, then move the later ones away.
 
-    The newest is moved first. As long as one of them remains, its header says that the cut segment
-    was longer, or there is a gap in the numbers. So an interrupted repair leaves a damaged log.
+    The newest segment is moved first. As long as a later segment remains, its header says that the
+    cut segment was longer, or there is a gap in the numbers. So an interrupted repair leaves a
+    damaged log.
     """
     directory, end = inspection.directory, inspection.examined.position
     disk.make_directory(backup)

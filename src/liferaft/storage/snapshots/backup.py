@@ -1,7 +1,7 @@
 """Restoring a backup: the data directory of a node in a new cluster.
 
-A backup is the file of a snapshot (see `file`). The new cluster must have another name than
-the old one, so that nodes of the two clusters never mistake each other for members.
+A backup is the file of a snapshot (see `file`). The new cluster must have a different name from the
+old one, so that nodes of the two clusters never mistake each other for members.
 """
 
 import secrets

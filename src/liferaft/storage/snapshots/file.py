@@ -32,13 +32,13 @@ _SLICE_BYTES = 1024 * 1024
 SYNC_BYTES = 16 * 1024 * 1024
 """Bytes between two syncs of a snapshot.
 
-A sync of the log can have to wait until the data of other files is written. So a snapshot never has
-much more unwritten data than this.
+A sync of the log can have to wait until the data of other files is written. Syncing the snapshot at
+this interval keeps that wait short.
 """
 
 
 class SnapshotHead(msgspec.Struct, frozen=True):
-    """The head of a snapshot file. The state is that after the entry `index` of `term`."""
+    """The head of a snapshot file. `index` and `term` identify the last entry that it covers."""
 
     cluster_id: str
     index: int

@@ -5,8 +5,8 @@ So if the newest is damaged, the node starts from the older one and the log, and
 the log lacks entries that the damaged snapshot covered, the node does not start. That can happen
 after the snapshot was fetched from another node.
 
-A snapshot is written under another name, synced and renamed, and its directory is synced, before
-the Raft core learns of it. After that the core drops log entries that the snapshot covers.
+A snapshot is written under a temporary name, synced and renamed, and its directory is synced,
+before the Raft core learns of it. After that the core drops log entries that the snapshot covers.
 
 A snapshot that is fetched from another node is collected in a separate file, which survives lost
 connections and restarts. It is used only when it is complete and verified.
@@ -85,9 +85,9 @@ def snapshot_name(snapshot: Snapshot | SnapshotHead) -> str:
 async def open_snapshots(disk: Disk, directory: str, cluster_id: str) -> "SnapshotStore":
     """Return the snapshots in a data directory, after verifying each of them.
 
-    A damaged one is logged and renamed, because an older one and the log may have everything that
-    it covered; see `SnapshotStore.check_nothing_lost`. Raises `DataDirectoryError` if one belongs
-    to another cluster or has an unknown format version, and `DiskFailed`.
+    A damaged snapshot is only logged and renamed, because an older snapshot and the log may still
+    contain all its entries; see `SnapshotStore.check_nothing_lost`. Raises `DataDirectoryError` if
+    a snapshot belongs to a different cluster or has an unknown format version, and `DiskFailed`.
     """
     store = SnapshotStore(disk, directory, cluster_id)
     try:
@@ -117,7 +117,7 @@ class SnapshotStore:
         self.on_damaged: Callable[[], object] = lambda: None
 
     def load(self) -> None:
-        """Verify all snapshots and remove interrupted ones; blocking. Call it once."""
+        """Verify all snapshots and remove partly written files; blocking. Call it once."""
         if not self._disk.exists(self._directory):
             return  # it is created with the first snapshot
         for name in self._disk.names(self._directory):
@@ -149,9 +149,10 @@ class SnapshotStore:
     def check_nothing_lost(self, log_has: Callable[[int, int], bool]) -> None:
         """Check that the other snapshots and the log have all entries of a damaged snapshot.
 
-        The node may have acknowledged all of them when it stored that snapshot. The log is reset
-        only after a fetched snapshot is stored, so it may not have them. `log_has(index, term)`
-        tells whether the log has an entry. Raises `DamagedLog` if entries are missing.
+        The node may have acknowledged all these entries when it stored that snapshot. If the
+        snapshot was fetched from another node, the log may never have contained them.
+        `log_has(index, term)` tells whether the log has an entry. Raises `DamagedLog` if entries
+        are missing.
         """
         lost = self._damaged
         if lost.index > self.base.index and not log_has(lost.index, lost.term):
@@ -181,10 +182,10 @@ class SnapshotStore:
 
     @property
     def covered(self) -> int:
-        """The last entry that the log can drop: it is covered by two snapshots. 0 if there is none.
+        """The index up to which the log may be dropped: that of the second-newest snapshot, or 0.
 
-        Snapshots that are kept longer for a node that reads them do not count. This node never
-        starts from them, so they need no log.
+        Older snapshots that are kept only because another node is fetching them are ignored. This
+        node never starts from those, so it does not need the entries after them.
         """
         return self._kept[-KEPT].index if len(self._kept) >= KEPT else 0
 
@@ -202,7 +203,7 @@ class SnapshotStore:
         deleted = await self._disk.run_concurrently(
             lambda: [each for each in kept if not self._disk.exists(self.path(each))]
         )
-        # This store may have removed old ones meanwhile.
+        # This store may have removed old snapshots itself during the check.
         for each in [each for each in deleted if each in self._kept]:
             _log.error(
                 "%s was deleted, but the node needs it: it takes a new snapshot", self.path(each)
@@ -217,7 +218,7 @@ class SnapshotStore:
     ) -> Snapshot:
         """Store the state after the entry `index`, as it is at the moment of the call.
 
-        Raises `OSError` (`StorageError` is one), and any exception that `state` raises.
+        Raises `OSError` (including `StorageError`), and any exception that `state` raises.
         """
         head = SnapshotHead(self._cluster_id, index, term, configuration)
         path = f"{self._directory}/{snapshot_name(head)}"
@@ -228,7 +229,8 @@ class SnapshotStore:
             # On a full disk, the log needs the space of the incomplete file.
             await self._disk.run_concurrently(partial(_remove, self._disk, path + NEW_SUFFIX))
             if isinstance(error, OSError) and is_full(error):
-                # The size is known only when all of it is written, so the last one is an estimate.
+                # The size of a snapshot is unknown until it is completely written, so report the
+                # size of the previous snapshot as an estimate.
                 last = self.newest
                 needed = (
                     f"the last one has {size_text(last.size_bytes)}" if last else "it is larger"
@@ -295,7 +297,7 @@ class SnapshotStore:
     async def verify_fetched(self, snapshot: Snapshot) -> None:
         """Check that the fetched file is complete and is this snapshot.
 
-        Removes it and raises `DamagedSnapshot` if not. Raises `OSError`.
+        If the check fails, removes the file and raises `DamagedSnapshot`. Raises `OSError`.
         """
         path = self._fetched_path(snapshot)
         try:
@@ -309,7 +311,7 @@ class SnapshotStore:
         return read_state(self._disk, self._fetched_path(snapshot))
 
     async def keep_fetched(self, snapshot: Snapshot) -> None:
-        """Keep a fetched and verified snapshot as one of this node."""
+        """Add a fetched and verified snapshot to this node's own snapshots."""
         await self._keep(self._fetched_path(snapshot), snapshot)
 
     def _check_fetched(self, path: str, snapshot: Snapshot) -> None:
@@ -329,25 +331,29 @@ class SnapshotStore:
     async def _keep(self, path: str, snapshot: Snapshot) -> None:
         """Give a file its final name, and remove old snapshots, but never this one.
 
-        There can be newer snapshots of which the core does not know, because the task that stored
-        them was cancelled at the end.
+        `snapshot` need not be the newest. The store can hold newer snapshots that the core does not
+        know of, if the task that stored them was cancelled just before it finished.
         """
         await self._disk.run(partial(self._publish, path, snapshot))
         others = [each for each in self._kept if self.path(each) != self.path(snapshot)]
         kept = sorted([*others, snapshot], key=lambda each: (each.index, each.term))
-        old = [each for each in kept[:-KEPT] if each is not snapshot and not self._is_read(each)]
+        old = [
+            each
+            for each in kept[:-KEPT]
+            if each is not snapshot and not self._was_read_recently(each)
+        ]
         self._kept = [each for each in kept if each not in old]
         for each in old:
             self._read_at.pop(self.path(each), None)
             await self._disk.run(partial(self._disk.remove, self.path(each)))
 
-    def _is_read(self, snapshot: Snapshot) -> bool:
+    def _was_read_recently(self, snapshot: Snapshot) -> bool:
         read_at = self._read_at.get(self.path(snapshot))
         now = asyncio.get_running_loop().time()
         return read_at is not None and now - read_at < KEPT_AFTER_READ
 
     def _publish(self, path: str, snapshot: Snapshot) -> None:
-        """Rename a file durably, and remove what was fetched of older snapshots."""
+        """Rename a file durably, and remove partial downloads of older snapshots."""
         file = self._disk.open(path)
         try:
             _sync_or_remove(self._disk, file, path)
@@ -425,7 +431,7 @@ def newest_valid(disk: Disk, directory: str) -> SnapshotContent | None:
 def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
     """Rewrite all snapshots in a data directory for another cluster; blocking, can be repeated.
 
-    For the recovery of a cluster that lost its majority. The caller holds the lock of the
+    Used to recover a cluster that lost its majority. The caller holds the lock of the
     directory. Damaged snapshots are removed: the new cluster never had the entries that they
     covered, but `check_nothing_lost` would refuse its first start. Raises `DamagedSnapshot` and
     `OSError`.

@@ -1,7 +1,7 @@
 """The in-memory index of the log: terms of the entries, places of their records, and segments.
 
-No I/O. `Terms` follows the appends, `Places` follows the writes, and `Segments` decides which files
-can be dropped once a snapshot covers them.
+No I/O. `Terms` is updated when entries are queued, `Places` is updated when they are written, and
+`Segments` decides which files can be dropped once a snapshot covers them.
 """
 
 from array import array
@@ -103,7 +103,7 @@ class Terms:
 
 
 class Place(msgspec.Struct, frozen=True):
-    """The place of a record whose entries from `first` to `last` are valid.
+    """The location on disk of a record whose entries from `first` to `last` are valid.
 
     The record may hold more entries, which a later record has replaced. `offset` and `length` are
     those of the whole record in its segment, with its header, in bytes.
@@ -117,10 +117,10 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Places:
-    """The places of all records with entries. `last` is the highest index written.
+    """The locations on disk of all records with entries. `last` is the highest index written.
 
-    They are kept as columns of integers, 32 bytes per record, because a log of small records has
-    millions of them.
+    The locations are kept as columns of integers, 32 bytes per record, because a log of small
+    records has millions of them.
     """
 
     def __init__(self, *, first: int) -> None:
@@ -155,7 +155,7 @@ class Places:
         return self._firsts[position] if position < len(self._firsts) else self.last + 1
 
     def between(self, first: int, last: int, bytes_max: int) -> list[Place]:
-        """Return the records with the entries from `first` to `last`, at least one.
+        """Return the locations of the records that contain the entries from `first` to `last`.
 
         Stops early when the records after the first one have more than `bytes_max` bytes together:
         the rest would not fit into an answer of that size.
@@ -174,11 +174,14 @@ class Places:
             position += 1
         return places
 
-    def tail(self, bytes_max: int) -> list[Place]:
-        """Return the last records with at least `bytes_max` bytes together, or all."""
+    def tail(self, bytes_min: int) -> list[Place]:
+        """Return the locations of the newest records, just enough to total `bytes_min` bytes.
+
+        If the log is smaller, return all.
+        """
         position = len(self._firsts)
         collected_bytes = 0
-        while position > 0 and collected_bytes < bytes_max:
+        while position > 0 and collected_bytes < bytes_min:
             position -= 1
             collected_bytes += self._lengths[position]
         return [self._place(position) for position in range(position, len(self._firsts))]
@@ -197,9 +200,9 @@ class Places:
 class Segments:
     """The segments of a log, the oldest first, and which of them can be dropped.
 
-    A log can begin with any segment, if neither that segment nor a later one replaces entries from
-    before it: the terms of the replaced entries would be unknown. All segments before that one are
-    dropped together.
+    A segment can become the first of the log unless it, or a later segment, overwrites entries of
+    an earlier segment. In that case the terms of the overwritten entries would be unknown. All
+    segments before the new first segment are dropped together.
     """
 
     def __init__(self, headers: Sequence[SegmentHeader], strays: Sequence[int] = ()) -> None:
@@ -217,9 +220,9 @@ class Segments:
         self._headers.append(header)
 
     def new_beginning(self, covered: int, places: Places) -> SegmentHeader | None:
-        """Return the segment with which the log can begin if a snapshot covers all up to `covered`.
+        """Return the segment that can become the first if entries up to `covered` may be dropped.
 
-        None if the log already begins there. The newest segment must have a record, because the
+        Return None if no segment can be dropped. The newest segment must have a record, because the
         hard state is read from it.
         """
         for header in reversed(self._headers[1:]):

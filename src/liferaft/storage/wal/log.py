@@ -1,9 +1,9 @@
 """The write-ahead log: stores entries and the hard state, with one sync per batch of appends.
 
 `WriteAheadLog.append` only queues. One task, the writer, takes everything that has been queued,
-writes it as one record, syncs the file, reports the appends as stored, and continues with those
-that were queued in the meantime. So the batches grow with the load, and no append waits for a timer
-(group commit). `StoredLog` does the writing.
+writes it as one record, syncs the file, reports the appends as stored, and continues with the
+appends that were queued in the meantime. So the batches grow with the load, and no append waits for
+a timer (group commit). `StoredLog` does the writing.
 
 An append is checked before it is queued. `InvariantViolated` is raised unless marks increase,
 indexes have no gap, terms never decrease, no entry has a higher term than the hard state, and a
@@ -12,11 +12,11 @@ vote is never changed within its term.
 Errors of the disk:
 
 - Disk full, or no free file descriptor: writes wait and are repeated. Nothing is lost, and nothing
-  is reported as stored in the meantime. Only a log that has no segment yet ends with `DiskFull`:
-  it has nothing to lose, and the volume may be too small.
-- Any other error, and every failed sync, ends the log (`DiskFailed`), and with it the node. The
-  content of the disk is then unknown, so a node that continued could acknowledge lost entries. The
-  next start reads the disk again. See `liferaft.storage.disk.sync`.
+  is reported as stored in the meantime. The exception is a new log that has no space for its first
+  segment. It fails with `DiskFull`, because it has no data to lose and the volume may be too small.
+- Any other error, and every failed sync, stops the log with `DiskFailed`, and the node stops too.
+  The content of the disk is then unknown, so a node that continued could acknowledge lost entries.
+  The next start reads the disk again. See `liferaft.storage.disk.sync`.
 """
 
 import asyncio
@@ -71,8 +71,8 @@ RETRY_INTERVAL = 0.25
 SEAL_AFTER = 0.25
 """Seconds without a write after which the last record is sealed.
 
-Until then, damage to that record looks like an interrupted write (see recovery.py). With a much
-shorter time, a node under light load would write twice as often.
+Until the seal is written, damage to the last record looks like an interrupted write (see
+recovery.py). With a much shorter time, a node under light load would write twice as often.
 """
 
 
@@ -82,7 +82,7 @@ class LogStatistics(msgspec.Struct, frozen=True):
     `batches` counts the records written for appends; `writes` also counts seals and headers of
     segments. `queued` is the number of appends that wait. `last_write_seconds` is the duration of
     the last write and its sync, including the wait for the disk's thread. `blocked_by` is the text
-    of the `DiskFull` that writes wait for, if any.
+    of the `DiskFull` error that currently blocks writes, if any.
     """
 
     appends: int = 0
@@ -118,7 +118,7 @@ class Batch:
         return self.data_bytes >= BATCH_BYTES_MAX
 
     def add(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """Add an append. Its first entry replaces those of the batch from its index on."""
+        """Add an append. Its entries replace batched entries with the same or higher indexes."""
         self.mark = mark
         self.appends += 1
         if hard_state is not None:
@@ -131,7 +131,7 @@ class Batch:
 
 
 class _ClosedWhileFull(Exception):
-    """The log was closed while the disk was full. Never leaves this module."""
+    """The log was closed while the disk was full. Caught within this module."""
 
 
 class WriteAheadLog:
@@ -145,7 +145,7 @@ class WriteAheadLog:
     ) -> None:
         self._disk = disk
         self._directory = directory
-        # The log with everything that was appended, written or not.
+        # The state of the log including the appends that are still queued.
         self._mark = 0
         self._hard_state = recovery.recovered.hard_state
         self._terms = recovery.terms
@@ -180,9 +180,10 @@ class WriteAheadLog:
     ) -> tuple[Self, Recovered]:
         """Return the log in a directory and its content; create it if it is missing.
 
-        `base` is the last entry that the newest snapshot covers. A log that does not contain it is
-        void, and continues after it. `on_blocked` is called on the event loop with the reason when
-        writes start to wait for space, and with None when they continue.
+        `base` is the last entry that the newest snapshot covers. If the log does not contain that
+        entry, all its entries are discarded, and it continues after `base`. `on_blocked` is called
+        on the event loop with the reason when writes start to wait for space, and with None when
+        they continue.
 
         Raises `DamagedLog` when acknowledged entries may be missing, so that the node must not
         start, and `DiskFailed`. Call `start` next.
@@ -203,7 +204,7 @@ class WriteAheadLog:
         """Start the writer. Both callbacks run on the event loop, never inside a method of the log.
 
         `on_stored(mark)` reports that this append and all earlier ones are on stable storage.
-        `on_failure` is called at most once, when the log has ended and writes nothing any more.
+        `on_failure` is called at most once, when an error has stopped the log for good.
         """
         assert self._writer is None
         self._on_stored = on_stored
@@ -211,7 +212,9 @@ class WriteAheadLog:
         self._writer = asyncio.get_running_loop().create_task(self._write_all())
 
     def append(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """Queue a write; never blocks. The first entry replaces the log from its index on.
+        """Queue a write; never blocks.
+
+        `entries` replace all entries of the log with the same or higher indexes.
 
         `mark` is reported when the write is stored, and must increase. After a failure or `close`,
         nothing is written or reported.
@@ -229,7 +232,7 @@ class WriteAheadLog:
         """Discard all entries and continue after `base`; never blocks.
 
         A snapshot up to `base` must be on stable storage. If the node stops before the reset is
-        written, the next start finds that the log lacks `base`, and does the same.
+        written, the next start finds that the log lacks `base`, and resets the log then.
         """
         if base.term > self._hard_state.current_term:
             raise InvariantViolated(
@@ -255,7 +258,7 @@ class WriteAheadLog:
             self._wake_writer()
 
     def _check(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """Check an append as the module's docstring says, and note its effects."""
+        """Validate an append (see the module's docstring), and record its mark, state and terms."""
         if mark <= self._mark:
             raise InvariantViolated(f"mark {mark} was appended after mark {self._mark}")
         self._mark = mark
@@ -281,7 +284,8 @@ class WriteAheadLog:
         `DamagedLog` if a record is not what was written, and `DiskFailed`.
         """
         assert 1 <= first <= last
-        # Until a reset is written, the places lead to void entries with the same indexes.
+        # Until a reset is written, `places` still points to discarded entries with the same
+        # indexes.
         while self._resets or self._stored.places.last < first <= self._terms.last:
             await self._next_write()
         if not self._terms.first <= first <= self._stored.places.last:
@@ -378,7 +382,7 @@ class WriteAheadLog:
             self._is_closing = True
             self._queue.clear()
             self._wake_readers()
-            # Everything that was reported is synced, so an error of close loses nothing.
+            # Everything that was reported is synced, so an error in `close` loses no data.
             with contextlib.suppress(OSError):
                 await self._stored.close()
 
@@ -390,7 +394,7 @@ class WriteAheadLog:
         self._wake_readers()
 
     async def _next_batch(self) -> Batch | None:
-        """Wait for the next batch; an empty one is a seal. None when the log is to end."""
+        """Wait for the next batch; an empty batch is a seal. Return None when the log closes."""
         await self._stored.drop(self._covered, self._terms)
         while not self._queue:
             if self._is_closing:
@@ -419,7 +423,7 @@ class WriteAheadLog:
                 written.set_result(None)
 
     async def _retry(self, work: Callable[[], ResultT], *, needed_bytes: int = 0) -> ResultT:
-        """Call `work` on the disk until it succeeds or fails for another reason than a full disk.
+        """Run `work` on the disk's thread; retry while disk space or descriptors are exhausted.
 
         All work of `StoredLog` can be repeated: it writes the same bytes to the same place, and no
         sync has failed, because a failed sync raises `DiskFailed`.
@@ -521,8 +525,9 @@ class Retry(Protocol):
 class StoredLog:
     """The durable part of a log: writes batches to the newest segment and drops old segments.
 
-    `places` has the place of each entry, and `position` that of the next record. `is_sealed` tells
-    whether the last record is a seal. `retry` does all work on the disk.
+    `places` maps each entry to its record on disk, and `position` is where the next record will be
+    written. `is_sealed` tells whether the last record is a seal. All writes go through `retry`,
+    which repeats them while the disk is full.
     """
 
     def __init__(
@@ -553,7 +558,7 @@ class StoredLog:
 
     @property
     def is_new(self) -> bool:
-        """Whether the log has no segment yet, so nothing of it was ever acknowledged."""
+        """Whether the log has no segment yet, so no write was ever acknowledged."""
         return self.position.segment == 0
 
     async def begin(self) -> None:
@@ -569,8 +574,8 @@ class StoredLog:
     async def write(self, batch: Batch) -> None:
         """Write a batch as one record and make it durable.
 
-        The data is joined and its checksum computed on the disk's thread. For large values this
-        takes longer than heartbeats may wait for the event loop.
+        The data is joined and its checksum computed on the disk's thread. On the event loop, this
+        work would delay heartbeats too long if values are large.
         """
         parts = entry_parts(batch.entries)
         if batch.hard_state is not None:
@@ -633,8 +638,8 @@ class StoredLog:
     async def begin_segment(self, base: EntryId | None = None) -> None:
         """Begin a new segment. Its header proves how far the previous segment was synced.
 
-        With `base`, the segment also resets the log: all entries before it are void, and the next
-        one follows `base`.
+        With `base`, the segment also resets the log: all earlier entries are discarded, and the
+        next entry follows `base`.
         """
         position = self.position
         end = base or EntryId(self._last_term, self.places.last)
@@ -667,9 +672,10 @@ class StoredLog:
         await self._retry(partial(mark_newest_segment, self._disk, self._directory, header.number))
 
     async def is_in_place(self) -> bool:
-        """Return whether all segments exist, with the newest record of the previous check.
+        """Return whether all segments exist and a previously written record is still there.
 
-        A newer record proves nothing: it may have been written after the file was overwritten.
+        The check looks for the record that was newest at the previous check. A newer record proves
+        nothing: it may have been written after the file was overwritten.
         """
         record, self._watched_record = self._watched_record, self._last_record
         needed = self._segments.numbers
@@ -681,16 +687,17 @@ class StoredLog:
                 return True
             return has_record(self._disk, self._directory, record)
 
-        # In the order of the writer's work, so that it drops no segment during the check.
+        # Run on the same thread as the writer's work, so that the writer cannot drop a segment
+        # during the check.
         return await self._disk.run(check)
 
     async def drop(self, covered: int, terms: Terms) -> None:
         """Remove the segments whose entries are covered by a snapshot, the newest of them first.
 
-        Updates `terms` to the new beginning. After an interruption there is a gap in the numbers,
-        and the next start ignores the segments before it. If the oldest segment were removed first,
-        the log could begin with one that replaces entries of a removed segment, and their terms
-        would be unknown.
+        Also removes the dropped entries from `terms`. An interruption leaves a gap in the segment
+        numbers, and the next start ignores the segments before the gap. If the oldest segment were
+        removed first, the log could begin with a segment that replaces entries of a removed
+        segment, and their terms would be unknown.
         """
         header = self._segments.new_beginning(covered, self.places)
         if header is not None:

@@ -1,8 +1,8 @@
 r"""The format of the log: segments, records and items as bytes. Pure functions, no disk.
 
 A segment is a file: a header, then records without gaps, then zeros up to the preallocated size.
-Each write of the log is one record: a header, then a body of items. So a write is either complete
-or does not count. All integers are little-endian, all checksums are CRC32C.
+Each write of the log is one record: a header, then a body of items. So recovery either finds a
+complete write or ignores the write. All integers are little-endian, all checksums are CRC32C.
 
     segment header   magic "LIFERAFT", version u32, number u64, first u64, prior_term u64,
                      previous_end u64, previous_crc u32, checksum u32 of all that
@@ -18,13 +18,13 @@ the records of all segments form one chain. A record also contains its own segme
 Therefore neither an old record in a reused block, nor a record that a client has stored as data,
 can be mistaken for a record of the log.
 
-The entries of a record are consecutive. The first one replaces all entries of earlier records from
-its index on. A record with an empty body is a seal: it only proves that the records before it were
-synced.
+The entries of a record are consecutive. If the first entry has index N, the record replaces all
+entries of earlier records with index N or higher. A record with an empty body is a seal: it only
+proves that the records before it were synced.
 
-A segment of version 1 continues the log. A segment of version 2 resets it after a snapshot: all
-earlier entries are void, but the hard state remains. An older program that does not know version 2
-refuses such a log by its version, instead of reporting damage.
+A segment of version 1 continues the log. A segment of version 2 resets the log after a snapshot:
+all earlier entries are discarded, but the hard state remains. An older program that does not know
+version 2 then reports an unsupported version, not a damaged log.
 """
 
 import struct
@@ -63,7 +63,7 @@ _term_of = attrgetter("term")
 
 
 class FormatError(Exception):
-    """Bytes with a valid checksum do not follow the format. Never leaves the package."""
+    """Bytes with a valid checksum do not follow the format. Caught within this package."""
 
 
 class SegmentHeader(msgspec.Struct, frozen=True):
@@ -71,8 +71,9 @@ class SegmentHeader(msgspec.Struct, frozen=True):
 
     `first` is the index of the next entry when the segment was created, `prior_term` the term of
     the entry before it, 0 if there is none. `previous_end` is the offset at which the previous
-    segment ends, and `previous_crc` the crc of its last record; all of that was synced before this
-    segment was created. With `resets_log`, the entries of all earlier segments are void.
+    segment ends, and `previous_crc` the crc of its last record; the previous segment was synced up
+    to that offset before this segment was created. With `resets_log`, the entries of all earlier
+    segments are discarded.
     """
 
     number: int
@@ -84,7 +85,7 @@ class SegmentHeader(msgspec.Struct, frozen=True):
 
 
 class RecordHeader(msgspec.Struct, frozen=True):
-    """The header of a record; see the module's docstring. `length` is the body's, in bytes."""
+    """The header of a record; see the module's docstring. `length` is the body size in bytes."""
 
     length: int
     previous_crc: int
@@ -94,7 +95,10 @@ class RecordHeader(msgspec.Struct, frozen=True):
 
 
 class Run(msgspec.Struct, frozen=True):
-    """Consecutive entries of one term in a body. Their columns lie from `start` to `stop`."""
+    """Consecutive entries of one term in a body.
+
+    `start` and `stop` are the offsets of the run's columns in the body.
+    """
 
     term: int
     first: int
@@ -148,7 +152,7 @@ def decode_segment_header(data: bytes) -> SegmentHeader | None:
 def encode_record(
     body: bytes, *, segment: int, offset: int, previous_crc: int
 ) -> tuple[bytes, int]:
-    """Return the bytes of a record for this place in the log, and its crc for the next record."""
+    """Return the bytes of a record for this segment and offset, and its crc for the next record."""
     assert len(body) <= BODY_BYTES_MAX
     crc = checksum(body, seed=previous_crc)
     packed = _RECORD.pack(RECORD_MAGIC, len(body), previous_crc, crc, segment, offset)
@@ -208,7 +212,8 @@ def decode_body(data: bytes) -> Body:
     """Return the items of a body; `decode_entries` decodes the entries.
 
     Raises `FormatError` if there are two hard states, the entries are not consecutive, or their
-    terms decrease. The writer never does that, so such a log was not written by this program.
+    terms decrease. The writer never produces such a body, so such a log was not written by this
+    program.
     """
     hard_state = None
     runs: list[Run] = []

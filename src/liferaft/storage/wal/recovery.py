@@ -1,4 +1,4 @@
-"""Recovery: reads the log when it is opened, and tells an interrupted write from damage.
+"""Recovery: reads the log when it is opened, and distinguishes torn writes from damage.
 
 `recover` returns everything that was ever reported as stored, or raises `DamagedLog`. It reads the
 segments in order and checks that each record follows the one before it (see records.py). Where this
@@ -13,20 +13,20 @@ chain ends, there are three cases:
   elect a leader that lacks them (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
   Storage", FAST 2018).
 
-So each record proves that everything before it was synced. To prove the last one, too, the log
-writes a seal, an empty record, when it starts, when it closes, and after a short pause. One case
-remains undetected: if the last record is damaged after its sync, and the node stops before the seal
-is written, the record looks like an interrupted write and is cut off. To detect this, every
-acknowledgement would have to wait for a second sync.
+So each record proves that everything before it was synced. To prove that the last record was synced
+too, the log writes a seal, an empty record, when it starts, when it closes, and after a short
+pause. One case remains undetected: if the last record is damaged after its sync, and the node stops
+before the seal is written, the record looks like an interrupted write and is cut off. To detect
+this, every acknowledgement would have to wait for a second sync.
 
-If the log lacks the last entry of the newest snapshot, all its entries are void, and the next
-segment resets it. This happens when a snapshot was fetched from another node, and the node stopped
-before its log was reset, or when a snapshot of the node itself covers entries that were not yet
-written to the log.
+If the log lacks the last entry of the newest snapshot, all entries of the log are discarded, and
+the next segment resets the log. This happens in two cases. Either the node fetched a snapshot and
+stopped before it had reset its log, or its own snapshot covers entries that were not yet written to
+the log.
 
-The last record is written and synced again before the log reports it. If only the process crashed,
-the record may have been read from the system's cache, and it may not be on the disk: after a failed
-sync, the cache keeps the data, but no later sync writes it.
+The last record is written and synced again before recovery returns its content. If only the process
+crashed, the record may have been read from the system's cache, and it may not be on the disk: after
+a failed sync, the cache keeps the data, but no later sync writes it.
 
 `examine` reads a log in the same way for `liferaft wal`, but changes nothing, and returns the first
 damage instead of raising it.
@@ -60,8 +60,8 @@ from liferaft.storage.wal.segment import Position, check_record, damaged, read_p
 class TornTail(msgspec.Struct, frozen=True):
     """An interrupted last write, which was cut off. It had not been reported as stored.
 
-    It began at `offset` of the file `path` and left up to `length` bytes. `last` is the index of
-    the last entry before it.
+    The write began at `offset` of the file `path` and left up to `length` bytes. `last` is the
+    index of the last entry before it.
     """
 
     path: str
@@ -104,7 +104,7 @@ class Recovery(msgspec.Struct):
 
 
 class Damage(msgspec.Struct, frozen=True):
-    """The first damage in a log: a place in a segment, whose file may be missing, and its kind."""
+    """The location and description of the first damage in a log, which may be a missing file."""
 
     segment: int
     offset: int
@@ -143,7 +143,7 @@ OnRecord = Callable[[Body, Position, int], None]
 
 
 def hard_state_follows(earlier: HardState, later: HardState) -> bool:
-    """Return whether a hard state can follow: terms never decrease, a vote is never changed."""
+    """Return whether `later` may follow `earlier`: no lower term, no changed vote within a term."""
     if later.current_term != earlier.current_term:
         return later.current_term > earlier.current_term
     return earlier.voted_for is None or earlier.voted_for == later.voted_for
@@ -182,7 +182,7 @@ def examine(
 
 
 class _Damaged(Exception):
-    """Damage was found. Never leaves the module."""
+    """Damage was found. Caught within this module."""
 
     def __init__(self, damage: Damage) -> None:
         super().__init__(damage)
@@ -218,7 +218,7 @@ class _Reader:
         damage = self.examine().error(self._directory)
         if damage is not None:
             raise damage
-        void_before = self._leave_empty_segment()
+        void_before = self._forget_empty_segment()
         self._write_newest_again()
         if not self._holds(self._base):
             void_before = self._base
@@ -242,15 +242,15 @@ class _Reader:
             void_before,
         )
 
-    def _leave_empty_segment(self) -> EntryId | None:
+    def _forget_empty_segment(self) -> EntryId | None:
         """If the newest segment has no record, let the log create it again.
 
         After a failed sync of the directory, the name of that segment may be in the cache only,
-        where no later sync writes it. Its header proved the end of the segment before it. That was
-        checked, and the new header will prove it again.
+        where no later sync writes it. The segment's header records where the previous segment ends.
+        Recovery has verified that offset, and the new header will record it again.
 
-        Returns the entry after which the segment had reset the log, if it had, so that the new one
-        does the same.
+        If the empty segment reset the log, return the entry after which the log continued, so that
+        the new segment repeats the reset. Otherwise return None.
         """
         if not self._segments or self._position.offset > SEGMENT_HEADER_BYTES:
             return None
@@ -299,8 +299,9 @@ class _Reader:
                 if header is None:
                     continue
                 if number != expected:
-                    # Segments that a snapshot covers are dropped, the newest of them first. So if
-                    # that was interrupted, there is a gap, and the segments before it are void.
+                    # Segments that a snapshot covers are dropped, the newest of them first. If the
+                    # dropping was interrupted, the numbers have a gap, and the segments before the
+                    # gap are obsolete.
                     is_covered = 0 < self._base.index >= header.first - 1
                     if not is_covered and (headers or self._base.index == 0):
                         return headers, Damage(expected, 0, "the file is missing")
@@ -343,7 +344,7 @@ class _Reader:
         return None
 
     def _check_hard_state(self, headers: Sequence[SegmentHeader]) -> None:
-        """Check that the hard state was found if the segments that had it first were dropped."""
+        """Check that a log whose first segments were dropped still contains a hard state."""
         if headers and headers[0].number > 1 and self._hard_state == HardState():
             what = "its first record, which has the term and the vote, is missing"
             raise _Damaged(Damage(headers[0].number, 0, what))
@@ -420,7 +421,7 @@ class _Reader:
             self._configurations += _configurations_of(body)
 
     def _check_tail(self, data: bytes) -> None:
-        """Tell an interrupted write from damage at the end of the newest segment."""
+        """Distinguish an interrupted write from damage at the end of the newest segment."""
         position = self._position
         is_header_valid = check_record(decode_record_header(data, position.offset), position)
         start = position.offset + (1 if is_header_valid else 0)
@@ -482,7 +483,7 @@ def _last_that_fit(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...
 
 
 def find_record(data: bytes, *, segment: int, start: int) -> int | None:
-    """Return the offset of the next valid record header that was written for its own place."""
+    """Return the offset of the next valid record header that names its own segment and offset."""
     position = data.find(RECORD_MAGIC, start)
     while position >= 0:
         header = decode_record_header(data, position)

@@ -29,7 +29,7 @@ from liferaft.storage.wal.records import (
 
 
 class Position(msgspec.Struct, frozen=True):
-    """The place of the next record, and the crc of the record before it."""
+    """Where the next record will be written, and the crc of the previous record."""
 
     segment: int
     offset: int
@@ -51,7 +51,7 @@ def create_segment(disk: Disk, directory: str, header: SegmentHeader, size: int)
         file.truncate(0)
         file.allocate(size)
         file.write(0, encode_segment_header(header))
-        # In this order, the name never stands for a file without a header.
+        # Sync before renaming, so that a file with the final name always has a header.
         sync(file, path)
         disk.rename(path + NEW_SUFFIX, path)
         sync_directory(disk, directory)
@@ -70,9 +70,9 @@ def drop_segment(disk: Disk, directory: str, number: int) -> None:
 
 
 def finish_segment(disk: Disk, directory: str, position: Position, opened: File | None) -> None:
-    """Cut a segment at its end, which frees the unused space, and close its file.
+    """Truncate a segment after its last record to free the unused space, and close its file.
 
-    The cut needs no sync: the header of the next segment, which is durable, has the end.
+    Truncating needs no sync, because the next segment's header records where this segment ends.
     """
     file = disk.open(segment_path(directory, position.segment))
     try:
