@@ -2,7 +2,7 @@
 
     python clients.py 127.0.0.1:7400 --clients 4 --items 25
 
-Every item must be in the list exactly once, and be done, also if messages are lost or repeated.
+Every item must be in the list exactly once, and be done, even if messages are lost or repeated.
 """
 
 import argparse
