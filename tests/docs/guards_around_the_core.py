@@ -325,7 +325,7 @@ SNAPSHOTS = (
     ),
     Guard(
         33,
-        "storage.snapshots.store:SnapshotStore._is_read",
+        "storage.snapshots.store:SnapshotStore._was_read_recently",
         "return read_at is not None and now - read_at < KEPT_AFTER_READ",
         "return False",
         "tests/storage/snapshots/test_store.py::test_a_snapshot_that_is_read_is_kept_for_a_while",
