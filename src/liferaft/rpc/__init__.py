@@ -1,4 +1,4 @@
-"""Remote objects: a client calls the methods of an object that a server in another process has.
+"""Remote objects: a client calls the methods of an object that lives in a server process.
 
 A user passes a class with annotated methods to `liferaft.serve` and `liferaft.connect`. The client
 gets a stub: an object with the same methods. Both ends of a connection make and serve calls,
@@ -6,7 +6,7 @@ because a client can pass objects and functions by reference, which the server t
 
 The subpackages, each of which imports only those before it:
 
-- `wire`: frame types and the encoding of values. The only code that knows bytes.
+- `wire`: frame types and the encoding of values. No other subpackage handles the byte format.
 - `schema`: interfaces: which methods a class has, with which types, and their descriptions.
 - `protocol`: what both ends need to make calls and to serve them.
 - `client`: connects, reconnects and chooses a server.
@@ -15,13 +15,13 @@ The subpackages, each of which imports only those before it:
 How a call `todo.add("milk")` flows:
 
 1. `protocol.stub`: the stub puts the arguments in the order of the signature.
-2. `protocol.driver`: `CallDriver.call` passes the call to `OutgoingCalls`, sends the frames that
-   this returns, and waits for the reply.
+2. `protocol.driver`: `CallDriver.call` passes the call to `OutgoingCalls`, sends the resulting
+   frames, and waits for the reply.
 3. `protocol.outgoing`: `OutgoingCalls` numbers the call within its session, encodes it, and sends
    it again until it is answered or its deadline passes.
 4. `protocol.core`: on the server, `RpcProtocol.receive` decodes the frame and passes the call to
    the object's dispatcher.
 5. `protocol.object_dispatcher`: `ObjectDispatcher` looks the number up in the session
-   (`protocol.incoming`). A call that was already answered gets the stored reply. A new one is
+   (`protocol.incoming`). A call that was already answered gets the stored reply. A new call is
    executed by `protocol.workers`, and its reply is stored and sent.
 """

@@ -11,7 +11,7 @@ from liferaft.transport.address import Address
 BACKOFF_FIRST: Final = 0.02
 BACKOFF_MAX: Final = 1.0
 """Seconds for which an address is not tried after a failure: doubled each time, and reduced at
-random by up to half. The first value is also the minimum time between two attempts at any
+random by up to half. `BACKOFF_FIRST` is also the minimum time between two attempts at any
 address."""
 CONNECT_TIMEOUT: Final = 3.0
 CONNECT_TIMEOUT_FIRST: Final = 1.0
@@ -21,8 +21,11 @@ long."""
 REDIRECTS_AT_ONCE_MAX: Final = 2
 """Maximum number of redirects followed without a pause, because nodes may redirect in a circle."""
 REDIRECT_IGNORED_MAX: Final = 0.2
-"""Seconds for which redirects to an unreachable server are ignored. Other nodes may not have
-noticed that it is gone; later they may know that it is back."""
+"""Seconds for which redirects to an unreachable server are ignored.
+
+The redirecting node may not have noticed the failure yet. A later redirect may mean that the server
+is back.
+"""
 ADDRESSES_MAX: Final = 64
 """Maximum number of known addresses, because redirects add to the list."""
 
@@ -32,7 +35,7 @@ class _Server:
     """The state of one address."""
 
     address: Address
-    attempts: int = 0  # failed attempts since any server worked
+    attempts: int = 0  # failed attempts since the last success with any server
     again_at: float = 0.0
     gone_until: float = 0.0  # redirects to it are ignored until then
     failure: LiferaftError | None = None  # why the last attempt failed
@@ -41,9 +44,10 @@ class _Server:
 class AddressBook:
     """The addresses of a client's servers. `current` is the one in use.
 
-    Each address has its own backoff: after a failure it is not tried for a while, which doubles,
-    and the others are tried meanwhile. So one dead server does not delay the connection to its
-    successor. A redirect is followed at once, unless the client has just failed to connect there.
+    Each address has its own backoff: after a failure the address is skipped for a time that doubles
+    with each failure, and the other addresses are tried meanwhile. So one dead server does not
+    delay the connection to its successor. A redirect is followed at once, unless the client has
+    just failed to connect there.
     """
 
     def __init__(self, addresses: Sequence[Address], random: Random) -> None:
@@ -104,13 +108,14 @@ class AddressBook:
     def failed(self, reason: LiferaftError, *, is_guess: bool = False) -> LiferaftError:
         """Record why the current server cannot be used, and return an error about all servers.
 
-        A guess about an unfinished attempt does not replace an earlier answer of the server.
+        With `is_guess`, the attempt is still running and `reason` is provisional, so it does not
+        replace an earlier answer of the server.
         """
         if not is_guess or type(self._current.failure) in (type(None), Unreachable):
             self._current.failure = reason
         order = self._others_first()
         failures = {each.address: each.failure for each in order if each.failure is not None}
-        # The answer of one server explains more than that the others are down.
+        # Prefer an error that a server has sent: it is more informative than `Unreachable`.
         answers = [each for each in failures.values() if type(each) is not Unreachable]
         main = next(reversed(answers), reason)
         main = next((each for each in reversed(answers) if isinstance(each, NoLeader)), main)

@@ -1,6 +1,6 @@
 """Distributes the calls of one stub over several equal servers.
 
-There is a connection to each server, which makes the calls. Here one of them is chosen.
+The stub has one connection to each server. This module chooses the connection for each call.
 """
 
 import asyncio
@@ -18,14 +18,14 @@ from liferaft.rpc.protocol.streams import Follow, StartedStream, Tasks, start_de
 from liferaft.rpc.schema.interface import MethodSignature
 
 Balance = Literal["failover", "round-robin", "least-pending"]
-"""How a stub uses several addresses: one at a time, or all of them in one of two ways."""
+"""How a stub uses several addresses: "failover" uses one at a time, the other modes use all."""
 
 
 class BalancedConnection:
     """Connections to several equal servers of one stateless object, used as one.
 
-    A call that no server has received is passed to another if its server goes away, and so is an
-    idempotent one. Any other call waits for its server. See `ClientConnection` for the methods. The
+    If a server goes away, its unsent calls and its idempotent calls are passed to another server.
+    All other calls wait for their server to return. See `ClientConnection` for the methods. The
     connections must be created with `is_balanced`.
     """
 
@@ -55,7 +55,7 @@ class BalancedConnection:
 
     @property
     def takes_values(self) -> bool:
-        """Whether arguments must not be encoded. Here both forms are accepted."""
+        """False: this connection accepts arguments both as values and already encoded."""
         return False
 
     def open(self) -> None:
@@ -125,7 +125,7 @@ class BalancedConnection:
         time_left: float | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """Make a call with streams to the first server that is chosen."""
+        """Make a call with streams on one server. The call never moves to another server."""
         connection, left = await self._wait_for_one(time_left)
         return await connection.call_streaming(method, arguments, time_left=left, metadata=metadata)
 
@@ -137,7 +137,7 @@ class BalancedConnection:
         time_left: float | None,
         metadata: Mapping[str, str] | None = None,
     ) -> StartedStream:
-        """Start a call with streams at the first server that is chosen, when one is available."""
+        """Start a call with streams as soon as a server is available. It stays on that server."""
         connection = self._pick()
         if connection.is_bound or self.is_closed:
             return connection.start_streaming(
@@ -177,7 +177,7 @@ class BalancedConnection:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _wait_for_one(self, time_left: float | None) -> tuple[ClientConnection, float | None]:
-        """Return a connected server for the next call, and the time left then.
+        """Return a connected server for the next call, and the time left after waiting for it.
 
         Raises what `wait_bound` does.
         """

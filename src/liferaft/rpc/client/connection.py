@@ -1,8 +1,9 @@
 """The client's connection to a server: connects to one of several addresses, and reconnects.
 
 - `ClientConnection` keeps a connection to one of its addresses.
-- `FailoverConnection` is what a stub uses. When a server announces that it stops, it makes a
-  `ClientConnection` to another server for new calls, while the old one receives its last replies.
+- `FailoverConnection` is what a stub uses. When a server announces that it is stopping,
+  `FailoverConnection` opens a `ClientConnection` to another server for new calls, while the old one
+  receives its last replies.
 
 Both live on one event loop. How calls are made is in `liferaft.rpc.protocol.driver`.
 """
@@ -59,7 +60,7 @@ from liferaft.transport.base import Network, Transport
 logger = logging.getLogger("liferaft.rpc")
 
 SETTLED_AFTER: Final = 1.0
-"""Seconds after which a connection counts as successful."""
+"""A connection that lasted this many seconds resets the reconnect backoff."""
 
 
 _open: "weakref.WeakSet[ClientConnection]" = weakref.WeakSet()
@@ -89,10 +90,10 @@ class ClientConnection(CallDriver):
         """Create the connection; `open` connects it.
 
         `timeout` limits each call without an ambient deadline, in seconds. With `is_balanced`, a
-        call that another server may execute raises `Unreachable` as soon as this one is gone.
-        `token` authenticates the client. `metadata` is sent with every call. `interceptors` apply
-        to calls of references, as in `CallDriver`, and `callback_interceptors` to calls by the
-        server.
+        call that another server may execute raises `Unreachable` or `Reassignable` as soon as the
+        current server is gone. `token` authenticates the client. `metadata` is sent with every
+        call. `interceptors` apply to calls of references, as in `CallDriver`, and
+        `callback_interceptors` to calls by the server.
         """
         self._book = AddressBook(addresses, random)
         self._random = random
@@ -180,7 +181,7 @@ class ClientConnection(CallDriver):
     async def wait_bound(self) -> None:
         """Wait until calls can be sent, at most until the deadline.
 
-        Raises `InterfaceMismatch` or `NoSuchObject` as soon as a server answers so, and
+        Raises `InterfaceMismatch` or `NoSuchObject` as soon as a server reports that error, and
         `Unreachable` or a `Refused` such as `NoLeader` at the deadline. The connection stays open
         in each case.
         """
@@ -265,7 +266,7 @@ class ClientConnection(CallDriver):
         self._flush()
 
     def _start_protocol(self) -> None:
-        """Start a conversation. It lasts, across reconnections, as long as the references do."""
+        """Create the `RpcProtocol`. It survives reconnects until the references are forgotten."""
         self._protocol = RpcProtocol(
             Side.CLIENT,
             peer="the server",
@@ -419,9 +420,10 @@ class ClientConnection(CallDriver):
             self._timer = None
 
     def _check_lease(self) -> None:
-        """Start a new session if the server was silent for as long as references are kept.
+        """Start a new session if the server was silent for longer than `CLIENT_LEASE`.
 
-        It may have dropped them, and objects must not be kept for it forever.
+        The server may soon drop this client's references, and the client must not keep objects
+        alive forever for a dead server.
         """
         references, calls = self._references, self._calls
         if references is None or references.table.is_empty:
@@ -528,7 +530,10 @@ class _ConnectionEvents:
         self._connection = connection
 
     def end(self, reason: LiferaftError | None, *, is_gone: bool = True) -> None:
-        """Leave the connection. Only the first reason counts. `is_gone`: the server may be down."""
+        """End the use of this connection; later calls of `end` are ignored.
+
+        `is_gone` means that the server may be down.
+        """
         if not self.ended.done():
             self.is_gone = is_gone
             self.ended.set_result(reason)
@@ -584,11 +589,11 @@ if hasattr(os, "register_at_fork"):
 
 
 class FailoverConnection:
-    """Uses one of several servers, and moves to the next one when that one stops.
+    """Uses one of several servers, and moves to the next one when the current server stops.
 
     A server that is drained tells its clients to leave. New calls then go to the next address over
-    a new `ClientConnection`, while the old one receives its last replies and ends. `make` creates
-    the connections, each to some addresses, in the order in which they are tried.
+    a new `ClientConnection`, while the old one receives its last replies and ends. `make` creates a
+    connection from a list of addresses, which are tried in order.
     """
 
     def __init__(
@@ -622,7 +627,7 @@ class FailoverConnection:
 
     @property
     def takes_values(self) -> bool:
-        """Whether arguments must not be encoded. Here both forms are accepted."""
+        """False: this connection accepts arguments both as values and already encoded."""
         return False
 
     def open(self) -> None:

@@ -21,10 +21,15 @@ SILENCE_MIN: Final = 0.15
 """Seconds of silence before the server is asked whether it is alive."""
 PINGS: Final = 2
 PING_WITHIN: Final = 0.1
-"""Seconds for each ping. All must be lost before other servers are asked. A server that is busy
+"""Seconds to wait for the answer to each ping.
+
+Other servers are asked only if all pings go unanswered. A server that is busy
 with a call sends no reply, but it answers pings."""
 ANSWER_WITHIN: Final = 1.0
-"""Seconds for each server. During an election a server delays its answer for half of this."""
+"""Seconds to wait for each server's answer.
+
+During an election, a server delays its answer for up to half of this time.
+"""
 
 
 def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
@@ -42,9 +47,9 @@ class Inquirer:
 
     A machine that fails does not close its connections, and a slow server looks the same. If
     clients left every silent server, all of them would leave an overloaded one at once. So a client
-    leaves only if another server has the object, or knows one that has. This is possible for
-    durable objects only, whose sessions do not belong to one server. It never opens a session and
-    sends no calls.
+    leaves only if another server has the object, or redirects the client to a different server.
+    This is possible for durable objects only, whose sessions do not belong to one server. The
+    inquirer never opens a session and sends no calls.
     """
 
     def __init__(
@@ -58,11 +63,11 @@ class Inquirer:
     ) -> None:
         self._network = network
         self._token = token
-        # As if the session was bound before, so that the server does not open it.
+        # Pretend to resume the session, so that the server does not open a new one.
         self._bind = wire.Bind(object_name, signatures, is_resumed=True, interface=interface_name)
 
     async def find_server(self, address: Address, session: bytes) -> Address | None:
-        """Ask the server at `address` which one serves the object; None if it does not know."""
+        """Ask the server at `address` where the object is served; None if it does not know."""
         hello = wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session, self._token)
         try:
             async with asyncio.timeout(ANSWER_WITHIN):
@@ -88,7 +93,7 @@ class _Probe:
         self._answer: asyncio.Future[Address | None] = asyncio.get_running_loop().create_future()
 
     async def answered(self) -> Address | None:
-        """Repeat the question until it is answered, because frames may be lost."""
+        """Resend the handshake until it is answered, because frames may be lost."""
         self._transport.start(self)
         while not self._answer.done():
             self._transport.send(encode(self._next))

@@ -21,7 +21,7 @@ Classes that run it on an asyncio event loop:
 - `threads`: thread pools; one thread and context for a generator
 - `call_chain`: which running calls have caused a call
 - `callbacks`: the calls of a server to objects of its clients
-- `references`: objects passed by reference, and how often the other end holds each
+- `references`: objects passed by reference, and their reference counts
 - `streams`: arguments and results that are iterators
 - `stub`: the objects whose methods a user calls
 - `bridge`: the background event loop for code that blocks

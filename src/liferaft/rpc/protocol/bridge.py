@@ -1,8 +1,8 @@
-"""The way from blocking code to an event loop.
+"""Lets blocking code run work on an event loop.
 
-Connections live on an event loop. `LoopRunner` lets other threads use one, and `Bridge` is the
-background loop for `liferaft.serve` and `liferaft.connect`. In each situation in which the loop
-would never run the work, they raise an error instead of waiting.
+Connections live on an event loop. `LoopRunner` lets other threads use such a loop, and `Bridge` is
+the background loop for `liferaft.serve` and `liferaft.connect`. In each situation in which the loop
+would never run the work, both classes raise an error instead of waiting.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ def check_process() -> None:
     """
     _check_real_threads()
     main = threading.main_thread()
-    # The main thread counts as ended while it runs the `atexit` functions.
+    # `is_alive()` is False for the main thread while it runs the `atexit` functions.
     if sys.is_finalizing() or (threading.current_thread() is main and not main.is_alive()):
         raise UsageError(
             "cannot connect or serve while the interpreter exits; nothing was sent. Connect"
@@ -89,7 +89,7 @@ class LoopRunner:
 
     @property
     def is_own_thread(self) -> bool:
-        """Whether the current thread is the one of the loop."""
+        """Whether the current thread is the event loop's thread."""
         return threading.get_ident() == self._thread_id
 
     def check(self) -> None:
@@ -168,7 +168,7 @@ class Raised(Exception):
 
 async def _carrying(work: Coroutine[Any, Any, ResultT]) -> ResultT:
     # SystemExit and KeyboardInterrupt would end the loop. And `concurrent.futures.Future` ignores
-    # an exception that is false, such as an empty list of validation errors.
+    # an exception whose truth value is False, such as an empty list of validation errors.
     try:
         return await work
     except (Exception, SystemExit, KeyboardInterrupt) as error:
@@ -237,7 +237,7 @@ class Bridge(LoopRunner):
                 try:
                     loop.run_forever()
                 except (SystemExit, KeyboardInterrupt):
-                    # asyncio passes these on from any task, also from one that a method started.
+                    # asyncio passes these on from any task, even from one that a method started.
                     logger.exception("a task on liferaft's event loop raised; the loop continues")
             # Work that was submitted so far is still started. Later work may be lost.
             self._is_ending = True

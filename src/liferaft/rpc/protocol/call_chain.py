@@ -1,7 +1,8 @@
 """The call chain: the ids of the running calls that caused the current call.
 
 A method that makes a call sends the chain in the call's metadata, and the next method passes it on.
-So a process recognizes a call that returns to it, also by way of callbacks or other servers:
+So a process recognizes a call that one of its own running calls has caused, even through callbacks
+or other servers:
 
 - A nested call must not wait for a worker thread, because the calls that occupy the threads may be
   waiting for it (`workers.Workers`).
@@ -20,7 +21,7 @@ Chain = tuple[str, ...]
 KEY: Final = "liferaft.chain"
 """The metadata key. Its value is the ids, separated by commas, the outermost call first."""
 CHARACTERS_MAX: Final = 512
-"""The end of a longer chain is used, which has about 30 ids."""
+"""A received chain is cut to this many characters from its end, about 30 ids."""
 
 current: Final[ContextVar[Chain]] = ContextVar("liferaft_call_chain", default=())
 """The chain that is sent with calls from this context."""

@@ -26,15 +26,15 @@ from liferaft.rpc.wire.codec import (
 CALLBACK_SESSION: Final = bytes(wire.SESSION_BYTES)
 """The session id of calls from a server to its client."""
 NEVER: Final = 1e7
-"""Seconds. Only the client sends pings to find out whether the other end is alive."""
+"""A timeout in seconds that never elapses. It disables pings, which only the client sends."""
 
 
 class SessionReferences:
     """The references between one object and its clients, by session.
 
-    A callback uses the connection that the client's session has at present. Callbacks have their
-    own numbers and replies, which end with the client's session. A client that was silent for
-    `SERVER_LEASE` seconds loses its references.
+    A callback uses the connection that the client's session has at present. Callbacks are numbered
+    separately from the client's calls, and their state is dropped with the client's session. A
+    client that was silent for `SERVER_LEASE` seconds loses its references.
 
     `received_at` returns when a session was last active, in the loop's time. Calls to objects of
     clients go through the `interceptors`.
@@ -53,14 +53,15 @@ class SessionReferences:
         self._tables: dict[bytes, ReferenceTable] = {}
         self._connections: dict[bytes, CallbackConnection] = {}
         self._sends: dict[bytes, Callable[[CallFrame], None]] = {}
-        # Numbers are never used twice: a client that comes back may still have replies to earlier
-        # calls, and replies that it receives only now may contain earlier references.
+        # Never reuse call or reference numbers. After a client reconnects, its stored reply to an
+        # old callback could match a new callback, and a reference in a late reply could match a new
+        # object.
         self._next_number = 1
         self._next_reference = 1
         self._timer: asyncio.TimerHandle | None = None
 
     def adopt(self, session: bytes, table: ReferenceTable) -> None:
-        """Use a table that belongs to another object."""
+        """Use an existing table for a session. A client passes the table of its connection."""
         self._tables[session] = table
 
     def of(self, session: bytes) -> ReferenceTable:
@@ -206,11 +207,11 @@ class CallbackConnection(CallDriver):
         self._flush()
 
     def close(self) -> None:
-        """Give up every call, because the client is gone."""
+        """Fail every call, because the client is gone."""
         self.end("the client is gone")
 
     def end(self, reason: str) -> None:
-        """Give up every call for this reason. Later calls raise `StubClosed`."""
+        """Fail every call with `ConnectionLost(reason)`. Later calls raise `StubClosed`."""
         if self._is_closed:
             return
         self._is_closed = True

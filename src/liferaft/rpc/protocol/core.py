@@ -28,7 +28,7 @@ from liferaft.rpc.wire.codec import decode_frame, encode, encode_failure
 from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
 
 TIME_LEFT_MAX: Final = 1e7
-"""Seconds; limits the deadline that the peer sends, so that no timer overflows."""
+"""The longest timeout accepted from the peer, in seconds, so that no timer overflows."""
 
 
 class Side(enum.Enum):
@@ -54,8 +54,8 @@ class RpcProtocol:
     """One end of a conversation between two processes.
 
     The owner sets `session` and `roles` during the handshake, and calls `bind` for each object that
-    the peer may call. Without a session, all frames except `Hello` are ignored, because the network
-    may have reordered them.
+    the peer may call. Until `session` is set, all frames except `Hello` are ignored, because they
+    may have overtaken the `Hello` in the network.
 
     Args:
         side: which end this is.

@@ -1,8 +1,8 @@
-"""The ambient deadline: limits all calls in a block, is sent with them, and limits nested calls.
+"""The ambient deadline, which applies to all calls in a `with` block and to their nested calls.
 
-It is stored with the clock that measured it: the event loop's if there is one (the simulator
-replaces it), otherwise the system's monotonic clock. Between two clocks only the remaining time is
-passed on.
+The deadline is stored with the clock that measured it: the event loop's if there is one (the
+simulator replaces it), otherwise the system's monotonic clock. When a deadline passes to a process
+or thread with a different clock, only the remaining time is passed.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ _current: ContextVar[_Deadline | None] = ContextVar("liferaft_deadline", default
 
 @contextlib.contextmanager
 def deadline(seconds: float) -> Iterator[None]:
-    """Limit every call made inside the block to `seconds` from now; nested limits combine.
+    """Limit every call made inside the block to `seconds` from now; an earlier outer limit stays.
 
     A call that is not answered in time raises `DeadlineExceeded`. Code that makes no call is not
     interrupted.

@@ -16,7 +16,7 @@ from liferaft.rpc.wire.frames import Call, Chunk, Credit, Frame, Notify
 
 Roles = frozenset[str]
 EVERYTHING: Final[Roles] = frozenset({"*"})
-"""The roles of clients of a server without tokens: every call is allowed."""
+"""The roles that each client has if the server uses no tokens. They allow every call."""
 
 
 def is_allowed(needed: Roles, roles: Roles) -> bool:
@@ -51,10 +51,11 @@ class Sender(Protocol):
 
 
 class Request(Protocol):
-    """One call that arrived, and the means to answer it. It may be a repetition.
+    """A received call, with methods to answer it. It may be a resent copy of an earlier call.
 
-    Answers go to the connection on which the request came. If that is closed they are dropped, and
-    the client repeats the call over another one. At most one of the answering methods takes effect.
+    Answers go to the connection on which the request came. If that connection is closed, the answer
+    is dropped, and the client resends the call over a new connection. At most one of the answering
+    methods takes effect.
     """
 
     @property
@@ -95,13 +96,13 @@ class Request(Protocol):
         """Refuse the call: nothing was executed."""
 
     def redirect(self, address: str | None) -> None:
-        """Send the client to another server, with this call and all its others."""
+        """Tell the client to send this call and all its other calls to a different server."""
 
     def push(self, frame: bytes) -> None:
         """Send a frame of one of the call's streams. The request must still be answered."""
 
     def working(self) -> None:
-        """Tell the client that the call is running, so that it repeats it less often.
+        """Tell the client that the call is running, so that the client resends it less often.
 
         The request must still be answered.
         """
@@ -113,7 +114,7 @@ def too_many_in_flight() -> Overloaded:
 
 
 class Redirected(Exception):
-    """Raised by `Dispatcher.admit`: another server has the object. Never leaves rpc."""
+    """Raised by `Dispatcher.admit`: another server has the object. The server catches it."""
 
     def __init__(self, address: str | None) -> None:
         super().__init__(address)
@@ -134,7 +135,7 @@ class Dispatcher(Protocol):
     async def admit(
         self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
     ) -> None:
-        """Open a session; calls of it may then arrive. `send` sends frames to its client.
+        """Open a session so that its calls are accepted. `send` sends frames to the client.
 
         Raises `Redirected`, `SessionExpired` (only with `is_resumed`), or a `Refused`.
         """
@@ -147,20 +148,20 @@ class Dispatcher(Protocol):
 class SessionDispatcher(Dispatcher, Protocol):
     """A dispatcher whose sessions and running calls are in the memory of this process.
 
-    Only such a dispatcher has one-way calls, cancellation, streams and callbacks.
+    Only such a dispatcher supports one-way calls, cancellation, streams and callbacks.
     """
 
     def notify(self, notification: Notify, sender: Sender) -> None:
         """Execute a one-way call."""
 
     def cancel(self, session: bytes, number: int) -> None:
-        """Cancel a call, because the client gave it up."""
+        """Cancel a call, because the client no longer waits for it."""
 
     def stream(self, session: bytes, frame: Chunk | Credit) -> None:
         """Process a frame of a call's stream; raises `ProtocolError` for an invalid one."""
 
     def answered(self, session: bytes, frame: Frame) -> None:
-        """Process the reply to a call of a client's object; raises `ProtocolError`."""
+        """Process the client's reply to a callback; raises `ProtocolError`."""
 
     def leave(self, session: bytes) -> None:
         """Close a session, because its client will not use this server any more.
@@ -175,4 +176,4 @@ class SessionDispatcher(Dispatcher, Protocol):
         """Whether the session is known and its client has not left."""
 
     def is_missed(self, since: float) -> bool:
-        """Whether a client that has not left was active since then, in the loop's time."""
+        """Whether a client was active at or after the loop time `since` and has not left."""

@@ -1,11 +1,11 @@
 """Makes calls over a connection: the asyncio driver of `OutgoingCalls`.
 
-`CallDriver` reports events to it, sends its frames, and wakes the waiting tasks and threads. It is
-used on one event loop only. Derived classes make the connection:
+`CallDriver` reports events to `OutgoingCalls`, sends the resulting frames, and wakes the waiting
+tasks and threads. A driver is used on one event loop only. Derived classes make the connection:
 `client.connection.ClientConnection` connects to a server, and `callbacks.CallbackConnection` uses
 the connection that a client opened.
 
-`ConnectionReferences` and `ReferenceConnection` do the same for objects that the other end passed
+`ConnectionReferences` and `ReferenceConnection` handle calls to objects that the other end passed
 by reference.
 """
 
@@ -157,11 +157,11 @@ class ReferenceConnection:
 
 
 class ConnectionReferences:
-    """The references of one connection, created when it has the first one.
+    """The references of one connection, created when the first reference is passed.
 
-    `ReferenceTable` counts references but knows no calls. This class adds what follows from the
-    calls: which references did not arrive, and when to tell the other end which were released.
-    Calls to referenced objects go through the `interceptors`.
+    `ReferenceTable` counts references but knows nothing about calls. This class uses the outcome of
+    each call to find references that were never delivered. It also tells the other end which
+    references this end has released. Calls to referenced objects go through the `interceptors`.
     """
 
     def __init__(
@@ -186,7 +186,7 @@ class ConnectionReferences:
         self._is_release_due = False
 
     def settle(self, call: PendingCall[Any], outcome: object) -> None:
-        """Take back the references of an ended call that did not reach the other end."""
+        """When a call ends, release its references that were never delivered or are not needed."""
         if isinstance(outcome, wire.Failure):
             is_lost = outcome.kind == "liferaft" and isinstance(
                 error_by_name(outcome.type_name, ""), Refused | InvalidArgument
@@ -207,7 +207,7 @@ class ConnectionReferences:
     def forget(self) -> None:
         """Clear the table, because the other end has forgotten all references.
 
-        Calls that were not sent yet keep theirs.
+        References in the arguments of unsent calls stay in the table.
         """
         unsent = self._calls.session.pending.values()
         self.table.clear([number for call in unsent for number in call.exported or ()])
@@ -241,7 +241,8 @@ class ConnectionReferences:
             waiter=waiter,
             object_name=f"{self._calls.object_name}{RELEASE_OBJECT}",
         )
-        # One call at a time. References that are released meanwhile are reported with the next.
+        # Only one release call runs at a time. References that are released meanwhile are reported
+        # in the next call.
         waiter.add_done_callback(lambda _: self._release())
         self._flush()
 
@@ -283,7 +284,7 @@ class ThreadWaiter:
 
 
 class Successor(Connection, Protocol):
-    """The connection that takes new calls while this one leaves its server."""
+    """The connection that takes new calls while the old connection leaves a stopping server."""
 
     def start_streaming(
         self,
@@ -350,7 +351,7 @@ class CallDriver:
 
     @property
     def takes_values(self) -> bool:
-        """Whether arguments must not be encoded. Here both forms are accepted."""
+        """False: this connection accepts arguments both as values and already encoded."""
         return False
 
     @property
@@ -365,7 +366,7 @@ class CallDriver:
 
     @property
     def epoch(self) -> int:
-        """How often the other end has forgotten its references."""
+        """A counter that increases each time the other end forgets all references."""
         return self._calls.epoch
 
     async def call(
@@ -381,11 +382,12 @@ class CallDriver:
 
         `arguments` has a value for each parameter in order (`MethodSignature.flatten`), or is the
         encoded tuple. `time_left`, in seconds, replaces the ambient deadline of this task. `object`
-        is the name of a referenced object, if the call does not go to the connection's own.
+        is the name of a referenced object, if the call does not go to the connection's main object.
 
-        Raises `Unreachable` (or the reason why the call was not sent) or `DeadlineExceeded` when
-        the time is up, and `OutcomeUnknown` and `StubClosed`. If the task is cancelled, the server
-        cancels the call too.
+        At the deadline, a call that was sent raises `DeadlineExceeded`. A call that was never sent
+        raises `Unreachable`, or the error that prevented sending. The call can also raise
+        `OutcomeUnknown` and `StubClosed`. If the task is cancelled, the server cancels the call
+        too.
         """
         calls = self._calls
         loop = self._loop
@@ -450,8 +452,9 @@ class CallDriver:
     ) -> Any:
         """Make a call from a thread and return its result, without creating a task.
 
-        `call_soon` schedules a function on the event loop, or raises. The thread decodes the
-        result. Not for methods with streams or references, and not for the loop's own thread.
+        `call_soon` schedules a function on the event loop, or raises. The calling thread decodes
+        the result. Do not use this for methods with streams or references, or from the event loop's
+        own thread.
         """
         waiter = ThreadWaiter()
         call_soon(self.begin, waiter, method, arguments, time_left)
@@ -516,8 +519,8 @@ class CallDriver:
     ) -> StreamedCall:
         """Start a call with streams; parameters and exceptions are those of `call`.
 
-        The call ends with its streams. Without an ambient deadline it has none, but it ends early
-        if nothing is received from the server for `timeout` seconds.
+        The call ends with its streams. If `time_left` is None, the call has no deadline. In either
+        case it ends early if nothing is received from the server for `timeout` seconds.
         """
         if self._successor is not None and object is None:
             return self._successor.start_streaming(
@@ -724,7 +727,7 @@ class CallDriver:
 
 
 def read_result(interface: str, method: MethodSignature, reply: wire.Reply) -> Any:
-    """Decode a result; raises `ProtocolError` if it has another type."""
+    """Decode a result; raises `ProtocolError` if it does not have the declared type."""
     try:
         return method.decode_result(reply.result)
     except Exception as error:  # the constructor of a user's class may raise anything

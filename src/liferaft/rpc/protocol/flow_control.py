@@ -1,17 +1,18 @@
 """Streams: any number of items in one direction, complete and in order, over lossy connections.
 
 A call can have a stream as its result (channel 0) and one for each parameter that is an iterator
-(channel: the parameter's position, from 1). Each has a `Sender` at one end and a `Receiver` at the
-other. `CallStreams` has the streams of one call at one end.
+(channel: the parameter's position, from 1). Each stream has a `Sender` at one end and a `Receiver`
+at the other. `CallStreams` has the streams of one call at one end.
 
-Flow control uses credit, in bytes: a sender may start an item while all items before it have fewer
-than `until` bytes in total. The receiver increases `until` as its reader takes items. So a slow
-reader slows down the writer, and neither end buffers more than the window and one item.
+Flow control uses credit, in bytes: the sender may send another item if all earlier items total
+fewer than `until` bytes. The receiver increases `until` as its reader takes items. So a slow reader
+slows down the writer, and neither end buffers more than the window and one item.
 
 Chunks that were not acknowledged are sent again, at growing intervals. The end of a stream counts
 as one more item, so that it cannot be lost either. Credit is not acknowledged. A sender that waits
-for it therefore sends an empty chunk that repeats a sequence number, at the same intervals, and the
-receiver answers every repetition (as TCP probes a closed window, RFC 9293, section 3.8.6.1).
+for credit therefore sends, at the same intervals, an empty chunk with an old sequence number. The
+receiver answers every such duplicate with its current credit (as TCP probes a closed window, RFC
+9293, section 3.8.6.1).
 
 Times are passed in as `now`, in seconds. There is no I/O here, and no clock.
 """
@@ -102,7 +103,7 @@ class Sender:
 
     @property
     def _is_waiting(self) -> bool:
-        """Whether the stream needs a credit to continue. The last one may have been lost."""
+        """Whether the stream needs a credit to continue. The last credit may have been lost."""
         return bool(self._sent) or not (self.has_room or self.is_ended or self.is_closed)
 
     def take_credit(self, credit: Credit) -> None:
@@ -125,7 +126,7 @@ class Sender:
             self._is_end_offered = False
 
     def due(self) -> float | None:
-        """Return when chunks must be sent again; 0 for now."""
+        """Return when chunks must be sent next; 0 means immediately."""
         if self._offered or self._is_end_offered:
             return 0.0
         return self._resend_at if self._is_waiting else None
@@ -155,9 +156,10 @@ class Sender:
         return self._interval + large_bytes / self._rate
 
     def arrives_at(self, since: float) -> float:
-        """Return the latest arrival of the large items over a connection made at `since`.
+        """Return the time by which all large chunks must have arrived at the slowest rate.
 
-        Returns 0 if there are none.
+        No chunk is assumed to have left before `since`, the time at which the call was first sent
+        over the current connection. Returns 0 if no large chunk is unacknowledged.
         """
         return max(
             (
@@ -195,7 +197,7 @@ class Receiver:
         self._received = 0
         self._is_whole = False
         self._ready: deque[msgspec.Raw] = deque()
-        # Chunks that arrived before an earlier one.
+        # Chunks that arrived out of order and wait for a missing chunk.
         self._early: dict[int, Chunk] = {}
         self._early_bytes = 0
         self._arrived_bytes = 0
@@ -296,14 +298,14 @@ class CallStreams:
         return found
 
     def due(self) -> float | None:
-        """Return when `frames` must be called next; 0 for now."""
+        """Return when `frames` must be called next; 0 means immediately."""
         deadlines = [due for sender in self.senders.values() if (due := sender.due()) is not None]
         if any(receiver.needs_credit for receiver in self.receivers.values()):
             return 0.0
         return min(deadlines, default=None)
 
     def arrives_at(self, since: float) -> float:
-        """Return the latest arrival of large items in all streams; see `Sender`."""
+        """Return the maximum of `Sender.arrives_at` over all streams of the call."""
         return max((sender.arrives_at(since) for sender in self.senders.values()), default=0.0)
 
     def close(self) -> None:

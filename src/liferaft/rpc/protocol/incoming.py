@@ -1,8 +1,9 @@
 """The calls that one end serves: duplicate detection and stored replies. Without I/O and clock.
 
 `IncomingSession` stores each reply until the client acknowledges it. A repeated call is answered
-from there and not executed again. `IncomingSessions` has the sessions of all clients and limits
-their memory. `Refusals` remembers refused calls, so that a delayed copy of one is not executed.
+with the stored reply and not executed again. `IncomingSessions` has the sessions of all clients and
+limits their memory. `Refusals` remembers refused calls, so that a delayed copy of one is not
+executed.
 
 Invariants: `acked_below` and `forgotten_below` only grow. A call that was executed is never
 executed again; if its reply had to be dropped to free memory, the client gets `OutcomeUnknown`.
@@ -83,10 +84,10 @@ class IncomingSession(Generic[ExecutionT]):
         return is_empty and self.acked_below == self.forgotten_below == 1
 
     def receive(self, number: int, acked_below: int) -> Action:
-        """Return what to do with call `number`. After EXECUTE it counts as running.
+        """Return what to do with call `number`. With EXECUTE, also record the call as running.
 
-        REPEAT: send `reply(number)` again. FORGOTTEN: the call may have been executed; its reply
-        was acknowledged, so no client waits for it, or dropped to free memory.
+        REPEAT: send `reply(number)` again. FORGOTTEN: the call may have been executed; its reply is
+        gone, either because the client acknowledged it or because it was dropped to free memory.
         """
         if acked_below > self.acked_below:
             self.acknowledge(acked_below)
@@ -102,7 +103,7 @@ class IncomingSession(Generic[ExecutionT]):
         return EXECUTE
 
     def reply(self, number: int) -> CallFrame:
-        """Return the stored reply of a call whose verdict is REPEAT."""
+        """Return the stored reply of a call for which `receive` returned REPEAT."""
         return self._replies[number]
 
     def finish(self, number: int, reply: CallFrame, held: object = None) -> None:
@@ -134,7 +135,8 @@ class IncomingSession(Generic[ExecutionT]):
             return
         self.acked_below = acked_below
         replies, held, dropped_bytes = self._replies, self._held, 0
-        # The number comes from the client, so the loop must not be longer than the stored replies.
+        # The client could send a huge `acked_below`, so never iterate over more numbers than there
+        # are stored replies.
         numbers: Iterable[int] = range(first, acked_below)
         if acked_below - first > len(replies):
             numbers = [number for number in replies if number < acked_below]
@@ -172,7 +174,8 @@ class Memory(msgspec.Struct, frozen=True):
     `executions_max` and `execution_bytes_max` limit all running calls, including those of clients
     that have disconnected. One call is always executed, however large it is. `streams_max` limits
     the running calls that have streams. Up to `stream_bytes_max` in total, each stream may buffer a
-    whole window; beyond that, further streams buffer less. `session_idle_max` is at least 60.
+    whole window; beyond that, further streams buffer less. A `session_idle_max` below 60 is treated
+    as 60.
     """
 
     sessions_max: int = 10_000
@@ -193,7 +196,8 @@ class IncomingSessions(Generic[ExecutionT]):
         self.replies: Final = ReplyBytes()
         self._memory = memory
         self._sessions: dict[bytes, IncomingSession[ExecutionT]] = {}
-        # Returns the session with this id, or None. The dictionary's method, as every call uses it.
+        # Returns the session with this id, or None. This is the dictionary's own method for speed,
+        # because every call uses it.
         self.get: Final = self._sessions.get
 
     def __len__(self) -> int:
@@ -209,7 +213,7 @@ class IncomingSessions(Generic[ExecutionT]):
         """Open a session, or let a known one continue.
 
         Raises `SessionExpired` for a session that was open before and is unknown now, and
-        `Overloaded` if no other session can be forgotten for it.
+        `Overloaded` if the session limit is reached and no other session can be dropped.
         """
         known = self._sessions.get(session_id)
         if known is not None:
@@ -242,7 +246,7 @@ class IncomingSessions(Generic[ExecutionT]):
         return known is not None and not known.has_left
 
     def is_missed(self, since: float) -> bool:
-        """Whether a client that has not left was active since then."""
+        """Whether a client was active at or after the time `since` and has not left."""
         sessions = self._sessions.values()
         return any(each.active_at >= since and not each.has_left for each in sessions)
 
@@ -254,7 +258,7 @@ class IncomingSessions(Generic[ExecutionT]):
     def drop_replies(self) -> None:
         """Drop replies until all sessions together are within their limit.
 
-        The session with the largest replies loses its older half first.
+        The session with the largest replies is the first to lose the older half of its replies.
         """
         while self.replies.count > self._memory.reply_bytes_max:
             largest = max(self._sessions.values(), key=lambda each: each.reply_bytes)
@@ -270,8 +274,8 @@ class IncomingSessions(Generic[ExecutionT]):
     def _drop_unused(self) -> None:
         """Drop half of the sessions that never had a call, the longest idle ones first.
 
-        This cannot execute a call twice, and a client that opens thousands of sessions cannot keep
-        others out.
+        Dropping an unused session cannot cause a call to be executed twice. It prevents a client
+        that opens thousands of sessions from locking other clients out.
         """
         unused = [each for each in self._sessions.items() if each[1].is_unused]
         unused.sort(key=lambda each: each[1].active_at)
@@ -280,7 +284,10 @@ class IncomingSessions(Generic[ExecutionT]):
 
 
 REFUSAL_MEMORY: Final = 2.0
-"""Seconds for which a refusal is remembered. No connection delays a copy of a frame for longer."""
+"""Seconds for which a refusal is remembered.
+
+Duplicates of a frame are assumed to arrive within this time.
+"""
 REFUSALS_MAX: Final = 1_024
 """Maximum number of refusals remembered for one connection."""
 
@@ -289,8 +296,8 @@ class Refusals:
     """The refused calls of one connection, so that no copy of them is executed.
 
     The refusal says that nothing was executed, but the network may still deliver a copy of the
-    same frame. If the client itself calls again, the frame is a different one or arrives later.
-    `clock` returns seconds.
+    same frame. A deliberate retry by the client is not affected: its frame differs, or it arrives
+    after `REFUSAL_MEMORY`. `clock` returns seconds.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:

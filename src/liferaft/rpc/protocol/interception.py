@@ -1,9 +1,9 @@
 """Interceptors: functions around calls, in the style of ASGI middleware.
 
-An interceptor gets a call and a function that continues with it, and returns the result. It can log
-or change the call, return a result itself, raise, or repeat the call. On the client it runs between
-stub and connection, on the server between session and method, so it sees a call only once, even if
-frames are repeated. Stubs and objects without interceptors do not use this module.
+An interceptor gets a call and a function that passes the call on, and returns the result. It can
+log or change the call, return a result itself, raise, or repeat the call. On the client it runs
+between stub and connection, on the server between session and method, so it sees a call only once,
+even if frames are repeated. Stubs and objects without interceptors do not use this module.
 """
 
 import contextlib
@@ -60,14 +60,14 @@ class Invocation(msgspec.Struct, frozen=True):
 
 
 Proceed = Callable[[Invocation], Awaitable[Any]]
-"""Continues with a call and returns its result; None, at its end, if the result is a stream."""
+"""Passes a call on and returns its result. For a stream, returns None when the stream ends."""
 
 Interceptor = Callable[[Invocation, Proceed], Awaitable[Any]]
 """Runs around calls. The first of several interceptors is the outermost."""
 
 
 def chained(interceptors: Sequence[Interceptor], innermost: Proceed) -> Proceed:
-    """Return a function that passes a call through all interceptors, the first one first."""
+    """Return a function that passes a call through all interceptors, in list order."""
     proceed = innermost
     for interceptor in reversed(interceptors):
         proceed = _around(interceptor, proceed)
@@ -94,7 +94,7 @@ def _around(interceptor: Interceptor, inner: Proceed) -> Proceed:
 
 
 class Connection(Protocol):
-    """The interface below a stub: one connection, several, or one with interceptors.
+    """What a stub makes its calls on: one connection, several, or one with interceptors.
 
     Parameters and exceptions are described at `liferaft.rpc.client.connection.ClientConnection`.
     """
@@ -116,7 +116,7 @@ class Connection(Protocol):
 
     @property
     def takes_values(self) -> bool:
-        """Whether arguments must not be encoded."""
+        """Whether arguments must be passed as values, because interceptors need to see them."""
 
     def open(self) -> None:
         """Begin to connect."""

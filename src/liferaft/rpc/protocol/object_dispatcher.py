@@ -1,8 +1,8 @@
 """Serves the calls of one plain object: each call is executed at most once.
 
 `ObjectDispatcher` finds the session of a call, checks limits and roles, passes the arguments to the
-method, and stores the reply. Its sessions are in memory and end with the process. It does not know
-connections: on both ends, `core.RpcProtocol` passes the calls to it.
+method, and stores the reply. Its sessions are in memory and end with the process. The dispatcher
+does not handle connections: on both ends, `core.RpcProtocol` passes the calls to it.
 """
 
 import asyncio
@@ -123,7 +123,7 @@ class ServedInterceptors:
 
 
 class _Execution(Job, eq=False, kw_only=True):
-    """A running call. Its reply goes to the connection over which it was repeated last."""
+    """A running call. Its reply goes to the connection on which its latest copy arrived."""
 
     dispatcher: "ObjectDispatcher"
     request: Request
@@ -132,8 +132,9 @@ class _Execution(Job, eq=False, kw_only=True):
     size_bytes: int
     signature: MethodSignature
     streams: ServedStreams | None = None
-    # The table, the encoded and the decoded arguments with references. If an interceptor refuses
-    # the call, the references are given back.
+    # For a call with references: the reference table, and the arguments before and after their
+    # numbers were replaced by stubs. If an interceptor refuses the call, these are needed to undo
+    # the reference counts.
     given: tuple[ReferenceTable, tuple[Any, ...], tuple[Any, ...]] | None = None
     # Objects that must live until the client has the reply.
     held: Sequence[Any] = ()
@@ -169,7 +170,7 @@ class _Execution(Job, eq=False, kw_only=True):
         self.dispatcher.executed(self, outcome)
 
     def _is_expected(self, error: BaseException) -> bool:
-        """Return whether the exception is declared, or is a way in which any call can end."""
+        """Return whether the exception is declared, or is an error that any call may raise."""
         if isinstance(error, Refused | InvalidArgument) and not error.is_call_error:
             return True
         declared = (codec.cls for codec in self.signature.declared)
@@ -488,7 +489,7 @@ class ObjectDispatcher:
         *,
         is_async: bool,
     ) -> bool:
-        """Add streams and interceptors around the method; return whether the call is a task now."""
+        """Add streams and interceptors around the method; return whether it must run as a task."""
         signature = execution.signature
         is_blocking = not is_async and not _gives_async_iterator(function, signature)
         run: Callable[..., Awaitable[Any]] = (
@@ -543,7 +544,7 @@ class ObjectDispatcher:
     def _window(self) -> int:
         """Return how many bytes each stream of the next call may buffer.
 
-        The more calls have streams, the less it is.
+        The window shrinks as the number of calls with streams grows.
         """
         share = self._memory.stream_bytes_max // (self._stream_count + 1)
         return min(WINDOW, max(WINDOW_FIRST, share))

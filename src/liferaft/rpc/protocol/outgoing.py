@@ -61,12 +61,13 @@ from liferaft.rpc.wire.codec import decode_frame, encode, error_by_name
 from liferaft.transport.base import BYTES_PER_SECOND_MIN, FRAME_BYTES_MAX
 
 CERTAIN_WITHIN: Final = 50.0
-"""Seconds. If the server does not know the session of a call that is younger than this, the call
-was not executed, because the server would still have the session. Shorter than `SESSION_KEPT_MIN`,
-because clocks differ by up to 8 % while they are corrected."""
+"""Maximum age, in seconds, of a call that is safe to resend after its session has expired.
+
+If the server had executed so recent a call, it would still have the session. The value is below
+`SESSION_KEPT_MIN`, because clock speeds differ by up to 8 % while they are corrected."""
 
 GONE_AFTER: Final = 10.0
-"""Seconds. A server that is about to stop and was silent for longer is considered gone: it no
+"""Seconds of silence after which a stopping server is considered gone. By then the server no
 longer waits for clients that lost their connection. See
 `liferaft.rpc.server.server.RETURN_WITHIN`."""
 
@@ -82,9 +83,11 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     deadline: float | None
     waiter: WaiterT
     sent_count: int = 0
-    # The client has cancelled it, but still needs the reply. The server must not start it now.
+    # The client has cancelled the call, but needs the reply to update its reference counts. The
+    # server must not start the call any more.
     is_given_up: bool = False
-    # When it was first sent over the current connection; whether the server confirmed it.
+    # When the call was first sent over the current connection, and whether the server has confirmed
+    # its arrival.
     begun_at: float = -math.inf
     has_arrived: bool = False
     sent_at: float = 0.0
@@ -96,7 +99,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     streams: "CallStreams | None" = None
     on_progress: Callable[[], None] | None = None  # belongs to the driver, as `waiter` does
     silence_max: float | None = None
-    # The references in the arguments, if the method has any; the driver settles them.
+    # The references in the arguments, if the method has any; the driver releases them if the call
+    # is not delivered.
     exported: list[int] | None = None
     # Set if the call goes to a referenced object instead of the connection's.
     object_name: str | None = None
@@ -129,7 +133,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
 
     @property
     def arrives_at(self) -> float:
-        """Latest arrival of the call's large parts; until then the server may be silent."""
+        """The time by which the call's large frames must have arrived; no reply is due earlier."""
         at = 0.0 if self.streams is None else self.streams.arrives_at(self.begun_at)
         size_bytes = len(self.frame)
         if size_bytes <= LARGE_BYTES or self.has_arrived or not self.sent_count:
@@ -138,7 +142,10 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
 
     @property
     def may_run_twice(self) -> bool:
-        """Whether the call may be repeated in a new session: idempotent, and only values."""
+        """Whether the call may be repeated in a new session.
+
+        It must be idempotent and use neither streams nor references.
+        """
         return self.method.is_idempotent and self.streams is None and not self.has_references
 
     @property
@@ -164,7 +171,7 @@ class OutgoingSession(Generic[WaiterT]):
 
     @property
     def acked_below(self) -> int:
-        """The lowest number without a reply. No call below it is ever repeated."""
+        """The lowest number without a reply. Calls with lower numbers are never resent."""
         pending = self.pending
         # `pending` keeps the order of numbers, so its first key is the lowest.
         self._acked_below = next(iter(pending)) if pending else self.next_number
@@ -192,7 +199,7 @@ class OutgoingSession(Generic[WaiterT]):
 
 
 LARGE_REPLY_GAP_MAX: Final = 1.0
-"""Seconds. While parts of a large reply arrive at shorter intervals, no call is repeated."""
+"""No call is resent for this many seconds after a part of a large reply has arrived."""
 
 
 class Timing(msgspec.Struct, frozen=True):
@@ -210,16 +217,17 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class Liveness:
-    """How long a server has sent nothing although it was asked. Times are the event loop's."""
+    """Tracks how long a server has left calls or pings unanswered. Times are the event loop's."""
 
     def __init__(self, timing: Timing) -> None:
-        # Start of the connection; last frame over it, or its start; last frame over any connection.
+        # `begun_at` is when the connection was opened. `received_at` is when it last received a
+        # frame, initially `begun_at`. `any_received_at` also covers earlier connections.
         self.begun_at = self.received_at = self.any_received_at = 0.0
         self._timing = timing
         self._pinged_at = 0.0
-        # The first request after an idle time.
+        # When the first call or ping after an idle period was sent.
         self._asked_at = 0.0
-        # Last part of a large frame, and whether sent data still waits in a buffer.
+        # When a part of a large frame last arrived, and whether sent data still waits in a buffer.
         self._bytes_at = -math.inf
         self._is_sending_paused = False
 
@@ -237,7 +245,7 @@ class Liveness:
         self.received_at = self.any_received_at = self._bytes_at = now
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
-        """Record whether sent data still waits in a buffer; the silence counts from now."""
+        """Record whether sent data still waits in a buffer, and restart the silence timer."""
         self._is_sending_paused = is_paused
         self._asked_at = self._pinged_at = now
 
@@ -259,7 +267,8 @@ class Liveness:
     def deadlines(self, *, is_busy: bool, arrives_at: float) -> tuple[float, float]:
         """Return when to send the next ping, and when to consider the server gone.
 
-        `arrives_at` is the latest arrival of large calls; no reply is expected before.
+        `arrives_at` is the time by which large calls must have reached the server. No reply is
+        expected before that time.
         """
         if self._is_sending_paused:
             return math.inf, math.inf
@@ -281,7 +290,7 @@ class State(enum.Enum):
     BINDING = enum.auto()
     BOUND = enum.auto()
     LEAVING = enum.auto()
-    """The server is about to stop. It answers the calls that it has and gets no others."""
+    """The server is about to stop. It answers its running calls; new calls go elsewhere."""
 
     @property
     def is_bound(self) -> bool:
@@ -339,8 +348,10 @@ Outcome = wire.Reply | wire.Failure | LiferaftError
 
 
 SUSPENDED_MIN: Final = 1.0
-"""Seconds. A shorter suspension is not detected, because two clocks are read one after the
-other."""
+"""The shortest suspension of the machine that is detected, in seconds.
+
+Smaller differences may be noise, because the two clocks are not read at the same instant.
+"""
 
 
 class OutgoingCalls(Generic[WaiterT]):
@@ -363,10 +374,10 @@ class OutgoingCalls(Generic[WaiterT]):
     ) -> None:
         """Create the state without a connection.
 
-        With `is_balanced`, calls that another server may execute end as soon as this one is gone.
-        With `calls_back` the calls go from a server to objects of its client. `suspended` returns
-        for how many seconds this machine was suspended so far, because `now` may not advance
-        meanwhile.
+        With `is_balanced`, calls that another server may execute fail as soon as the current server
+        is gone, so that the balancer can resend them. With `calls_back` the calls go from a server
+        to objects of its client. `suspended` returns for how many seconds this machine was
+        suspended so far, because `now` may not advance meanwhile.
         """
         self.state = State.DOWN
         self.object_name = object_name
@@ -387,11 +398,13 @@ class OutgoingCalls(Generic[WaiterT]):
         # Value of `suspended` before the oldest unanswered call was made, or earlier.
         self._suspended_before = 0.0
         self.disconnect: Disconnect | None = None
-        # How often the server has forgotten its references. The driver resets the flag.
+        # `epoch` counts how many times the server has forgotten all references. `has_forgotten` is
+        # set each time, and the driver resets it.
         self.epoch = 0
         self.has_forgotten = False
         self.is_durable = False
-        # Set by the driver when another connection has the new calls. Then this one stays LEAVING.
+        # Set by the driver when new calls go to a different connection. This connection then stays
+        # LEAVING.
         self.is_draining = False
         self._asked = object_name
         self._signatures = signatures
@@ -501,7 +514,7 @@ class OutgoingCalls(Generic[WaiterT]):
         """Give up on a call and tell the server."""
         if call.exported is not None and call.sent_count:
             # The reply is still needed: it shows whether the references in the arguments arrived,
-            # and it may contain others, which must be released.
+            # and it may contain further references, which must be released.
             call.deadline, call.is_given_up = None, True
             self._send_if_bound(wire.Cancel(call.number))
         elif self.session.pending.get(call.number) is call:
@@ -519,7 +532,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._due = self._next_due()
 
     def answer(self, call: PendingCall[WaiterT], outcome: Outcome) -> None:
-        """Set the outcome of a call, which the server may not have sent."""
+        """End a call with an outcome, which may be a local error instead of a reply."""
         self.session.settle(call.number)
         self.answers.append((call, outcome))
 
@@ -661,9 +674,10 @@ class OutgoingCalls(Generic[WaiterT]):
         """Start the handshake over a new connection."""
         assert self.state is State.DOWN
         if self._has_greeted and self._bound_incarnation is None:
-            # A session is opened over one connection only. Otherwise the `Bind` of the first could
-            # wait in the socket of a paused server until the session is forgotten, and open it
-            # again. Then late copies of calls would be executed that `_session_expired` repeats.
+            # Use a new session id if the previous handshake did not finish. Its `Bind` could wait
+            # in the socket of a paused server, and reopen the session after it has expired. The
+            # server would then execute late copies of calls that `_session_expired` has already
+            # resent in a new session.
             self.session.session_id = self._draw_session()
         self._has_greeted = True
         self.state = State.GREETING
@@ -689,7 +703,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._return_unaccepted()
 
     def _return_unaccepted(self) -> None:
-        """End the calls that another server may take, if the driver asked for it."""
+        """With `is_balanced`, fail the calls that the balancer may send to another server."""
         if self._gives_back:
             for call in list(self.session.pending.values()):
                 text = f"{call.method.name}: {self.failure}"
@@ -743,7 +757,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._begin_session(why, certain_after=math.inf)
 
     def give_up(self) -> list[PendingCall[WaiterT]]:
-        """Answer the calls of a server that is gone, and return those that another may execute.
+        """Fail the calls to a server that is gone, but return the calls that may run twice.
 
         There must be no connection.
         """
@@ -860,13 +874,14 @@ class OutgoingCalls(Generic[WaiterT]):
         """Start a new session over another connection, because the server does not know this one.
 
         A call that was made within the last `CERTAIN_WITHIN` seconds was not executed, and is sent
-        again in the new session. Otherwise this would be possible: a copy of the call is executed,
-        the server forgets the session, and another copy is answered with "expired". But a server
-        keeps a session for `SESSION_KEPT_MIN` seconds after its last call. No copy is executed
-        later either, because a forgotten session is never opened again (`connection_opened`).
+        again in the new session. Resending would be unsafe if the server could execute one copy of
+        the call, forget the session, and answer a second copy with "expired". That cannot happen so
+        quickly, because a server keeps a session for `SESSION_KEPT_MIN` seconds after its last
+        call. No copy is executed later either, because a forgotten session is never opened again
+        (`connection_opened`).
 
         The outcome of an older call is unknown: it raises `SessionExpired`. If this machine was
-        suspended meanwhile, all calls that were sent count as older.
+        suspended meanwhile, all calls that were sent are treated as older calls.
         """
         was_suspended = self._suspended() - self._suspended_before > SUSPENDED_MIN
         self._begin_session(
@@ -879,8 +894,9 @@ class OutgoingCalls(Generic[WaiterT]):
     def _begin_session(self, message: str, *, certain_after: float) -> None:
         """Continue in a new session with each call that was not executed or may run twice.
 
-        Calls that were sent and made after `certain_after` were not executed. Streams and
-        references belong to the old session, so calls that use them end with it.
+        Calls made after the time `certain_after` are known not to have been executed, even if they
+        were sent. Streams and references belong to the old session, so calls that use them end with
+        it.
         """
         self.forget()
         expired = self.session

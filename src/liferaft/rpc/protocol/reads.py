@@ -1,8 +1,8 @@
 """Read modes of replicated objects: linearizable, lease, follower, within, stale.
 
 The read mode is a suffix of the object's name: `Todo@stale` is `Todo`, read without asking other
-nodes. For the protocol these are ordinary names. A server does not list them, and names of objects
-must not contain "@". docs/explanation/reads.md describes the modes.
+nodes. For the protocol these are ordinary names. A server does not list names with a suffix, and an
+object's own name must not contain "@". docs/explanation/reads.md describes the modes.
 """
 
 import math
@@ -22,7 +22,7 @@ BOUND_KEY: Final = "liferaft.within"
 
 
 class View(Enum):
-    """Suffixes of an object's name that select a read mode; only `LEASE` also writes."""
+    """Suffixes of an object's name that select a read mode; only `LEASE` also allows commands."""
 
     LEASE = "@lease"
     FOLLOWER = "@follower"
@@ -33,7 +33,7 @@ class View(Enum):
 class Within(msgspec.Struct, frozen=True):
     """Reads that may miss only writes acknowledged in the last `seconds` seconds.
 
-    Raises `ConfigurationError` unless it is a positive number.
+    Raises `ConfigurationError` unless `seconds` is a positive number.
     """
 
     seconds: float
@@ -106,7 +106,7 @@ def parse_reads(text: str) -> Reads:
 def bound_of(metadata: Mapping[str, str] | None) -> float:
     """Return the maximum age of the result of a call, in seconds.
 
-    Returns 0, which allows no old result, if the value is missing or invalid.
+    Returns 0, which allows no stale result, if the value is missing or invalid.
     """
     try:
         seconds = float((metadata or {})[BOUND_KEY])

@@ -1,7 +1,7 @@
-"""Objects passed by reference: which ones the two ends of a session hold of each other.
+"""Objects passed by reference: the references that each end of a session holds to the other's.
 
-`ReferenceTable` numbers and counts them. It does not decide when the other end is gone, nor how it
-learns of released references: see `on_release` and `clear`.
+`ReferenceTable` numbers and counts the references. It does not decide when the other end is gone,
+nor how the other end learns of released references: see `on_release` and `clear`.
 """
 
 import contextvars
@@ -22,14 +22,14 @@ REFERENCES_MAX: Final = 131_072
 """Maximum number of objects to which the other end may hold references."""
 
 RELEASE_OBJECT: Final = "#0"
-"""End of the name of the object that releases references. The others have numbers from 1."""
+"""Name suffix of the built-in object that releases references. Real references start at "#1"."""
 
 
 class Releases(Protocol):
     """The interface with which each end releases references of the other."""
 
     async def release(self, dropped: list[tuple[int, int]]) -> None:
-        """Release references: pairs of a number and how often it was received."""
+        """Release references: pairs of a reference number and how many times it was received."""
 
 
 RELEASES: Final = Interface.of(Releases)
@@ -47,9 +47,9 @@ class Target(NamedTuple):
     """The methods that may be called, and for each its function and whether it runs on the loop.
 
     `interfaces` has the interface of each method. Internal methods, which interceptors do not see,
-    have none. `contexts` has the context of each running call that passed the object as an
-    argument, by its id in the call chain; and under "" that of the last such call, unless it
-    overlapped another.
+    have none. `contexts` maps the chain id of each running call that passed this object as an
+    argument to the context of that call. The key "" holds the context of the latest such call,
+    unless that call overlapped with another one.
     """
 
     methods: Mapping[str, MethodSignature]
@@ -94,9 +94,9 @@ class ReferenceTable:
     """The references between the two ends of one session, as one end sees them.
 
     Each end numbers the objects that it sends and keeps them until the other end has released as
-    many references as it received. A reference that comes back is the object itself. One that is
-    received again is the existing stub. Thread-safe, because threads convert their own arguments
-    and results.
+    many references as it received. A reference that is sent back to its owner resolves to the
+    original object. A reference that is received a second time resolves to the existing stub.
+    Thread-safe, because threads convert their own arguments and results.
 
     `make_stub` creates the stub for a number of the other end. `on_release` is called, from any
     thread, when `take_released` has something to send.
@@ -242,8 +242,8 @@ class ReferenceTable:
     def arguments_in(self, method: MethodSignature, values: tuple[Any, ...]) -> tuple[Any, ...]:
         """Return arguments with stubs, or our own objects, in place of numbers.
 
-        Raises `InvalidArgument` for the number of an object that was released. Then no reference
-        counts as received.
+        Raises `InvalidArgument` for the number of an object that was released. In that case none of
+        the references in the arguments is recorded as received.
         """
         came: list[tuple[int, Any]] = []
 
@@ -261,8 +261,8 @@ class ReferenceTable:
     def not_taken(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
         """Stop counting the references in the arguments of a refused call.
 
-        The other end takes them back or sends them again, so this end must not report them as
-        released. Stubs that were made for them must still exist.
+        The other end either undoes its own count for these references or sends them again, so this
+        end must not report them as released. Stubs that were made for them must still exist.
         """
         numbers: list[int] = []
         method.walk_arguments(values, lambda _, number: numbers.append(number))
@@ -300,7 +300,8 @@ class ReferenceTable:
     def clear(self, kept: Sequence[int] = ()) -> None:
         """Forget everything, because the other end is gone or has forgotten its references.
 
-        Objects whose numbers are in `kept` are still to be sent, as often as they occur there.
+        Objects whose numbers are in `kept` stay, because unsent calls refer to them. The count of
+        each becomes the number of times that it occurs in `kept`.
         """
         with self._lock:
             exports, self._exports = self._exports, {}
@@ -358,7 +359,7 @@ class ReferenceTable:
 
 
 class _Count:
-    """How often a reference was received, and how many stubs there are for it."""
+    """How many times a reference was received, and how many stubs there are for it."""
 
     __slots__ = ("number", "stubs", "times")
 

@@ -1,6 +1,6 @@
-"""When a frame counts as lost and is sent again. Without I/O.
+"""Retransmission timeouts: when to consider a frame lost and resend it. Does no I/O.
 
-Any frame may be lost, also on TCP, because a connection may end and another one take its place.
+Any frame may be lost, even on TCP, because a connection may end and another one take its place.
 Calls and chunks of streams are therefore sent again until the other end confirms them.
 """
 
@@ -9,10 +9,13 @@ from typing import Final
 from liferaft.rpc.wire.buffers import CallFrame
 
 RESEND_MIN: Final = 0.05
-"""Seconds. A shorter interval would mistake a delay of the server's scheduler for a lost frame."""
+"""The shortest resend interval, in seconds.
+
+A shorter interval would mistake a delay of the server's scheduler for a lost frame.
+"""
 RESEND_MAX: Final = 1.0
 RESEND_FIRST: Final = 0.25
-"""Seconds, until a round trip was measured."""
+"""The resend interval in seconds before the first round trip has been measured."""
 RESEND_CAP: Final = 0.5
 """Maximum interval between repetitions of one call, in seconds.
 
@@ -22,7 +25,7 @@ s, and 1.2 s with 0.25 s.
 """
 LARGE_BYTES: Final = 64 * 1024
 LARGE_BYTES_PER_SECOND: Final = 1024 * 1024
-"""Assumed speed of a large call. It is not repeated while it is on its way."""
+"""The assumed transfer rate of a large call, so that it is not resent while still in transit."""
 WORKING_INTERVAL: Final = 2.0
 """Seconds between repetitions of a call that the server is executing."""
 
@@ -33,7 +36,7 @@ def travel_time(frame: CallFrame) -> float:
 
 
 class RoundTrip:
-    """An estimate of the time until a reply arrives. Source: RFC 6298, with other limits."""
+    """An estimate of the time until a reply arrives. Source: RFC 6298, with different limits."""
 
     def __init__(self) -> None:
         self.interval = RESEND_FIRST
@@ -42,7 +45,7 @@ class RoundTrip:
         self._is_measured = False
 
     def measured(self, seconds: float) -> None:
-        """Use the time between a call that was sent once and its reply (Karn's algorithm)."""
+        """Add a round-trip sample. The call must not have been resent (Karn's algorithm)."""
         if self._is_measured:
             self._variation += (abs(seconds - self._smoothed) - self._variation) / 4
             self._smoothed += (seconds - self._smoothed) / 8
@@ -55,5 +58,5 @@ class RoundTrip:
         self.interval = RESEND_MIN if interval < RESEND_MIN else min(interval, RESEND_MAX)
 
     def was_too_short(self) -> None:
-        """Double the interval, until the next reply to a call that was sent once."""
+        """Double the resend interval. The next round-trip sample replaces the doubled value."""
         self.interval = min(2 * self.interval, RESEND_MAX)

@@ -3,9 +3,9 @@
 `flow_control` decides which chunks are sent. The classes here await, encode and decode the items:
 
 - `StreamReader` and `send_all` are used by both ends.
-- `StreamedCall` is a call with streams at the end that makes it. The user gets a `ResultStream`, or
+- `StreamedCall` is the client's side of a call with streams. The user gets a `ResultStream`, or
   a `BlockingStream` from a blocking method.
-- `ServedStreams` is the same call at the end that serves it.
+- `ServedStreams` is the server's side of such a call.
 - `DeferredStream` is the result of a call that starts later, for example after its interceptors.
 """
 
@@ -164,9 +164,9 @@ Outcome = wire.Reply | wire.Failure | LiferaftError
 
 
 class StreamedCall:
-    """A running call with streams, at the end that makes it. Lives on the connection's loop.
+    """The client's side of a running call with streams. Used only on the connection's loop.
 
-    `flush` sends what the streams have ready, `cancel` gives up the call.
+    `flush` sends the pending chunks and credit of the streams. `cancel` cancels the call.
     """
 
     def __init__(
@@ -202,7 +202,7 @@ class StreamedCall:
             self._loop.call_soon(self._flush)
 
     async def result(self) -> Any:
-        """Wait for the encoded reply and return it. Cancelling this cancels the call."""
+        """Wait for the encoded reply and return it. Cancelling the wait cancels the call."""
         try:
             outcome = await asyncio.shield(self.outcome)
         except asyncio.CancelledError:
@@ -363,21 +363,22 @@ class BlockingStream(Iterator[Any]):
 
 
 SILENCE_MAX: Final = 60.0
-"""Seconds of silence after which the streams of a client are given up."""
+"""The server ends a client's streams after receiving nothing from it for this many seconds."""
 CHECK_INTERVAL: Final = 10.0
 """Seconds between checks whether the client is still active."""
 
 
 class ServedStreams:
-    """The streams of a running call, at the end that serves it. Lives on the server's loop.
+    """The server's side of the streams of a running call. Used only on the server's loop.
 
-    Methods that are awaited get and return async iterators. Blocking methods get iterators that
+    Async methods receive and return async iterators. Blocking methods get iterators that
     wait in the method's own thread. An iterator that a blocking method returns is read in the
     thread that called the method, a few items at a time.
 
-    `request` returns the request to which frames are sent, and `received_at` when the client was
-    last active. If that is too long ago, `give_up` is called. Each stream buffers at most `window`
-    bytes. `is_called_back` is True on a client that serves a call of its server.
+    `request` returns the request to which frames are sent, and `received_at` returns when the
+    client was last active. `give_up` is called if the client was silent for more than `SILENCE_MAX`
+    seconds. Each stream buffers at most `window` bytes. `is_called_back` is True on a client that
+    serves a call of its server.
     """
 
     def __init__(
@@ -515,7 +516,7 @@ class BlockingReader(Iterator[Any]):
         self._items: list[Any] = []
 
     def __aiter__(self) -> StreamReader:
-        """Return the items for an `async def` that a decorator has hidden."""
+        """Support `async for`, in case the method is an `async def` inside a plain decorator."""
         return self._reader
 
     def __next__(self) -> Any:
@@ -558,8 +559,8 @@ async def run_streaming(
 class _ReadAhead(AsyncIterator[Any]):
     """A blocking iterator that is read and encoded on its thread, several items at a time.
 
-    Each item is sent as soon as it exists. After a number of items the thread pauses until they
-    were sent.
+    Each item is sent as soon as it exists. After `ITEMS_AT_ONCE_MAX` items or `CHUNK_BYTES` bytes,
+    the thread pauses until the sender has taken these items.
     """
 
     def __init__(self, items: Iterator[Any], codec: ItemCodec, thread: CallThread) -> None:
@@ -651,7 +652,7 @@ def start_deferred(
     tasks: Tasks,
     is_closed: Callable[[], bool],
 ) -> "DeferredStream":
-    """Return the stream of a call that `begin` starts in a new task, one of `tasks`.
+    """Return the stream of a call that `begin` starts in a new task, which is added to `tasks`.
 
     `is_closed` tells whether the task was cancelled because the stub was closed.
     """
@@ -713,7 +714,8 @@ def _ended(
 class DeferredStream(AsyncIterator[Any]):
     """The result of a call that starts later: after its interceptors, or when a server is found.
 
-    The call is cancelled when this object is deleted, so the call's task must not refer to it.
+    The call is cancelled when this object is deleted, so the call's task must not refer to this
+    object.
     """
 
     def __init__(self, call: "asyncio.Future[Any]", items: "asyncio.Future[Any]") -> None:
@@ -733,7 +735,7 @@ class DeferredStream(AsyncIterator[Any]):
         self._call.cancel()
 
     async def __anext__(self) -> Any:
-        """Return the next item; raises the exception of the call, after the interceptors."""
+        """Return the next item, or raise the exception of the call."""
         check_running_loop(self._call.get_loop(), "the stream")
         items = await asyncio.shield(self._items)
         try:

@@ -2,7 +2,7 @@
 
 `CallerStubCreator` makes a class with the methods of an interface. `StubCore` is the state of one
 stub. Awaited methods use the connection directly, on its event loop. Blocking methods pass the call
-to that loop and wait. A stub knows no frames or sessions.
+to that loop and wait. A stub does not deal with frames or sessions.
 """
 
 import asyncio
@@ -85,7 +85,9 @@ class StubCore:
         self._call_from_thread: Callable[..., Any] | None = getattr(
             connection, "call_from_thread", None
         )
-        self.runner = runner  # last, because other threads use the connection when they see it
+        # Assign the runner last: other threads use the connection as soon as they see the new
+        # runner.
+        self.runner = runner
         if self._new_connection is not None:
             self._finalizer = weakref.finalize(self, _stub_deleted, connection, runner)
             self._finalizer.atexit = False  # the user's atexit functions may still make calls
@@ -180,7 +182,7 @@ class StubCore:
         runner.do(functools.partial(self.connection.notify, method, self._encoded(method, values)))
 
     def _runner_for(self, method: MethodSignature) -> LoopRunner:
-        """Return the way to the connection's loop; in a forked process, connect first."""
+        """Return the runner of the connection's loop; in a forked process, connect first."""
         self._check_open(method)
         if self.runner.is_forked:
             with self._reconnect_lock:
@@ -218,7 +220,10 @@ if hasattr(os, "register_at_fork"):
 
 
 def _as_generator(items: Iterable[Any]) -> Iterator[Any]:
-    """Return an iterator that may be closed after the call. The user's open file must stay open."""
+    """Return a generator that can be closed after the call.
+
+    Other iterables are wrapped, so that a file that the user passed as a stream stays open.
+    """
     return items if inspect.isgenerator(items) else (item for item in items)
 
 
@@ -242,7 +247,10 @@ def _open_on_bridge(connection: Connection) -> Bridge:
 
 
 def _stub_deleted(connection: Connection, runner: LoopRunner) -> None:
-    """Schedule the closing. The garbage collector calls this anywhere, so it takes no lock."""
+    """Schedule closing the connection of a deleted stub.
+
+    The garbage collector may call this at any point in any thread, so it must not take a lock.
+    """
     if not runner.is_gone:
         with contextlib.suppress(StubClosed):  # the loop has just ended, and closed the socket
             runner.call_soon(_close_when_unused, connection, runner)
@@ -266,7 +274,7 @@ class CallerStubCreator:
     def create(self, connection: Connection) -> Any:
         """Return a stub for a connection on the running loop, which the stub does not own.
 
-        All methods are awaited, also those that the interface declares with `def`; one-way methods
+        All methods are awaited, even those that the interface declares with `def`; one-way methods
         stay as they are declared. Nodes and the simulator use such stubs.
         """
         core = StubCore(connection, LoopRunner(asyncio.get_running_loop()))

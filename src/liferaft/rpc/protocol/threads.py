@@ -23,7 +23,7 @@ class ThreadPool:
 
     `concurrent.futures.ThreadPoolExecutor` is not suitable, because of its exit handler. It refuses
     all work once the main thread has returned, and a method that never returns keeps the process
-    alive. Up to Python 3.11 it also makes each process fail that a method starts with
+    alive. Up to Python 3.11 the exit handler also fails in every process that a method starts with
     `multiprocessing` (CPython issue 88110).
     """
 
@@ -58,12 +58,12 @@ class ThreadPool:
         return future
 
     def close(self) -> None:
-        """End the threads after the functions that were submitted. Does not wait."""
+        """End the threads once the submitted functions have run. Does not wait."""
         for _ in self._threads:
             self._queue.put(None)
 
     def join(self) -> None:
-        """Wait until the threads of a closed pool have ended. It can then be used again."""
+        """Wait until the threads of a closed pool have ended. The pool can then be reused."""
         for thread in self._threads:
             thread.join()
         self._threads.clear()
@@ -90,7 +90,8 @@ def as_failure(error: BaseException) -> BaseException:
     """Return the exception of user code in a form that cannot be mistaken for a normal end."""
     if not isinstance(error, StopIteration | StopAsyncIteration):
         return error
-    # asyncio's futures reject the first, and the second would look like the end of a stream.
+    # asyncio's futures reject StopIteration, and StopAsyncIteration would look like the end of a
+    # stream.
     replacement = RuntimeError(f"the function raised {type(error).__name__}")
     replacement.__cause__ = error
     return replacement
@@ -99,9 +100,10 @@ def as_failure(error: BaseException) -> BaseException:
 class CallThread:
     """One thread and one context for all blocking parts of a call.
 
-    A generator needs both: a SQLite cursor works only in the thread that created it, and
-    `ContextVar.reset` only in the context of its `set`. The context starts as a copy of the current
-    one. `submit` runs functions on the thread, and `close` is called after the last of them.
+    A generator must stay on one thread and in one context: a SQLite cursor works only in the thread
+    that created it, and `ContextVar.reset` only in the context of its `set`. The context starts as
+    a copy of the current one. `submit` runs functions on the thread, and `close` is called after
+    the last of them.
     """
 
     def __init__(self, submit: Submit, close: Callable[[], None] | None = None) -> None:
@@ -111,7 +113,7 @@ class CallThread:
 
     @staticmethod
     def new(name: str) -> "CallThread":
-        """Return one with a new thread."""
+        """Return a `CallThread` with its own new thread."""
         pool = ThreadPool(1, name)
         return CallThread(pool.submit, pool.close)
 
@@ -130,7 +132,7 @@ class CallThread:
         return result
 
     def close(self) -> None:
-        """Release the thread after the functions that were submitted. Does not wait."""
+        """Release the thread once the submitted functions have run. Does not wait."""
         if self._close is not None:
             self._close()
 
@@ -166,7 +168,7 @@ class ThreadIterator(AsyncIterator[Any]):
 
 
 def close_iterator(items: Iterator[Any]) -> None:
-    """Close a generator. Its exception is logged, because the call has already ended."""
+    """Close a generator. If that raises, only log the exception: the call has already ended."""
     close = getattr(items, "close", None)
     try:
         if close is not None:

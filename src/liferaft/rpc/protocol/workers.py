@@ -28,11 +28,14 @@ TOO_LATE: Final = "the deadline passed before the method was started; nothing wa
 STOPPING: Final = "the server was stopped while it executed the call"
 
 NESTED_MAX: Final = 256
-"""Maximum number of additional threads for nested calls. It ends a recursion without an end."""
+"""Maximum number of additional threads for nested calls. The limit stops infinite recursion."""
 
 DEADLOCK_AFTER: Final = 1.0
-"""Seconds for which a nested call waits for a serial object. It is not refused at once, because the
-running call may have started it in a task for which it does not wait."""
+"""Seconds for which a nested call waits for a serial object.
+
+The nested call is not refused at once, because the running call may have started it in a background
+task, which is not a deadlock.
+"""
 
 
 def runs_on_loop(function: Callable[..., Any], *, is_declared_async: bool) -> bool:
@@ -40,7 +43,7 @@ def runs_on_loop(function: Callable[..., Any], *, is_declared_async: bool) -> bo
 
     In both cases the result is awaited if it is awaitable. A decorator around an `async def` either
     passes the coroutine on, and may need the loop, or blocks until it has ended (`asyncio.run`).
-    The declaration in the interface tells which one is meant.
+    The declaration in the interface tells which kind of decorator to expect.
     """
     while isinstance(function, functools.partial):
         function = function.func
@@ -61,8 +64,8 @@ class Job(msgspec.Struct, eq=False, weakref=True):
     """A method to run. Derived classes encode its result and handle its outcome.
 
     `is_begun` is False until the interceptors have let the call through. The method runs in a copy
-    of `context`; by default, of the context in which the object was served. `chain` is the call
-    chain that was received, and `id` this call's addition to it.
+    of `context`; the default is the context in which the object was served. `chain` is the call
+    chain that was received, and `id` is the id that this call appends to the chain.
     """
 
     function: Callable[[], Any]
@@ -75,7 +78,7 @@ class Job(msgspec.Struct, eq=False, weakref=True):
     id: str = ""
 
     def encode(self, result: Any) -> CallFrame:
-        """Encode the result, in the thread in which the method ran; an exception is the outcome.
+        """Encode the result in the method's thread. If this raises, the job fails.
 
         The code that calls this keeps no reference to the result: see `buffers.encode_reply`.
         """
@@ -168,8 +171,9 @@ class Workers:
     def thread_for(self, job: Job, *, is_stream: bool) -> CallThread:
         """Return a thread for the blocking parts of a job that runs as the current task.
 
-        Only with `is_stream` may there be more than one part. Parts are never interrupted, and
-        `stop` waits for them. Raises `UsageError` if there are too many nested calls.
+        A part is one function that is submitted to the thread. Without `is_stream`, submit only
+        one. Parts are never interrupted, and `stop` waits for them. Raises `UsageError` if there
+        are too many nested calls.
         """
         if not self._threads:
             return CallThread(lambda function: complete(function, futures.Future()))
@@ -197,11 +201,12 @@ class Workers:
                 return
         handle = job.handle
         if isinstance(handle, asyncio.Task):
-            # A task that is cancelled before its first step does not run, so it cannot report.
+            # A task that is cancelled before its first step does not run, so it would never call
+            # `_finish` itself.
             handle.add_done_callback(lambda _: self._finish(job, reason))
             handle.cancel()
         elif handle is not None and handle.cancel():
-            self._finish(job, reason)  # it was not started, so its thread will not report
+            self._finish(job, reason)  # the job never started, so no thread will finish it
 
     async def stop(self) -> None:
         """Cancel all jobs, wait for those that cannot be cancelled, and end all threads."""
@@ -341,7 +346,7 @@ class Workers:
             )
             self.interrupt(job, UsageError(text))
 
-    # One timer for all deadlines: most calls end long before theirs.
+    # One timer for all deadlines: most calls end long before their deadline.
 
     def _watch(self, deadline: float, loop: asyncio.AbstractEventLoop) -> None:
         if self._timer is not None:

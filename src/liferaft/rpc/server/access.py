@@ -40,7 +40,7 @@ class Tokens:
     """
 
     def __init__(self, roles_by_token: Mapping[str, Collection[str]]) -> None:
-        """Store the tokens. Raises `ConfigurationError` for one that could be guessed."""
+        """Store the tokens. Raises `ConfigurationError` if a token is too short or too long."""
         self._roles = _digested(roles_by_token)
         self._path: Path | None = None
         self._state: object = None
@@ -50,7 +50,7 @@ class Tokens:
 
     @staticmethod
     def from_file(path: str | Path) -> "Tokens":
-        """Read tokens from a JSON file, {"token": ["role", ...]}, again whenever it changes.
+        """Read tokens from a JSON file, {"token": ["role", ...]}, and reload it on changes.
 
         If the file cannot be read later, the previous tokens stay valid. Raises
         `ConfigurationError`.
@@ -63,7 +63,7 @@ class Tokens:
     def roles_of(self, token: str) -> Roles | None:
         """Return the roles of a token, None for an unknown one.
 
-        The duration does not depend on the token.
+        The comparison takes constant time, so its timing reveals nothing about valid tokens.
         """
         self._read_again()
         digest = _digest(token)

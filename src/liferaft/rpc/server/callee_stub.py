@@ -34,8 +34,8 @@ class CalleeStub:
     """Objects served at one address.
 
     Blocking: `start`, `stop`, `with`. On a running loop: `astart`, `astop`, `async with`. A stop
-    leaves no thread, task, socket or file descriptor open. It waits for blocking methods that are
-    running.
+    leaves no thread, task, socket or file descriptor open. Stopping waits for blocking methods that
+    are running.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class CalleeStub:
 
     @property
     def calls_served(self) -> int:
-        """The number of calls executed since the start, without repetitions."""
+        """The number of calls executed since the start. A resent call is counted once."""
         return sum(dispatcher.calls_served for dispatcher in self._dispatchers.values())
 
     def host(
@@ -112,7 +112,7 @@ class CalleeStub:
         """Serve one more object at this address, at once if the server is running.
 
         Clients select it by `name`, which is the interface's name by default. If there is only one
-        object they may omit it. `threads`, `is_serial` and the interceptors are as in
+        object clients may omit the name. `threads`, `is_serial` and the interceptors are as in
         `liferaft.serve`. Raises `InterfaceError`, and `ConfigurationError` if the name is in use.
         """
         if not isinstance(interface, Interface):
@@ -166,8 +166,8 @@ class CalleeStub:
 
         With `drain`, in seconds, new clients are refused at first. Connected clients receive the
         replies to their running calls and move to another address, so that no call is lost when
-        servers are restarted one after the other. Then all connections are closed. Cancelling this
-        closes them at once.
+        servers are restarted one after the other. Then all connections are closed. Cancelling
+        `astop` closes the connections at once.
         """
         runner = self._runner
         if runner is None or runner.is_gone:
@@ -221,8 +221,8 @@ class CalleeStub:
     def stop(self, *, drain: float = 0.0) -> None:
         """Stop the server; may be called again. `drain` is as in `astop`.
 
-        If a method of this server calls it, it returns at once, and the server stops after the
-        method has sent its reply.
+        If a served method calls `stop` on its own server, `stop` returns at once, and the server
+        stops after the method has sent its reply.
         """
         runner = self._runner
         if runner is None or runner.is_gone:

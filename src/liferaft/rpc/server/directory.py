@@ -1,6 +1,7 @@
-"""The directory: an object of every server that lists the others and their interfaces.
+"""The directory: a built-in object that lists a server's other objects and their interfaces.
 
-With it a client can use objects whose classes it does not have. It does not report their state.
+The directory lets a client use objects whose classes the client does not have. It does not report
+the state of the objects.
 """
 
 from typing import Any, Final, Protocol
@@ -60,7 +61,7 @@ def serve_directory(server: Server) -> None:
 def read_description(plain: dict[str, Any]) -> Description:
     """Return the `Description` in a result of `Directory.describe`.
 
-    Raises `ProtocolError` for an invalid one.
+    Raises `ProtocolError` if the description is invalid.
     """
     try:
         return msgspec.convert(plain, Description)

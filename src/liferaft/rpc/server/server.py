@@ -5,8 +5,9 @@ handshake, and passes all frames to its `RpcProtocol`. The object's dispatcher e
 (`liferaft.rpc.protocol.dispatch`). A client that breaks the protocol loses its connection; this
 logs one warning and affects no one else.
 
-Clients never take all connections. Some are reserved for handshakes, so that a client that is
-refused gets the reason, and for reserved objects: in a cluster, the other nodes and administration.
+Ordinary clients cannot use up all connections. Some connections are reserved for handshakes, so
+that a refused client learns the reason, and for reserved objects. In a cluster, the reserved
+objects serve the other nodes and administration.
 """
 
 import asyncio
@@ -52,15 +53,20 @@ INCARNATION_BYTES: Final = 16
 LEAVING_INTERVAL: Final = 0.2
 """Seconds between two `Leaving` frames, because a connection may lose some of them."""
 RETURN_WITHIN: Final = 5.0
-"""Seconds in which a client that lost its connection comes back, if it is alive. It considers a
-silent server gone after three."""
+"""Seconds in which a client that lost its connection comes back, if it is alive.
+
+A client gives up on a silent connection after three seconds.
+"""
 SWEEP_INTERVAL: Final = 5.0
 """Seconds between checks for clients that are gone without closing their connection."""
 
 
 TOO_MANY: Final = "it has too many connections"
 REJECT_WITHIN: Final = 0.1
-"""Seconds; closing a TLS connection waits for the client, and the file descriptor is needed."""
+"""Seconds after which a rejected connection is aborted.
+
+A graceful TLS close waits for the client, but the server needs the file descriptor back.
+"""
 RESERVED_MAX: Final = 64
 """Connections in addition to those of clients: for handshakes, and reserved objects."""
 
@@ -69,8 +75,8 @@ class Limits(msgspec.Struct, frozen=True):
     """Limits of one server; times in seconds.
 
     `connections_max` counts the connections of clients; the limit of open files may reduce it.
-    `in_flight_max` applies to each connection; a cancelled call counts until its method has ended.
-    `frame_bytes_max` may be lower than that of the network.
+    `in_flight_max` applies to each connection; a cancelled call counts towards that limit until its
+    method has ended. `frame_bytes_max` may be lower than that of the network.
     """
 
     connections_max: int = 1_000
@@ -116,7 +122,8 @@ class Server:
         self._reserved_max = min(RESERVED_MAX, self._clients_max)
         self._reserved_names: set[str] = set()
         self._refused_clients = 0
-        # Connections that were dropped for others, until their sockets are closed.
+        # Connections that were closed to make room for new ones. They stay here until their sockets
+        # are closed.
         self._dropped: dict[ServedConnection, None] = {}
         self._warnings = 0
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -141,7 +148,7 @@ class Server:
 
     @property
     def object_names(self) -> list[str]:
-        """The names of the objects that clients can find without knowing them."""
+        """The object names that the directory lists: all but internal objects and read modes."""
         return [
             each for each in self.dispatchers if not each.startswith("_") and VIEW_MARK not in each
         ]
@@ -179,8 +186,8 @@ class Server:
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - not an error when it is up
         """Refuse new clients, tell the others to leave, and wait until they have.
 
-        Their running calls are answered first. A client that lost its connection may come back for
-        its replies. Returns after `timeout` seconds at the latest.
+        The running calls of connected clients are answered first. A client that lost its connection
+        may come back for its replies. Returns after `timeout` seconds at the latest.
         """
         if self._listener is None:
             return
@@ -192,7 +199,7 @@ class Server:
                 if served not in self._greeting:
                     served.send(leaving)
             self._connection_ended.clear()
-            # Until the next connection ends, or `Leaving` must be repeated.
+            # Wait until the next connection ends, or `Leaving` must be repeated.
             await _wait_at_most(self._connection_ended, min(left, LEAVING_INTERVAL))
 
     def _has_clients(self) -> bool:
@@ -241,8 +248,10 @@ class Server:
     def find(self, name: str, bind: wire.Bind | None = None) -> tuple[str, Dispatcher]:
         """Return the full name and the dispatcher of an object; raises `NoSuchObject`.
 
-        An empty name means the only object. Among several it means the one that is named like the
-        interface in `bind`, or else the only one with its methods. "@stale" is a read mode of it.
+        An empty name means the only object. If there are several objects, an empty name selects the
+        object that is named like the interface in `bind`, or else the only object that has the
+        methods of that interface. A bare suffix such as "@stale" selects that same object with a
+        read mode.
         """
         candidates = public = self.object_names
         if name[:1] in ("", VIEW_MARK):
@@ -297,7 +306,7 @@ class Server:
         self._clients[served] = None
 
     def bound(self, served: "ServedConnection") -> None:
-        """Record that a connection has bound an object, so it is no longer dropped for others."""
+        """Record that a connection has bound an object, so `_make_room` will not close it."""
         self._greeting.pop(served, None)
 
     def not_bound(self, served: "ServedConnection") -> None:
@@ -332,8 +341,8 @@ class Server:
     def _make_room(self) -> bool:
         """Close the connection with the oldest unfinished handshake; return whether there was one.
 
-        A real client needs two round trips, and connects again otherwise. So clients that only hold
-        connections open cannot keep others out.
+        A real client finishes its handshake in two round trips, and reconnects if it is dropped. So
+        peers that only hold connections open cannot lock real clients out.
         """
         oldest = next(iter(self._greeting), None)
         if oldest is None:
@@ -446,7 +455,7 @@ class ServedConnection:
             self.transport.close()
 
     def send(self, frame: CallFrame) -> None:
-        """Send a frame. If the connection is closed, the client repeats its call over another."""
+        """Send a frame. If the connection is closed, the client reconnects and resends."""
         if not self._is_ended:
             self.transport.send(frame)
 
