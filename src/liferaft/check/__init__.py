@@ -7,7 +7,7 @@ To check a system, record what its clients do with `recorder.HistoryRecorder`, r
     history           Operation, UNKNOWN, HistoryError
     recorder          writes a history while it happens
     reading, edn      reads histories in JSON lines, EDN or Jepsen's format
-    model, models     the base class of models, and the models that exist
+    model, models     the base class of models, and the built-in models
     values            comparable and hashable values for states
     linearizability   check: splits the history by object, and limits time and memory
     problem           the history of one object in the form that the search needs

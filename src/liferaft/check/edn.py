@@ -1,7 +1,7 @@
 """Values in EDN, the notation of Clojure, which Jepsen and Porcupine use.
 
-Supported are nil, true, false, numbers, strings, keywords (which become strings), vectors, lists
-and sets (which become lists) and maps. Values are parsed and never evaluated.
+The parser supports nil, true, false, numbers, strings, keywords (which become strings), vectors,
+lists and sets (which become lists) and maps. Values are parsed and never evaluated.
 """
 
 import math
@@ -69,7 +69,7 @@ class _Reader:
         )
 
     def value(self, depth: int) -> object:
-        """Parse a value that may contain others, up to `depth` levels."""
+        """Parse one value, which may be nested at most `depth` levels deep."""
         self.skip_space()
         if depth < 0:
             raise HistoryError(

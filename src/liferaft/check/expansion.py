@@ -1,18 +1,19 @@
-"""The rules of the search: which configurations follow from another one, and which can be ignored.
+"""The rules of the search: the successors of a configuration, and which of them to ignore.
 
 This is the search of Wing and Gong with the improvements of Lowe ("Testing for linearizability",
-2017). Events are passed in order. An operation is *pending* between its invocation and its return,
-and it is *linearized* when it gets its place in the order. This happens as late as possible: only
-just before the return of some operation.
+2017). The search advances through the invocations and returns of the history in order. An operation
+is *pending* between its invocation and its return, and it is *linearized* when it gets its place in
+the order. The search linearizes operations as late as possible: only just before the return of some
+operation.
 
 A *configuration* is (position, state, must, can): the object is in `state` before the return event
 at `position`. The pending operations in `must` must still be linearized before they return, and
 those in `can` may be. An operation in `can` but not in `must` is *optional*: either it never
-returns, or it already has a place at which it has no visible effect. Linearizing it explicitly
-removes it from both.
+returns, or it already has a place at which it has no visible effect. When the search linearizes an
+operation explicitly, it removes the operation from both sets.
 
-These rules make the search small without changing its result. Each only ignores configurations that
-follow from others:
+These rules make the search small without changing its result. A rule ignores a configuration only
+if the search also examines one that is at least as good:
 
 1. *Neutral operations.* An operation in `must` that is legal and leaves the state unchanged becomes
    optional, because it can get its place here. If it is linearized explicitly later, it gets that
@@ -20,10 +21,11 @@ follow from others:
 2. *Overwritten operations.* When an operation that overwrites the state is linearized, all pending
    operations that are always legal become optional: each can get its place just before it.
 3. *Dominance.* A configuration is ignored if another one with the same position and state differs
-  only in operations that are optional there. By rule 1, each completion of the first is also one of
-  the second.
+  only in operations that are optional in that other configuration. By rule 1, every order that
+  completes the ignored configuration also completes the other one.
 4. *No effect.* An operation that leaves the state unchanged is not linearized explicitly, because
-  it is optional by rule 1. An overwriting one is, if it makes others optional by rule 2.
+  it is optional by rule 1. The exception is an overwriting operation that makes other operations
+  optional by rule 2.
 5. *Unobserved state.* If an operation can be left out (because it is optional or always legal), and
    no other operation needs the state after it, then no overwriting operation is linearized next at
    the same position. Without the first operation the same state is reached, with no fewer optional
@@ -50,7 +52,7 @@ from liferaft.check.model import Trait
 from liferaft.check.problem import ILLEGAL, INVOKED, RETURNED, Problem
 
 _PLACES_KEPT_MAX: Final = 256
-"""Number of positions for which options are cached; computing them again is fast."""
+"""Maximum number of positions for which `Option`s are cached; computing them again is fast."""
 
 
 class Node(NamedTuple):
@@ -92,7 +94,7 @@ class Expansion:
     def __init__(self, problem: Problem) -> None:
         self.problem = problem
         self.is_solved = False
-        """Whether a configuration has passed all events."""
+        """Whether the search has reached the end of the history, so a legal order exists."""
         self.solution: Node | None = None
         """The configuration in which `final_operation` was linearized, or None."""
         self.final_operation = -1
@@ -115,7 +117,7 @@ class Expansion:
         return found
 
     def after_returning(self, node: Node) -> list[Node]:
-        """Return the successors if the returning operation is linearized, the best one last."""
+        """Linearize the returning operation, and return the successors with the best one last."""
         position, state, must, can, is_unobserved, is_last_chance, _, _ = node
         level = self.problem.levels[position]
         assert level is not None
@@ -135,7 +137,7 @@ class Expansion:
         return found
 
     def after_leaving_out(self, node: Node) -> list[Node]:
-        """Return the successors if the returning operation did not exist."""
+        """Skip the returning operation as if it did not exist, and return the successors."""
         level = self.problem.levels[node.position]
         assert level is not None
         must, can = node.must & ~level.bit, node.can & ~level.bit
@@ -144,13 +146,13 @@ class Expansion:
         return found
 
     def supposed_count(self, node: Node) -> int:
-        """Return how many linearized operations before this configuration never return."""
+        """Return how many operations that never return were linearized on the way to `node`."""
         level = self.problem.levels[node.position]
         assert level is not None
         return level.no_return_count - (node.can >> self.problem.width).bit_count()
 
     def has_others(self, node: Node) -> bool:
-        """Return quickly whether `after_others` can have a result."""
+        """Return False if a cheap test shows that `after_others` would find no successor."""
         level = self.problem.levels[node.position]
         assert level is not None
         # By rule 5, no other operation comes before one that is always legal, unless an operation
@@ -160,7 +162,10 @@ class Expansion:
         )
 
     def after_others(self, node: Node) -> list[Node]:
-        """Return the successors if another pending operation is linearized, the best one last."""
+        """Try to linearize each pending operation other than the returning one.
+
+        Return the successors, with the best one last.
+        """
         position, state, must, can, is_unobserved, _, _, _ = node
         level = self.problem.levels[position]
         assert level is not None
@@ -205,7 +210,10 @@ class Expansion:
     def _taken(
         self, node: Node, option: Option, must: int, can: int, *, is_unseen: bool
     ) -> list[Node]:
-        """Return the successors if the option is linearized, with the sets after it."""
+        """Linearize the operation of `option`, and return the successors.
+
+        `must` and `can` are the sets after that operation.
+        """
         level = self.problem.levels[node.position]
         assert level is not None
         if must & level.bit:
@@ -222,7 +230,9 @@ class Expansion:
         parent: Node | None,
         operation: int,
     ) -> None:
-        """Pass events up to a return whose operation is in `must`, and add the configurations.
+        """Advance through the history until an operation in `must` returns.
+
+        Add the configurations that are reached to `found`.
 
         `begin` is (position, state, must, can), and `operation` the one that was just linearized.
         """
@@ -253,9 +263,10 @@ class Expansion:
         self.solution, self.final_operation = parent, operation
 
     def _could_be_after(self, node: Node, class_number: int, target: int) -> bool:
-        """Return whether the last operation could also be linearized after one of this class.
+        """Return whether `node.operation` and a following operation can be swapped (rule 10).
 
-        `target` is the state after both.
+        The following operation has the class `class_number`. `target` is the state after both
+        operations.
         """
         parent, last = node.parent, node.operation
         if parent is None or parent.position != node.position:

@@ -25,20 +25,21 @@ class Violation(msgspec.Struct, frozen=True, kw_only=True):
     """Why a history is not linearizable. Operations are given by their index."""
 
     key: Hashable
-    """The object with the violation, or None if the history has only one."""
+    """The object with the violation, or None if the history has only one object."""
     prefix: tuple[int, ...]
     """The longest linearizable prefix, in a legal order. It contains all operations that returned
     before the first of `unplaceable`, and others that were pending.
 
-    The later results of pending operations are taken into account. If a dequeue of a queue never
-    returned, so are the values that were dequeued later.
+    The order respects the results that pending operations returned later. If a queue has a dequeue
+    that never returned, the order also respects which values were dequeued later.
     """
     unplaceable: tuple[int, ...]
-    """The first operation that no order allows before it returns. It is followed by operations that
-    no order allows even if the previous ones are left out, as far as they are found quickly."""
+    """Operations that do not fit into any legal order. The first is the earliest one to return.
+    Each further one does not fit even if those listed before it are left out. The list may be
+    incomplete, because the search for it has a step limit."""
     states: tuple[str, ...]
-    """The possible states when the first of these operations returned; not all if there are
-    many."""
+    """The states that the object could have when the first of `unplaceable` returned, at most
+    `STATES_MAX` of them."""
     sentence: str
 
 
@@ -81,7 +82,10 @@ def explain(
 
 
 def _state_after(model: Model, order: Sequence[Operation]) -> Hashable:
-    """Return the state after a legal order. The search itself does not distinguish all states."""
+    """Return the exact state after the operations in `order`.
+
+    The search may not know this state, because `Model.specialize` merges states.
+    """
     state = model.initial()
     for operation in order:
         _, state = model.step(state, operation)

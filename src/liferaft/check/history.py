@@ -41,9 +41,10 @@ class Operation(msgspec.Struct, frozen=True):
     invoked_at: float | int
     """When the operation was invoked, in any unit. Only the order of times matters."""
     returned_at: float | int | None
-    """When it returned. None: it never did, so it may take effect at any later time, or never."""
+    """When the operation returned, or None if it never did. An operation that never returned may
+    take effect at any time after its invocation, or not at all."""
     key: Hashable | None = None
-    """The object of the operation, if the history has several independent ones."""
+    """The name of the object that the operation acts on, if the history has several objects."""
     line: int | None = None
     """The line of the invocation in the file, counted from 1."""
 

@@ -1,8 +1,8 @@
 """`check`: decides whether a history is linearizable.
 
-The history is divided into one for each independent object. The searches take turns and run longer
-each time, so that a simple violation is found before a difficult object is finished. If the time or
-memory limit is reached, the outcome is `UNDECIDED`.
+Each independent object has its own search. The searches take turns, and the turns get longer in
+each round, so a difficult object cannot delay finding a simple violation in a different object. If
+the time or memory limit is reached, the outcome is `UNDECIDED`.
 """
 
 import enum

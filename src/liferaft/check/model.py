@@ -24,25 +24,27 @@ class Trait(enum.Flag):
 
     NONE = 0
     READS_ONLY = enum.auto()
-    """It never changes the state."""
+    """The operation never changes the state."""
     ALWAYS_LEGAL = enum.auto()
-    """With its result, it is legal in every state."""
+    """The operation and its recorded result are legal in every state."""
     OVERWRITES = enum.auto()
-    """It is legal in every state, and the state after it does not depend on the state before."""
+    """The operation is legal in every state, and always leads to the same state."""
 
 
 class ModelError(ValueError):
-    """A model violates one of its traits, and must be corrected."""
+    """A model's `step` contradicts a trait that the model declares. This is a bug in the model."""
 
 
 class Model(ABC):
     """The sequential specification of an object. Subclasses define `initial` and `step`."""
 
     functions: ClassVar[tuple[str, ...]] = ()
-    """The functions of the object. If it is empty, `step` must refuse unknown functions."""
+    """The names of the object's functions. If the tuple is empty, `step` must refuse unknown
+    functions."""
 
     uses_process: ClassVar[bool] = True
-    """Whether `step` uses `operation.process`, like a lock. False makes the search faster."""
+    """Whether `step` uses `operation.process`, as the model of a lock does. False makes the search
+    faster."""
 
     @abstractmethod
     def initial(self) -> Hashable:
@@ -58,7 +60,7 @@ class Model(ABC):
         """
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation in the form that `step` expects; called once for each.
+        """Return the operation in the form that `step` expects; called once per operation.
 
         By default lists become tuples, and dictionaries become `FrozenMap`s, so that they can be
         parts of states. Raises `HistoryError` if the object does not have the operation.
@@ -74,8 +76,8 @@ class Model(ABC):
     def specialize(self, operations: Sequence[Operation]) -> tuple["Model", Sequence[Operation]]:
         """Return an equivalent model for these operations, and the operations in its form.
 
-        It may merge states and arguments that no sequence of these operations can distinguish. The
-        number and the order of the operations stay the same.
+        The returned model may merge states and arguments that no sequence of these operations can
+        distinguish. The number and the order of the operations stay the same.
         """
         return self, operations
 
@@ -90,13 +92,14 @@ class Model(ABC):
     def dead_end(self) -> Hashable:
         """Return a state in which every legal operation is also legal in all other states.
 
-        Operations that only read are excepted, and only operations that overwrite the state may
-        leave it. `UNKNOWN` means that there is no such state, which is always correct.
+        This condition does not apply to operations that only read. Only an operation that
+        overwrites the state may lead from this state to a different one. `UNKNOWN` means that there
+        is no such state, which is always correct.
         """
         return UNKNOWN
 
     def partition(self, operations: Sequence[Operation]) -> Mapping[Hashable, list[int]]:
-        """Return the positions of the operations of each independent object, by its name."""
+        """Map the name of each independent object to the positions of its operations."""
         parts: dict[Hashable, list[int]] = {}
         for position, operation in enumerate(operations):
             parts.setdefault(operation.key, []).append(position)
@@ -108,7 +111,7 @@ class Model(ABC):
 
 
 def accepted(model: Model, operation: Operation, *, argument: object, result: object) -> Operation:
-    """Return the operation with this argument and result, at the end of an `accept` method.
+    """Return a copy of the operation with this argument and result, for `accept` to return.
 
     Raises `HistoryError` if the model does not have the function.
     """

@@ -48,10 +48,10 @@ class Register(Model):
 
     def initial(self) -> Hashable:
         """Return the initial value."""
-        return self._shown(self._initial)
+        return self._merge_unseen(self._initial)
 
     def dead_end(self) -> Hashable:
-        """Return `UNSEEN`, unless a refused cas can distinguish it from other values."""
+        """Return `UNSEEN` if the model is specialized and no cas in the history returned False."""
         return UNKNOWN if self._seen is None or self._has_refusals else UNSEEN
 
     def accept(self, operation: Operation) -> Operation:
@@ -61,9 +61,9 @@ class Register(Model):
         )
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Return whether a read returned the value, and the new value."""
+        """Return whether the result is correct, and the register's new value."""
         if operation.function == "write":
-            return True, self._shown(operation.argument)
+            return True, self._merge_unseen(operation.argument)
         return operation.result in (UNKNOWN, state), state
 
     def traits(self, operation: Operation) -> Trait:
@@ -71,27 +71,27 @@ class Register(Model):
         return Trait.READS_ONLY if operation.function == "read" else Trait.OVERWRITES
 
     def specialize(self, operations: Sequence[Operation]) -> tuple["Register", Sequence[Operation]]:
-        """Return a register that represents all values that no operation compares by `UNSEEN`."""
+        """Return a register that stores `UNSEEN` for each value that no read or cas looks for."""
         special = type(self)(
             self._initial,
-            seen=frozenset(self._asked(operation) for operation in operations),
+            seen=frozenset(self._compared_value(operation) for operation in operations),
             has_refusals=any(
                 each.function == "cas" and truth_of(each.result) is False for each in operations
             ),
         )
-        return special, [special.coarse(operation) for operation in operations]
+        return special, [special._merge_argument(operation) for operation in operations]
 
-    def coarse(self, operation: Operation) -> Operation:
-        """Return the operation, with `UNSEEN` for a written value that no operation compares."""
+    def _merge_argument(self, operation: Operation) -> Operation:
+        """Replace the written value by `UNSEEN` if no read returns it and no cas expects it."""
         if operation.function != "write":
             return operation
-        return msgspec.structs.replace(operation, argument=self._shown(operation.argument))
+        return msgspec.structs.replace(operation, argument=self._merge_unseen(operation.argument))
 
-    def _asked(self, operation: Operation) -> Hashable:
+    def _compared_value(self, operation: Operation) -> Hashable:
         """Return the value that the operation compares with the state, or `UNKNOWN`."""
         return operation.result if operation.function == "read" else UNKNOWN
 
-    def _shown(self, value: object) -> Hashable:
+    def _merge_unseen(self, value: object) -> Hashable:
         is_seen = self._seen is None or value in self._seen
         return value if is_seen else UNSEEN
 
@@ -112,15 +112,15 @@ class CasRegister(Register):
         return accepted(self, operation, argument=argument, result=exact(operation.result))
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Like a register; a cas is legal if its result agrees with the comparison."""
+        """Extend `Register.step`: a cas must succeed exactly if the state equals `old`."""
         if operation.function != "cas":
             return super().step(state, operation)
         old, new = cast(tuple[object, object], operation.argument)
         if operation.result is UNKNOWN:
-            return True, self._shown(new) if state == old else state
+            return True, self._merge_unseen(new) if state == old else state
         if truth_of(operation.result) is False:
             return state != old, state
-        return state == old, self._shown(new)
+        return state == old, self._merge_unseen(new)
 
     def traits(self, operation: Operation) -> Trait:
         """Return the traits; a refused cas only reads."""
@@ -130,24 +130,24 @@ class CasRegister(Register):
             return Trait.ALWAYS_LEGAL
         return Trait.READS_ONLY if truth_of(operation.result) is False else Trait.NONE
 
-    def coarse(self, operation: Operation) -> Operation:
-        """Return the operation; the value that a cas compares stays unchanged."""
+    def _merge_argument(self, operation: Operation) -> Operation:
+        """Also replace the new value of a cas if it is unseen. Keep the expected value."""
         if operation.function != "cas":
-            return super().coarse(operation)
+            return super()._merge_argument(operation)
         old, new = cast(tuple[object, object], operation.argument)
-        return msgspec.structs.replace(operation, argument=(old, self._shown(new)))
+        return msgspec.structs.replace(operation, argument=(old, self._merge_unseen(new)))
 
-    def _asked(self, operation: Operation) -> Hashable:
+    def _compared_value(self, operation: Operation) -> Hashable:
         if operation.function == "cas":
             return cast(tuple[Hashable, object], operation.argument)[0]
-        return super()._asked(operation)
+        return super()._compared_value(operation)
 
 
 class KeyValue(Model):
     """Values by key: `get`, `put`, `append` (of strings) and `delete`.
 
     A get of a missing key returns None or "", and append treats it as "". If a delete returns a
-    boolean, this is whether the key existed. Other results of a delete are ignored.
+    boolean, the boolean must say whether the key existed. Other results of a delete are ignored.
     """
 
     functions: ClassVar[tuple[str, ...]] = ("get", "put", "append", "delete")
@@ -159,22 +159,25 @@ class KeyValue(Model):
         *,
         answers: frozenset[Hashable] | None = None,
         texts: Sequence[str] = (),
-        tells_being_set: bool = False,
+        has_deleted_key: bool = False,
     ) -> None:
-        """Create a store whose keys have the value `initial`. `specialize` uses the rest."""
+        """Create a store whose keys have the value `initial`.
+
+        The other parameters are only for `specialize`.
+        """
         self._initial = exact(initial)
         self._answers = answers
         self._texts = texts
         """The results that are strings, sorted; empty if there are no appends."""
-        self._tells_being_set = tells_being_set
+        self._has_deleted_key = has_deleted_key
 
     def initial(self) -> Hashable:
         """Return the initial value of each key."""
-        return self._shown(self._initial)
+        return self._merge_unseen(self._initial)
 
     def dead_end(self) -> Hashable:
-        """Return `UNSEEN`, unless a delete reported that there was a value."""
-        return UNKNOWN if self._answers is None or self._tells_being_set else UNSEEN
+        """Return `UNSEEN` if the model is specialized and no delete in the history found a key."""
+        return UNKNOWN if self._answers is None or self._has_deleted_key else UNSEEN
 
     def accept(self, operation: Operation) -> Operation:
         """Return the operation; it needs a key, and an append needs a string."""
@@ -188,21 +191,23 @@ class KeyValue(Model):
         return accepted(self, operation, argument=argument, result=exact(operation.result))
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Return whether a get returned the value, and the new value."""
+        """Return whether the result is correct, and the key's new value."""
         result = operation.result
         match operation.function:
             case "get":
                 is_empty = result in (None, "") and state in (None, "")
                 return is_empty or result in (UNKNOWN, state), state
             case "put":
-                return True, self._shown(operation.argument)
+                return True, self._merge_unseen(operation.argument)
             case "append":
                 if state is UNSEEN:
                     return True, UNSEEN
-                return True, self._shown(f"{'' if state is None else state}{operation.argument}")
+                return True, self._merge_unseen(
+                    f"{'' if state is None else state}{operation.argument}"
+                )
             case _:
-                told = truth_of(result)
-                return told is None or told == (state is not None), None
+                reported = truth_of(result)
+                return reported is None or reported == (state is not None), None
 
     def traits(self, operation: Operation) -> Trait:
         """Return the traits of the operation."""
@@ -214,13 +219,14 @@ class KeyValue(Model):
             case "append":
                 return Trait.ALWAYS_LEGAL
             case _:
-                told = truth_of(operation.result)
-                return {None: Trait.OVERWRITES, True: Trait.NONE, False: Trait.READS_ONLY}[told]
+                reported = truth_of(operation.result)
+                return {None: Trait.OVERWRITES, True: Trait.NONE, False: Trait.READS_ONLY}[reported]
 
     def specialize(self, operations: Sequence[Operation]) -> tuple["KeyValue", Sequence[Operation]]:
-        """Return a store that represents all values that cannot lead to a result by `UNSEEN`.
+        """Return a store that uses `UNSEEN` for each value that no get can have observed.
 
-        If a value is not a prefix of any result, no append can make it one.
+        Appends can turn a value into the result of a get only if the value is a prefix of that
+        result.
         """
         answers = frozenset(each.result for each in operations if each.function == "get")
         has_appends = any(each.function == "append" for each in operations)
@@ -229,19 +235,19 @@ class KeyValue(Model):
             self._initial,
             answers=answers,
             texts=sorted(texts),
-            tells_being_set=any(
+            has_deleted_key=any(
                 each.function == "delete" and truth_of(each.result) for each in operations
             ),
         )
-        return special, [special.coarse(operation) for operation in operations]
+        return special, [special._merge_argument(operation) for operation in operations]
 
-    def coarse(self, operation: Operation) -> Operation:
-        """Return the operation, with `UNSEEN` for a value that cannot lead to a result."""
+    def _merge_argument(self, operation: Operation) -> Operation:
+        """Replace the value of a put by `UNSEEN` if no get can have observed it."""
         if operation.function != "put":
             return operation
-        return msgspec.structs.replace(operation, argument=self._shown(operation.argument))
+        return msgspec.structs.replace(operation, argument=self._merge_unseen(operation.argument))
 
-    def _shown(self, value: object) -> Hashable:
+    def _merge_unseen(self, value: object) -> Hashable:
         if value is None or self._answers is None or value in self._answers:
             return value
         text = str(value)
@@ -274,7 +280,7 @@ class Counter(Model):
         return self._initial
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation with the number that it adds."""
+        """Return the operation with the signed amount that it adds as its argument."""
         if operation.function in ("read", "get"):
             return accepted(self, operation, argument=0, result=operation.result)
         argument = 1 if operation.argument is None else operation.argument
@@ -283,24 +289,24 @@ class Counter(Model):
         return accepted(self, operation, argument=sign * amount, result=operation.result)
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Return whether the number was returned, and the new number."""
+        """Return whether the result is correct, and the counter's new value."""
         after = cast(float, state) + cast(float, operation.argument)
-        is_told = operation.function in ("read", "get", "add_and_get")
-        return not is_told or operation.result in (UNKNOWN, after), after
+        has_result = operation.function in ("read", "get", "add_and_get")
+        return not has_result or operation.result in (UNKNOWN, after), after
 
     def traits(self, operation: Operation) -> Trait:
         """Return the traits; a change whose result is ignored is always legal."""
         if operation.function in ("read", "get"):
             return Trait.READS_ONLY
-        is_told = operation.function == "add_and_get" and operation.result is not UNKNOWN
-        return Trait.NONE if is_told else Trait.ALWAYS_LEGAL
+        has_result = operation.function == "add_and_get" and operation.result is not UNKNOWN
+        return Trait.NONE if has_result else Trait.ALWAYS_LEGAL
 
 
 class Set(Model):
     """A set: `add`, `remove` and `contains` for one element, and `read` for all of them.
 
-    If an add or remove returns a boolean, this is whether it changed the set. Other results are
-    ignored.
+    If an add or remove returns a boolean, the boolean must say whether the operation changed the
+    set. Other results are ignored.
     """
 
     functions: ClassVar[tuple[str, ...]] = ("add", "remove", "contains", "read")
@@ -316,11 +322,11 @@ class Set(Model):
     def accept(self, operation: Operation) -> Operation:
         """Return the operation; the result of a read must be a list."""
         if operation.function != "read":
-            told = truth_of(operation.result)
+            reported = truth_of(operation.result)
             if (
                 operation.function == "contains"
                 and operation.result is not UNKNOWN
-                and told is None
+                and reported is None
             ):
                 raise HistoryError("a contains must return true or false", line=operation.line)
             return accepted(
@@ -336,20 +342,20 @@ class Set(Model):
         members = cast(frozenset[object], state)
         if operation.function == "read":
             return operation.result in (UNKNOWN, members), members
-        told = truth_of(operation.result)
+        reported = truth_of(operation.result)
         is_there = operation.argument in members
         if operation.function == "contains":
-            return told in (None, is_there), members
+            return reported in (None, is_there), members
         one = frozenset((operation.argument,))
         after = members | one if operation.function == "add" else members - one
-        return told is None or told == (after != members), after
+        return reported is None or reported == (after != members), after
 
     def traits(self, operation: Operation) -> Trait:
         """Return the traits of the operation."""
-        told = truth_of(operation.result)
-        if operation.function in ("read", "contains") or told is False:
+        reported = truth_of(operation.result)
+        if operation.function in ("read", "contains") or reported is False:
             return Trait.READS_ONLY
-        return Trait.NONE if told else Trait.ALWAYS_LEGAL
+        return Trait.NONE if reported else Trait.ALWAYS_LEGAL
 
     def partition(self, operations: Sequence[Operation]) -> Mapping[Hashable, list[int]]:
         """Return the operations by key, and also by element if no operation reads the whole set."""
@@ -393,7 +399,7 @@ class Queue(Model):
         )
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Return whether the oldest value was returned, and the remaining ones."""
+        """Return whether the result is correct, and the new contents of the queue."""
         values = cast(tuple[Hashable, ...], state)
         if operation.function == "enqueue":
             return True, (*values, operation.argument)
@@ -407,10 +413,10 @@ class Queue(Model):
         return Trait.READS_ONLY if operation.result is None else Trait.NONE
 
     def specialize(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
-        """Return a model without an order, if no value is enqueued twice.
+        """Return the faster `_Unordered` model if no value is enqueued twice.
 
-        A queue fixes the order of concurrent enqueues when they are linearized, and a wrong order
-        shows only when the values are dequeued, much later. The search would try all orders.
+        This model fixes the order of concurrent enqueues when they are linearized, and a wrong
+        order shows only when the values are dequeued, much later. The search would try all orders.
         """
         enqueued = [each.argument for each in operations if each.function == "enqueue"]
         values = [*self._initial, *enqueued]
@@ -422,13 +428,14 @@ class Queue(Model):
 class _Unordered(Model):
     """A queue whose state is the set of its values. No value is enqueued twice.
 
-    A value can be dequeued unless the queue contains another one whose enqueue returned before its
-    own was invoked. This is equivalent to a queue. Given an order that is legal here, the enqueues
-    can be moved so that their order is that of the dequeues: each enqueue takes effect at the
-    latest invocation of an enqueue up to its place in that order, or after the last dequeue that
-    found the queue empty before the value was there, if that is later. This is before the enqueue
-    returned, because no value that was dequeued earlier had to be enqueued later. It is also before
-    the value's dequeue, because each of these invocations came before an earlier dequeue.
+    A value can be dequeued unless the queue contains a second value whose enqueue returned before
+    the enqueue of the first was invoked. This rule accepts the same histories as a queue. Given an
+    order that is legal here, the enqueues can be moved so that their order is that of the dequeues:
+    each enqueue takes effect at the latest invocation of an enqueue up to its place in that order,
+    or after the last dequeue that found the queue empty before the value was there, if that is
+    later. That time is before the enqueue returned, because no value that was dequeued earlier had
+    to be enqueued later. It is also before the value's dequeue, because each of these invocations
+    came before an earlier dequeue.
 
     Operations that did not return: an enqueue whose value was never dequeued can be left out, and
     everything else stays legal. A dequeue can only have removed a value that no other dequeue
@@ -441,18 +448,18 @@ class _Unordered(Model):
 
     def __init__(self, initial: Sequence[Hashable], operations: Sequence[Operation]) -> None:
         self._initial = frozenset(initial)
-        self._answered: dict[Hashable, float] = {}
+        self._returned: dict[Hashable, float] = {}
         """When the enqueue of each value returned."""
         self._invoked: dict[Hashable, float] = {}
         for place, value in enumerate(initial):
             # Initial values come before all operations, in their order.
-            self._invoked[value] = self._answered[value] = _EARLIEST + place
+            self._invoked[value] = self._returned[value] = _EARLIEST + place
         for each in operations:
             if each.function == "enqueue":
                 value = each.argument
                 self._invoked[value] = each.invoked_at
-                self._answered[value] = _NEVER if each.returned_at is None else each.returned_at
-        self._got = frozenset(each.result for each in operations if each.function == "dequeue")
+                self._returned[value] = _NEVER if each.returned_at is None else each.returned_at
+        self._dequeued = frozenset(each.result for each in operations if each.function == "dequeue")
 
     def initial(self) -> Hashable:
         """Return the initial values."""
@@ -467,24 +474,28 @@ class _Unordered(Model):
         if result is None:
             return not values, values
         if result is UNKNOWN:
-            orphans = [value for value in values if value not in self._got]
+            orphans = [value for value in values if value not in self._dequeued]
             if not orphans:
                 return True, values
-            result = min(orphans, key=self._answered.__getitem__)
+            result = min(orphans, key=self._returned.__getitem__)
             return True, values - {result} if self._can_be_head(result, values) else values
         return result in values and self._can_be_head(result, values), values - {result}
 
     def traits(self, operation: Operation) -> Trait:
-        """Return the traits; an enqueue that can be left out only reads."""
+        """Return the traits of the operation.
+
+        An enqueue that never returned and whose value was never dequeued gets `READS_ONLY`, so that
+        `Problem` leaves it out.
+        """
         if operation.function == "enqueue":
-            is_needless = operation.returned_at is None and operation.argument not in self._got
+            is_needless = operation.returned_at is None and operation.argument not in self._dequeued
             return Trait.READS_ONLY if is_needless else Trait.ALWAYS_LEGAL
         if operation.result is UNKNOWN:
             return Trait.ALWAYS_LEGAL
         return Trait.READS_ONLY if operation.result is None else Trait.NONE
 
     def restore(self, order: Sequence[Operation]) -> Sequence[int]:
-        """Return a first-in, first-out order, with the times of the proof above."""
+        """Move the enqueues into first-in, first-out order, as the class docstring describes."""
         dequeued: list[Hashable] = []
         moments: list[tuple[float, float, int]] = []
         """For each operation a time, and its rank among operations of the same time."""
@@ -520,7 +531,7 @@ class _Unordered(Model):
 
     def _can_be_head(self, value: Hashable, values: frozenset[Hashable]) -> bool:
         invoked = self._invoked[value]
-        return not any(self._answered[other] < invoked for other in values)
+        return not any(self._returned[other] < invoked for other in values)
 
 
 class Lock(Model):
@@ -644,7 +655,7 @@ def item_of(value: object, *, line: int | None = None) -> Hashable:
 
 
 def _pair(argument: object, first: str, *, line: int | None) -> tuple[Hashable, str]:
-    """Return the argument of an add or a complete as a pair of its value and the name."""
+    """Return the argument of an add or a complete as (text or item id, name of the user)."""
     value, by = argument, cast(object, "")
     if isinstance(argument, Mapping):
         value, by = argument.get(first), argument.get("by", "")

@@ -18,13 +18,13 @@ from liferaft.check.history import Operation, describe, describe_value, location
 from liferaft.check.linearizability import Outcome, Verdict
 
 SHOWN_MAX: Final = 400
-"""Number of operations in the timeline, which a browser can draw quickly."""
+"""Maximum number of operations in the timeline, so that a browser can draw it quickly."""
 
 PREFIX_SHOWN_MAX: Final = 30
-"""Number of operations of the prefix that are listed, the last ones."""
+"""The page lists at most this many operations from the end of the linearizable prefix."""
 
 _COLUMN: Final = 44
-"""Width of a point in time in pixels. Two of them have room for a short label."""
+"""Width in pixels of the column for one point in time. A short label fits into two columns."""
 
 _LANE: Final = 34
 
@@ -42,7 +42,7 @@ class _Scene(msgspec.Struct, frozen=True):
     indexes: list[int]
     """The operations in the order of their invocations."""
     column: dict[float, int]
-    """The column of each point in time. Columns have equal distances."""
+    """The column of each point in time. The columns are evenly spaced."""
     lane: dict[int | str, int]
     placed: dict[int, int]
     """The position of each operation of the prefix in the legal order, counted from 1."""
@@ -50,7 +50,7 @@ class _Scene(msgspec.Struct, frozen=True):
     first: int | None
     """The first operation that no order allows."""
     stopped_at: float | None
-    """When this operation returned."""
+    """When the operation `first` returned."""
 
 
 def render_page(verdict: Verdict, operations: Sequence[Operation], title: str) -> str:
@@ -76,7 +76,8 @@ def neighbourhood(
 ) -> list[int]:
     """Return the indexes of at most `SHOWN_MAX` operations, in the order of their invocations.
 
-    Unplaceable operations come first, then those on the same object that are nearest to `around`.
+    The selection prefers unplaceable operations, and then the operations on the same object that
+    are nearest to `around`.
     """
 
     def distance(index: int) -> tuple[bool, float, int]:
@@ -88,7 +89,8 @@ def neighbourhood(
         return (index not in unplaceable, apart, index)
 
     same = [index for index, each in enumerate(operations) if each.key == key]
-    # A model can also divide the history by other criteria than keys. Then use all operations.
+    # A model can also divide the history by something other than keys. If no operation has this
+    # key, choose from all operations.
     chosen = {*same, *unplaceable} if same else range(len(operations))
     nearest = sorted(chosen, key=distance)[:SHOWN_MAX]
     return sorted(nearest, key=lambda index: (operations[index].invoked_at, index))

@@ -3,7 +3,7 @@
 `Automaton` numbers the states and the kinds of operations, and remembers the steps between them.
 `Problem` puts invocations and returns in order, and gives each pending operation a bit, so that a
 set of pending operations is an integer. An operation keeps its bit from its invocation to its
-return; then another one may get it. Operations that never return have separate bits above these.
+return; after that the bit may be reused. Operations that never return have their own, higher bits.
 """
 
 import heapq
@@ -34,7 +34,7 @@ class Automaton:
     """
 
     moves: list[dict[int, int]]
-    """For each state, the target of each class of operations, as far as it is known."""
+    """The steps computed so far: `moves[state][class_number]` is the next state."""
     class_of: list[int]
     """The class of each operation."""
     traits: list[Trait]
@@ -134,7 +134,8 @@ class Automaton:
 def size_bytes(state: Hashable) -> int:
     """Return the memory of a state's value, including the containers in it.
 
-    Other contents belong to the history or were counted with another state.
+    Other contents are not counted, because the state shares them with the history or with other
+    states.
     """
     total = sys.getsizeof(state)
     if isinstance(state, tuple | frozenset):
@@ -173,7 +174,7 @@ class Level(NamedTuple):
     pending: tuple[int, ...]
     """The pending operations that return later, by the number of their bit; -1 for none."""
     no_return_count: int
-    """How many operations that never return were invoked before."""
+    """How many operations that never return were invoked before this return."""
     always_legal: int
     """The pending operations that return later and are legal in every state."""
     others: int
@@ -195,8 +196,8 @@ class Candidate(NamedTuple):
 class Problem:
     """The input of the search. It does not change.
 
-    Operations have numbers here; `indexes` contains their positions in the given history. Reads
-    that never returned are left out, because every result would be possible.
+    The search identifies an operation by a number, and `indexes[number]` is its position in the
+    given history. Reads that never returned are left out, because every result would be possible.
     """
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:

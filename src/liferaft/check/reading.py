@@ -207,7 +207,7 @@ def _jepsen_event(process: str, kind: str, rest: str, line: int) -> Event:
         raise HistoryError(
             f"expected a function such as :read after :{kind}, in {JEPSEN_FORM}", line=line
         )
-    # After a failure there is the reason, which may be any text.
+    # A "fail" or "info" line ends with a reason, which may be any text and is not parsed.
     has_value = kind in ("invoke", "ok") and bool(match["value"].strip())
     return Event(
         process=int(process),

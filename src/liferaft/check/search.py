@@ -1,9 +1,9 @@
 """`Search`: two strategies that take turns until one of them has the answer.
 
-*Best first* continues with the configuration that has passed most events. It finds a linearization
-quickly if there is one, because most choices do not matter. *Breadth first* examines all
-configurations before a return, then those before the next one. It proves quickly that there is no
-linearization, because it can drop every configuration that another one dominates.
+*Best first* continues with the configuration that is furthest along in the history. It finds a
+linearization quickly if there is one, because most choices do not matter. *Breadth first* examines
+all configurations before a return, then those before the next one. It proves quickly that there is
+no linearization, because it can drop every configuration that another one dominates.
 
 Each strategy is complete, and they share no state. So either can be dropped to save memory, and the
 answer of the other is still correct.
@@ -21,8 +21,8 @@ from liferaft.check.model import Trait
 from liferaft.check.problem import ALWAYS_LEGAL, ILLEGAL, INVOKED, RETURNED, Problem
 
 SCANNED_MAX: Final = 64
-"""How many configurations with the same position and state are compared for dominance. After that
-only equal ones are found. Each comparison takes 0.1 microseconds."""
+"""How many configurations with the same position and state are compared for dominance. Beyond this
+number, the search detects only exact duplicates. Each comparison takes 0.1 microseconds."""
 
 ASSUMPTION_COST: Final = 50
 """The cost, in events, that best-first search assigns to linearizing an unanswered operation.
@@ -32,7 +32,8 @@ to 4 and 0.5 % unanswered operations: a cost of 0 took ten times as long, and 1,
 """
 
 STEPS_ALONE_PER_EVENT: Final = 2
-"""Steps per event before breadth first starts; enough for histories without violations."""
+"""Best-first search runs alone for this many steps per event before breadth-first search starts.
+That is usually enough for a linearizable history."""
 
 STEPS_ALONE_MIN: Final = 1000
 
@@ -42,7 +43,11 @@ list and a dictionary, and its entry in a queue."""
 
 
 class BestFirst:
-    """Continues with the configuration that has passed most events, less a cost for assumptions."""
+    """Continues with the configuration that is furthest along in the history.
+
+    Each linearized operation that never returned sets a configuration back by `ASSUMPTION_COST`
+    events.
+    """
 
     def __init__(self, expansion: Expansion) -> None:
         self.admitted_count = 0
@@ -51,8 +56,8 @@ class BestFirst:
         self._known: dict[tuple[int, int], list[tuple[int, int]]] = {}
         self._overflow: set[tuple[int, int, int, int]] = set()
         self._heap: list[tuple[int, int, Node, bool]] = []
-        """(cost, number, node, whether the returning operation was tried). The unique number
-        prefers later entries of equal cost."""
+        """(cost, number, node, whether the returning operation was tried). The number decreases
+        with each push, so the newest of the entries with equal cost is popped first."""
         self._number = 0
         self._push(expansion.begin())
 
@@ -75,7 +80,7 @@ class BestFirst:
         return None
 
     def dead_ends(self) -> list[Node]:
-        """Return the configurations that passed most events. Only the first has its parents."""
+        """Return the configurations that got furthest. Only the first has its `parent` set."""
         assert self.deepest is not None
         others = [
             Node(position, state, must, can, False, False, None, -1)
@@ -150,7 +155,7 @@ class BreadthFirst:
         return None
 
     def dead_ends(self) -> list[Node]:
-        """Return the configurations that passed most events."""
+        """Return the configurations that got furthest in the history."""
         return [node for nodes in self._here.values() for node in nodes]
 
     def _next_position(self) -> bool:
@@ -168,13 +173,13 @@ class BreadthFirst:
         is_here = position == self.position
         by_state = self._here if is_here else self._waiting.setdefault(position, {})
         known = by_state.setdefault(state, [])
-        is_worse = False
+        dominates_any = False
         for other in known:
             differing = (other.must ^ must) | (other.can ^ can)
             if not differing & ~(other.can & ~other.must):
                 return
-            is_worse = is_worse or not differing & ~(can & ~must)
-        if is_worse:
+            dominates_any = dominates_any or not differing & ~(can & ~must)
+        if dominates_any:
             known[:] = [
                 other
                 for other in known
@@ -195,7 +200,7 @@ class Search:
         self.answer: bool | None = None
         """Whether there is a linearization; None if it is not known yet."""
         self.dead_ends: list[Node] = []
-        """The configurations that passed most events, if no linearization exists."""
+        """The configurations that got furthest in the history, if no linearization exists."""
         self._strategies: deque[BestFirst | BreadthFirst] = deque([BestFirst(self.expansion)])
         """The remaining strategies, in the order in which they run next."""
         self._is_alone = True
@@ -242,10 +247,11 @@ def order_to(problem: Problem, node: Node | None, *, final_operation: int = -1) 
     """Return the numbers of the linearized operations, in a legal order.
 
     `node` is a configuration of the search: the order contains all operations that returned before
-    it. With `final_operation`, this operation is linearized there, and the order is complete.
+    it. If `final_operation` is given, it is linearized at `node`, and the order covers the whole
+    history.
 
-    The search stores only the operations that it linearized explicitly. Here these are applied once
-    more, and each operation that became optional gets its place too.
+    The search stores only the operations that it linearized explicitly. This function replays them
+    to find the place of each operation that became optional.
     """
     taken: list[tuple[int, int]] = []
     stop = len(problem.events) if final_operation >= 0 or node is None else node.position
@@ -273,7 +279,8 @@ class _Replay:
         self._neutral: dict[int, list[int]] = {}
         """Operations that changed nothing, by the number of operations linearized before them."""
         self._hidden: dict[int, list[int]] = {}
-        """Operations that the next one overwrites. They come after the neutral ones."""
+        """Operations whose effect the next linearized operation overwrites. In the order they come
+        after the neutral ones."""
 
     def run(self, taken: list[tuple[int, int]], stop: int) -> list[int]:
         waiting = list(reversed(taken))

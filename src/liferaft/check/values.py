@@ -8,7 +8,7 @@ from liferaft.check.history import HistoryError
 
 
 class Truth(enum.Enum):
-    """True and False as values of an object. Python's own are equal to 1 and 0."""
+    """Booleans that, unlike Python's True and False, are not equal to 1 and 0."""
 
     TRUE = "true"
     FALSE = "false"
