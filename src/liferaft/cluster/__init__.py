@@ -3,7 +3,7 @@
 `node.Node` is the main class. It opens the data directory, creates the other parts, and connects
 them. `driver.Driver` runs the Raft core, which does no I/O itself.
 
-A command takes this way through the package:
+A command passes through the package in these steps:
 
 1. A dispatcher (`replicated.dispatcher`) passes the command to `Driver.propose`.
 2. `pending.Proposals` keeps it until the next turn of the driver. The driver then passes all

@@ -1,10 +1,10 @@
 """Chooses the current address of each node when the log, `--peers` and messages disagree.
 
-The log has the addresses of the members, but they may be outdated: a node can be started at another
-address, and an operator can change `--peers`. Each message has the address of its sender, and
-addresses that other nodes announced recently. An address from one of these sources is stored
-together with the address that the log had at that time, and is valid until the log has another one.
-The leader writes announced addresses into the log (`member_table`).
+The log has the addresses of the members, but they may be outdated: a node can be restarted at a
+different address, and an operator can change `--peers`. Each message has the address of its sender,
+and addresses that other nodes announced recently. An address from one of these sources is stored
+together with the address that the log had at that time, and is valid until the address in the log
+changes. The leader writes announced addresses into the log (`member_table`).
 
 An unchanged `--peers` is used only for nodes that are not in the log.
 """
@@ -22,8 +22,8 @@ from liferaft.storage.disk import Disk
 from liferaft.transport.address import parse_addresses
 
 MOVE_BACK_AFTER: Final = 10.0
-"""Seconds after which a node may return to an address that it left. If it returns earlier, two
-nodes have the same name and alternate, or an old message was delayed."""
+"""Seconds after which a node may return to an address that it left. An earlier return means that
+two processes use the same node name, or that an old message was delayed."""
 
 _FILE: Final = "peers"
 
@@ -34,7 +34,7 @@ def is_usable(announced: str, known: str) -> bool:
     """Return whether an announced address may replace the address `known`.
 
     Not every address is usable on other machines: a node in a container may be started with
-    0.0.0.0. And any process can send one if the nodes have no tokens.
+    0.0.0.0. Also, any process can announce a false address if the nodes use no tokens.
     """
     try:
         new, old = parse_addresses(announced), parse_addresses(known)
@@ -48,8 +48,8 @@ def is_usable(announced: str, known: str) -> bool:
 class StoredPeers(msgspec.Struct, frozen=True):
     """The `--peers` of the last start, stored in the data directory.
 
-    `replaces` has the addresses that the log had when the operator changed those in `--peers`. As
-    long as the log still has them, `--peers` is newer.
+    For each node whose address the operator changed in `--peers`, `replaces` holds the address that
+    the log had at that time. `--peers` takes precedence until the log's address changes.
     """
 
     peers: dict[NodeId, str] = {}
@@ -84,7 +84,7 @@ def write_stored_peers(disk: Disk, directory: str, given: StoredPeers) -> None:
 
 
 class _Override(msgspec.Struct, frozen=True):
-    """A newer address than that in the log. `log` is the address that the log had at that time."""
+    """An address that overrides the one in the log, for as long as the log still has `log`."""
 
     address: str
     log: str

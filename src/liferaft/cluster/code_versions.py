@@ -1,8 +1,9 @@
 """Keeps leadership on a node that runs the same code as the majority.
 
-Each command in the log names the code of its leader, and only members with the same code can apply
-it. So a leader accepts commands only while a majority of the voters runs its code. During a
-rolling upgrade the old code leads until a majority runs the new one; then the leader hands over.
+Each command in the log carries the code fingerprint of the leader that appended it, and only
+members with the same code can apply it. So a leader accepts commands only while a majority of the
+voters runs its code. During a rolling upgrade a node with the old code stays leader until a
+majority runs the new code. It then transfers leadership to an upgraded node.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from liferaft.errors import ChangeRefused, OutcomeUnknown
 from liferaft.raft.types import NodeId
 
 HAND_OVER_INTERVAL: Final = 1.0
-"""Seconds between two attempts to hand over."""
+"""Seconds between two attempts to transfer leadership."""
 
 EXPLAIN_INTERVAL: Final = 60.0
 """Seconds between two log lines about nodes with different code."""
@@ -49,9 +50,9 @@ class CodeVersions:
     def check(self, driver: Driver, *, wait: float = 0.0) -> None:
         """Decide whether this node accepts commands, after a change of its role or the members.
 
-        A leader without the majority's code transfers leadership after `wait` seconds: a new leader
-        may remember the code that a member ran before its last restart, and first needs a message
-        from it.
+        A leader without the majority's code transfers leadership after `wait` seconds. The delay
+        lets a new leader hear from each member first, because the fingerprint that it remembers may
+        date from before that member's last restart.
         """
         is_majority = self._has_majority(self._own, driver)
         driver.refuse_commands("other code", is_active=not is_majority)

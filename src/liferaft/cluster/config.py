@@ -35,19 +35,19 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `cluster_id`: the name of the cluster.
     - `segment_bytes`: the size of the files of the log.
     - `snapshots`: when snapshots are taken.
-    - `wait_max`: seconds that a command may wait in the queue; above it, commands are refused as
-      overload. By default it depends on the election timeout.
+    - `wait_max`: seconds that a command may wait in the queue; commands that would wait longer are
+      refused with `Overloaded`. By default it depends on the election timeout.
     - `compare_interval`: seconds of log time between two comparisons of the replicas, 0 for none.
       It must be the same on all nodes.
     - `tls`: keys and certificates for connections between nodes and with clients.
-    - `is_insecure`: whether the node may listen on other addresses than loopback without TLS.
+    - `is_insecure`: whether the node may listen on non-loopback addresses without TLS.
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).
     - `token`: the file with the node's own token, which needs the role "peer" on the other nodes.
 
     With two settings an operator decides how to continue when no node can apply an entry:
 
-    - `accepts_changed_code`: whether this node executes commands that were written for other code
-      of the hosted classes.
+    - `accepts_changed_code`: whether this node executes commands that were written for a different
+      version of the hosted classes.
     - `skipped_entry`: the index of a command that is not executed.
     """
 
@@ -111,7 +111,7 @@ def checked(config: NodeConfig) -> NodeConfig:
 def parse_peers(text: str) -> Mapping[NodeId, str]:
     """Return the nodes and addresses in a text like `n1=host:port,n2=host:port`, in its order.
 
-    Raises `ConfigurationError` if the text has another form.
+    Raises `ConfigurationError` if the text is malformed.
     """
     peers: dict[NodeId, str] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):

@@ -6,11 +6,12 @@ process, for example on the order of a set, violate this. So the nodes compare d
 - `Checkpoints` finds the *checkpoints*: the log indexes at which all replicas take a digest. The
   state machine calls it for each command.
 - `Comparison` takes the digest in a forked process, sends it to every member, and collects theirs.
-- `compare_with_majority` decides. A node stops if a majority of the voters has another state, also
-  if it leads. If no state can get a majority, no state is known to be right, and all nodes stop.
+- `compare_with_majority` decides. A node stops if a majority of the voters agrees on a different
+  state, even if that node is the leader. If no state can get a majority, no state is known to be
+  right, and all nodes stop.
 
-Nodes that do not answer are left out. So are parts of the state that only some nodes have, because
-the cluster may be in the middle of an upgrade. Raft's core and log are not involved.
+The comparison ignores nodes that do not answer. During an upgrade, a part of the state may exist on
+only some nodes; it is then compared among these nodes. Raft's core and log are not involved.
 
 Invariant: before a node stops, it has sent its digest to every member that it can reach, so the
 remaining nodes know as much as it did.
@@ -157,7 +158,7 @@ applies when log time hardly advances because leaders change frequently."""
 OnCheckpoint = Callable[[int, int | None], None]
 """Called at each checkpoint with its index and a checksum of the results since the last one.
 
-The checksum is None if this replica did not compute all of them, because it began with a snapshot.
+The checksum is None if this replica restored a snapshot since then, and so missed some results.
 """
 
 
@@ -170,7 +171,7 @@ class Checkpoints:
 
     A checkpoint is the first command in each interval of log time, and the first after each
     `ENTRIES` entries of the log. Both depend on the replicated state only. So all replicas find the
-    same checkpoints without exchanging messages, also those that began with a snapshot.
+    same checkpoints without exchanging messages, including replicas that began with a snapshot.
     """
 
     def __init__(self) -> None:
@@ -218,7 +219,7 @@ DIGEST_BYTES: Final = 16
 """128 bits: two different states do not get the same digest by chance."""
 
 READY_AFTER: Final = 0.75
-"""The fraction of an interval after which the next fork is prepared."""
+"""The fraction of the comparison interval after which `prepare_background_write` is called."""
 
 KEPT: Final = 16
 """Digests kept for each member: the number of checkpoints that a follower may be behind."""
@@ -354,8 +355,9 @@ class Comparison:
     def _checkpoint_reached(self, index: int, answers: int | None) -> None:
         """Start to compare the present state.
 
-        Checkpoints in quick succession are skipped. A node that applies an old log after its start
-        passes many of them, and a difference in the state does not disappear.
+        Checkpoints in quick succession are skipped. A node that replays its log after a restart
+        passes many of them. Skipping is acceptable, because diverged states normally still differ
+        at the next checkpoint.
         """
         now = self._loop.time()
         if self._taking is not None or now < self._next_at:
@@ -374,7 +376,7 @@ class Comparison:
         self._keep(self._loop.create_task(self._compare(index, answers, taking)))
 
     def _prepare_fork_later(self) -> None:
-        """Schedule the preparation that shortens the fork at the next checkpoint."""
+        """Schedule `prepare_background_write`, so that `fork()` is fast at the next checkpoint."""
         if self._prepare_timer is not None:
             self._prepare_timer.cancel()
         self._prepare_timer = self._loop.call_later(

@@ -3,11 +3,14 @@
 `Driver` collects the events of one event loop iteration, passes them to the core, and carries out
 the resulting effects in their order: writes to the log, messages to other nodes, entries for the
 state machine. One pass is called a turn. Commands that arrive while the disk is busy share the next
-write, and each node gets one envelope per turn. So the batches grow with the load, without a timer.
+write, and the messages of a turn are sent in one batch per peer. So the batches grow with the load,
+without a timer.
 
 `executor.Executor` is the part of a turn that needs no event loop. This module adds the timer, the
 log, snapshots, and the requests that callers await. `ApplyQueue` applies committed entries to the
-state machine.
+state machine in short time slices, and `RecursionDepth` gives each command the same free stack
+depth on every node. If an entry cannot be applied, the driver records a `Halt`. It then keeps
+storing entries and voting, but applies nothing until `resume` is called or a snapshot is restored.
 """
 
 import asyncio
@@ -56,7 +59,7 @@ from liferaft.raft.state import Follower
 from liferaft.raft.types import Configuration, Entry, EntryId, HardState, NodeId, Snapshot
 
 SLICE: Final = 0.005
-"""Seconds of one turn in which entries are applied. This is well below the shortest heartbeat
+"""Seconds that one turn may spend applying entries. This is well below the shortest heartbeat
 interval of `raft.config.PROFILES`."""
 
 MEASURED_DEPTH: Final = 200
@@ -99,8 +102,8 @@ class ApplyQueue:
         with self._depth:
             limit = sys.getrecursionlimit()
             while waiting:
-                # A limit that a command sets must not affect the next one, because the slices
-                # differ between the nodes.
+                # Undo any recursion limit that the previous command set. Otherwise that limit would
+                # last until the slice ends, which is at a different entry on each node.
                 sys.setrecursionlimit(limit)
                 if not self._apply(waiting.popleft()):
                     waiting.clear()
@@ -122,8 +125,9 @@ class RecursionDepth:
     """
 
     def __init__(self) -> None:
-        # The stack depth that the interpreter counts, by the number of Python frames. Calls through
-        # C functions can count too, so the depth is measured, once for each number of frames.
+        # Maps a number of Python frames to the recursion depth that the interpreter counts. Calls
+        # through C functions can count too, so the depth is measured, once for each number of
+        # frames.
         self._used: dict[int, int] = {}
         self._limit_before = 0
 
@@ -235,7 +239,7 @@ class Driver:
         """Connect the parts; `start` begins the work.
 
         `work_clock` measures how long applying takes. The clock of the event loop cannot, because
-        virtual time stands at one value during an iteration.
+        virtual time does not advance during an iteration.
         """
         self.core: Final = core
         self._log = log
@@ -317,7 +321,7 @@ class Driver:
         await changed
 
     async def transfer(self, target: NodeId | None) -> None:
-        """Hand over leadership to `target`, or to the most suitable voter without a target.
+        """Hand over leadership to `target`, or to the most suitable voter if it is None.
 
         Returns when this node no longer leads. Raises `ChangeRefused` if it still leads.
         """
@@ -381,8 +385,8 @@ class Driver:
     def age(self) -> float:
         """The maximum age of the state in seconds, measured on this node's clock.
 
-        The state contains every write that was acknowledged before that time. Infinite if nothing
-        is known about it.
+        The state contains every write that was acknowledged more than `age` seconds ago. The age is
+        infinite until a majority has confirmed a read for this node.
         """
         return self._loop.time() - self._reads.fresh_as_of
 
@@ -470,7 +474,7 @@ class Driver:
         at = self.core.deadline
         if self._timer is not None:
             if self._timer_at <= at:
-                return  # Messages move the deadline all the time, so the timer checks it.
+                return  # `_time_passed` sets a new timer if the deadline has moved later.
             self._timer.cancel()
         self._timer, self._timer_at = self._loop.call_at(at, self._time_passed), at
 
@@ -510,8 +514,8 @@ class Driver:
 
     def _halt(self, halt: Halt) -> None:
         self.halt = halt
-        # Another leader may be able to apply them. The clients send them again in the same session,
-        # so they are not executed twice.
+        # Another leader may be able to apply the pending commands. The clients send them again in
+        # the same session, so they are not executed twice.
         self._proposals.lose_all(None)
         self.post(ApplyingHalted(self.applied_index))
         self._on_halt(halt)
@@ -526,7 +530,7 @@ class Driver:
     async def take_state(self, source: NodeId, snapshot: Snapshot) -> None:
         """Replace the state by that of another member that has applied more entries.
 
-        Returns after success and after failure. After a success, `halt` is None.
+        A failed fetch does not raise. After a successful one, `halt` is None.
         """
         # Wait for the task without awaiting it: if the leader offers another snapshot meanwhile,
         # the task is cancelled, and that must not cancel the caller.

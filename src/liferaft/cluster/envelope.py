@@ -1,8 +1,9 @@
 """The format of the messages between nodes, which is compatible across versions of liferaft.
 
-An envelope contains the messages of one node for another. The call that carries it never changes.
-The envelope and the messages in it are arrays that may get more fields at the end: a reader ignores
-unknown fields, and uses the defaults of missing ones. Messages of an unknown kind are dropped.
+An envelope contains the messages of one node for another. The signature of `RaftPeer.deliver`,
+which carries it, stays the same in all versions. The envelope and the messages in it are arrays
+that may get more fields at the end: a reader ignores unknown fields, and uses the defaults of
+missing ones. Messages of an unknown kind are dropped.
 
 The data of a large entry is sent next to the envelope (`detach_large_data`), because encoding it
 would copy it several times on the event loop.
@@ -36,8 +37,8 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
 
     - `disk_id`: the id of its data directory.
     - `level`: the feature level of its program. It is 0 if another node forwards the message.
-    - `address`: the address for other nodes, empty if unknown. A node that is far behind has not
-      read it in the log, and needs it to answer.
+    - `address`: the address for other nodes, empty if unknown. The receiver needs it to reply if
+      its own log does not contain this address yet.
     - `code`: the fingerprint of the hosted classes (`replicated.fingerprint`).
     - `boot_id`: a random number, drawn at each start of the node.
     """
@@ -72,7 +73,7 @@ class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Delivery(msgspec.Struct, frozen=True):
-    """The contents of an envelope. `unknown` is the number of messages that were left out.
+    """The contents of an envelope. `unknown` is the number of messages of an unknown kind.
 
     `acknowledged` is the highest term, and the last entry in it, that the source knows to be on the
     target's disk: see `MemberTable.acknowledged`. `stored` is the same for the source's own disk.

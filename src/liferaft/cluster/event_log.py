@@ -1,9 +1,9 @@
 """The log lines that tell an operator about a node: leader, members, disk, snapshots.
 
 The parts of a node report their events here. A stable cluster logs nothing. Each topic is rate
-limited: `BURST` lines at once, then one per `INTERVAL` seconds. A line about the leader is delayed
-by the limit, and then describes the current state. Other lines are dropped, and the next line gives
-their number.
+limited: `BURST` lines at once, then one per `INTERVAL` seconds. When the limit is reached, a line
+about the leader is postponed, and then describes the current state. Lines about other topics are
+dropped, and the next line says how many were dropped.
 
 docs/guides/operations.md lists the lines, with what to do about each.
 """
@@ -22,7 +22,7 @@ from liferaft.raft.types import Configuration, NodeId, Snapshot
 from liferaft.storage.disk import size_text
 
 BURST: Final = 10
-"""Lines about one topic that are logged at once."""
+"""The number of lines about one topic that may be logged before the rate limit applies."""
 
 INTERVAL: Final = 30.0
 """Seconds after which a topic that has logged its burst may log one more line."""
@@ -48,7 +48,7 @@ class _Topic:
         self._at = now
 
     def take(self, now: float) -> bool:
-        """Return whether one more line may be logged now; it is counted if so."""
+        """Take a token for one log line; return False if none is available."""
         self._tokens = min(float(BURST), self._tokens + (now - self._at) / INTERVAL)
         self._at = now
         if self._tokens < 1:
@@ -282,7 +282,7 @@ class EventLog:
             _log.error("node %s: %s", self._node_id, reason)
             return
         _log.warning("node %s: there is enough space again, and writes continue", self._node_id)
-        # They waited for space, which says nothing about the speed of the disk.
+        # Reset the start times of the pending writes: waiting for space does not mean a slow disk.
         now = self._loop.time()
         self._writes = deque((mark, now) for mark, _ in self._writes)
 
@@ -311,7 +311,7 @@ class EventLog:
         )
 
     def snapshot_fetched(self, snapshot: Snapshot, source: NodeId, seconds: float) -> None:
-        """Log a snapshot that was fetched, as this node was too far behind for the log."""
+        """Log a snapshot that this node fetched from `source`."""
         self._line(
             "fetched snapshot",
             logging.INFO,

@@ -2,7 +2,8 @@
 
 In a turn, `Executor` passes all queued events, commands and reads to the core, and executes the
 resulting effects in their order. `driver.Driver` adds the event loop, the timer and the disk.
-`tools/core_sim` runs the same class with simulated ones, so it tests the rules that nodes follow.
+`tools/core_sim` runs the same class with a simulated clock and disk, so it tests the code that real
+nodes run.
 """
 
 from collections import deque

@@ -4,17 +4,18 @@ A node with a new data directory belongs to no cluster. It asks every node in `-
 identity, and takes no part in Raft until it knows its cluster:
 
 - All first members are new, name the same first members, and begin with the same state: together
-  they found a cluster. Its identity is a digest of their disks, so every founder computes the same
-  one, and no leader is needed for it.
+  they found a cluster. Its identity is a digest of their disk ids, so every founder computes the
+  same one, and no leader is needed for it.
 - A peer already belongs to a cluster that has this node as a member: the node joins that cluster.
 - A peer belongs to a cluster that does not have this node: the node waits, logs the command that
   adds it, and joins after it was added.
 
-Correctness: a node founds a cluster only after every other founder has answered, while it belonged
-to none, that it sees the same disks. So if the disk of a founder is replaced in the meantime, the
-others found one of the two possible clusters and never both: a founder would have to see the new
-disk before the old one. A founder that was late, or crashed before its disk had the result, asks
-the others again and joins the cluster that they have founded.
+Correctness: a node founds a cluster only after every other founder has proposed the same disk ids,
+at a time when that founder belonged to no cluster. If the disk of a founder is replaced meanwhile,
+two clusters are possible: one with the old disk id and one with the new. The other founders never
+found both, because one of them would have to see the new disk before the old one. A founder that
+was late, or crashed before it stored the result, asks the others again and joins the cluster that
+they have founded.
 """
 
 import asyncio
@@ -63,9 +64,9 @@ class IdentityReport(msgspec.Struct, frozen=True):
     """The identity of a node and of its cluster, as the node reports it to its peers.
 
     A node without a cluster names its `founders`, the `origin` of its state, and in `proposal` the
-    identity of the cluster that it would found; empty until all founders have answered it. A node
-    that belongs to a cluster tells its `founding`, and the members with their disks, an empty text
-    where a disk is not known yet.
+    identity of the cluster that it would found. `proposal` is empty until all founders have
+    answered it. A node that belongs to a cluster reports its `founding`, and the disk id of each
+    member in `members`. An unknown disk id is an empty string.
     """
 
     node_id: NodeId
@@ -175,7 +176,7 @@ class ClusterDiscovery:
                     self._start_polling(node_id, address)
 
     def invited(self, node_id: NodeId, address: str) -> None:
-        """Ask a node that sent messages of its cluster: this node may have been added to it."""
+        """Poll the sender of a Raft message, because its cluster may have added this node."""
         invitations = self._tasks.keys() - set(self._addresses.values())
         if address and address not in self._tasks and len(invitations) < INVITATIONS_MAX:
             self._start_polling(node_id, address)
@@ -347,7 +348,7 @@ class ClusterDiscovery:
 
 
 async def identify(reach: Reach, address: str, seconds: float = ASK_SECONDS) -> IdentityReport:
-    """Ask the node at an address for its identity. Raises the errors of calls."""
+    """Ask the node at an address for its identity. Errors of the remote call propagate."""
     with deadline(seconds):
         async with reach(address) as source:
             return await source.identify()

@@ -1,10 +1,11 @@
 """The disks, addresses and feature levels of the members, and their storage in the log.
 
-A node that lost its vote may vote twice in a term, and one that lost its log may elect a leader
-without acknowledged entries. So each data directory has an id (`disk_id`), and each envelope has
-the ids of the disks of its sender and its receiver. The founders' disks are known from the founding
-on. The leader writes the disk of an added member into the configuration when it gets the first
-message from it. Members ignore messages from any other disk, and a node on another disk stops.
+A node that lost its vote may vote twice in a term, and one that lost its log may help to elect a
+leader that lacks acknowledged entries. So each data directory has an id (`disk_id`), and each
+envelope has the ids of the disks of its sender and its receiver. The founders' disks are known from
+the founding on. The leader writes the disk of an added member into the configuration when it gets
+the first message from it. If a node's disk id differs from the recorded one, the members ignore its
+messages and the node stops.
 
 A data directory can also be replaced by an older copy of itself. To detect this, each node
 remembers what every other disk has acknowledged, and sends it to that node: see `acknowledged`.
@@ -33,10 +34,10 @@ from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.storage.directory import Founding
 
 COMPLETE_WITHIN: Final = 5.0
-"""Seconds for which the leader waits for information about all members, to write one entry only."""
+"""Seconds that the leader waits to hear from all members, so that one log entry covers them all."""
 
 TRY_AGAIN_AFTER: Final = 1.0
-"""Seconds between two attempts; another membership change may block the first."""
+"""Seconds between attempts to update the configuration, which a membership change may block."""
 
 
 class MemberTable:
@@ -50,9 +51,13 @@ class MemberTable:
         self.addresses = Addresses(StoredPeers())
         self._acknowledged: dict[NodeId, tuple[str, EntryId]] = {}
         self.stored = NOTHING
-        """The last entry that this node has synced as a leader; followers report it in replies."""
+        """The last entry that this node has synced as a leader.
+
+        It is sent in envelopes, because a leader sends no replies that acknowledge entries.
+        """
         self._infos: dict[NodeId, NodeInfo] = {node_id: own}
-        # The last two of each node, because two processes with one name send in turns.
+        # The last two boot ids of each node. If two processes use the same name, their messages
+        # alternate, and must not look like repeated restarts.
         self._boot_ids: dict[NodeId, deque[int]] = {}
         self._info_changed_at = 0.0
         # A configuration that already contains all information. Most messages bring nothing new,
@@ -82,7 +87,7 @@ class MemberTable:
         self._disks = {**founders, **dict(configuration.disks)}
 
     def is_other_disk(self, node_id: NodeId, disk_id: str) -> bool:
-        """Return whether a message of this node was sent from another disk than the member's."""
+        """Return whether `disk_id` differs from the disk id that is recorded for the member."""
         known = self._disks.get(node_id, "")
         return bool(known and disk_id and known != disk_id)
 
@@ -90,8 +95,9 @@ class MemberTable:
         """Return a term and an entry that must be on a member's disk.
 
         The term of a node never decreases. Within a term, a node removes only entries that conflict
-        with those of the leader, and it has acknowledged this one to the leader. So if a member has
-        less, and still reports the same disk id, its directory is an older copy.
+        with those of the leader, and it has confirmed that the returned entry matches. So if a
+        member with an unchanged disk id has a lower term, or a shorter log in this term, its
+        directory is an older copy.
         """
         disk_id, stored = self._acknowledged.get(node_id, ("", NOTHING))
         return stored if disk_id and disk_id == self._disks.get(node_id) else NOTHING

@@ -1,11 +1,14 @@
 """One node of a cluster, from its data directory to the server that answers clients.
 
 `Node.start` opens the log and the snapshots, restores the state machine, connects to the other
-nodes, and starts the driver, which runs the Raft core. `Node.receive` takes the messages of the
-other nodes. The remaining methods answer questions about the node.
+nodes, and starts the driver, which runs the Raft core. `Node.receive` checks the disk ids and
+addresses in the messages of other nodes, and passes the messages to the driver. While it runs, the
+node watches its data directory, reacts to changes of its role and of the members, and reports its
+status. `Node.wait_failed` returns when the node cannot continue. `Node.prepare_stop`, followed by
+`Node.stop`, shuts it down gracefully.
 
-Network, disk, random numbers and wall clock are parameters, and the monotonic clock is that of the
-event loop. So the simulator runs this class unchanged.
+The network, the disk and the random generator are parameters, and the monotonic clock is that of
+the event loop. So the simulator runs this class unchanged.
 """
 
 import asyncio
@@ -133,7 +136,7 @@ class Node:
     """A member of a cluster. Create it in its event loop, start it once, and stop it once.
 
     `dispatchers` makes the objects that clients call. `level` is the feature level that the node
-    announces (see `envelope.LEVEL`); tests pass another one.
+    announces (see `envelope.LEVEL`); tests override it.
     """
 
     member_table: MemberTable
@@ -180,7 +183,7 @@ class Node:
     async def start(self) -> None:
         """Restore the state from disk, listen, and take part in the cluster.
 
-        The first members of a new cluster found it together: this method returns before that.
+        If the cluster is new, this method does not wait for its first members to found it.
 
         Raises `DataDirectoryError` or `DamagedLog` if the data directory cannot be used,
         `ConfigurationError` if the cluster uses features that this program does not have, and
@@ -343,7 +346,7 @@ class Node:
         )
 
     async def _recover_addresses(self, log: Mapping[NodeId, str]) -> Mapping[NodeId, str]:
-        """Decide which addresses are valid, store `--peers`, and return that of the last start.
+        """Choose the current addresses, store `--peers`, and return its previous value.
 
         `log` has the addresses of the latest configuration.
         """
@@ -452,13 +455,13 @@ class Node:
     async def prepare_stop(self) -> None:
         """Hand over leadership, wait until all commands are applied, and store the state.
 
-        Without it, a start with changed classes may find commands in the log that the new code must
-        not execute. See `shutdown`.
+        Without this step, a restart with changed classes may find commands in the log that the new
+        code must not execute. See `shutdown`.
         """
         if self._driver is not None and not self._driver.is_stopped:
             await self._shutdown.run()
-            # Before the first command, a snapshot would keep the values of the old constructors,
-            # while a node that is added later starts with those of the new ones.
+            # Take no snapshot before the first command. After an upgrade, it would restore the
+            # values from the old `__init__`, while a newly added node would use the new `__init__`.
             if not self._machine.is_initial:
                 await self._shutdown.store_state()
 
@@ -477,7 +480,7 @@ class Node:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _fail(self, error: LiferaftError) -> None:
-        """Report that the node cannot continue; the first reason counts.
+        """Report that the node cannot continue; only the first error is kept.
 
         Nothing is stopped here: the code that awaits `wait_failed` stops the node.
         """
@@ -658,7 +661,7 @@ class Node:
     def check_own_disk(self, disk_id: str) -> bool:
         """Return whether this is the id of the node's own disk; report a failure if not.
 
-        Members send the id of the disk with which a node took part. If this node has another one,
+        Members send the id of the disk with which a node took part. If this node's id differs,
         it has lost its log and its vote, and must not take part under this name.
         """
         if self.member_table.own.disk_id in ("", disk_id):

@@ -9,7 +9,7 @@ so a heartbeat, a vote or a reply never waits behind a large value.
 
 The log has the addresses of the members. A node that is far behind has not read them yet, but must
 answer a leader that its log does not contain. So each envelope has the address of its sender, and
-the node also connects to addresses that it only knows from there (`reach_announced`).
+the node also connects to addresses that it knows only from envelopes (`reach_announced`).
 """
 
 import asyncio
@@ -56,17 +56,17 @@ an unanswered ping, others follow at the interval `ping_busy`. With 30 % loss in
 ten successive pings fail once in 800 cases."""
 
 ANNOUNCED_MAX: Final = 16
-"""The number of connected nodes that are not in the log. Above it, the oldest is disconnected: any
-client may send addresses if the nodes have no tokens."""
+"""The maximum number of connected nodes that are not in the log; the oldest is dropped first. The
+limit is needed because any client can announce addresses if the nodes use no tokens."""
 
 NAME_SHOWN_MAX: Final = 80
-"""The maximum number of characters of a name that another process sent."""
+"""Names from other processes are cut to this many characters in log lines."""
 
 _log = logging.getLogger("liferaft.cluster")
 
 
 def printable(name: str) -> str:
-    """Return a text of another process in a form that is safe in a log line."""
+    """Return text received from another process in a form that is safe in a log line."""
     return ascii(name if len(name) <= NAME_SHOWN_MAX else f"{name[:NAME_SHOWN_MAX]}...")
 
 
@@ -121,7 +121,7 @@ class PeerConnections(Generic[StubT]):
         ]
 
     def reach(self, addresses: Mapping[NodeId, str]) -> None:
-        """Connect to these nodes if they are new or have another address.
+        """Connect to these nodes if they are new or their address has changed.
 
         No node is disconnected: a removed node must still be able to learn that it was removed.
         """
@@ -259,8 +259,9 @@ class Receiver(Protocol):
 class Mailbox:
     """Checks received messages, and passes those for this node to `receiver`.
 
-    `cluster` returns the identity of the node's cluster, empty while it has none. In this state
-    messages are dropped, and `invited` is called with the name and the address of their sender.
+    `cluster` returns the identity of the node's cluster, empty while it has none. While the node
+    has no cluster, messages are dropped, and `invited` is called with the name and the address of
+    their sender.
     """
 
     def __init__(
@@ -434,8 +435,8 @@ class Peers:
             self._send(self._connections, target, messages)
         if not with_entries:
             return
-        # Each connection has its own backoff. A node that has just restarted must not wait for the
-        # second connection, because writes may depend on it.
+        # Use the heartbeat connection while the entry connection is down. Each has its own
+        # reconnect backoff, and waiting for it could delay commits after the target restarts.
         is_ready = self._entry_connections.is_connected(target)
         entry_connections = self._entry_connections if is_ready else self._connections
         gathered: list[Message] = []

@@ -53,8 +53,8 @@ class PeersOptionCheck:
         """Log one line for each difference, with the command that makes the change."""
         if not (self._missing() or self._dropped()):
             return
-        # The changed option may be the reason why there is no leader. With an unchanged one, the
-        # log of this node may only be behind.
+        # Catch up first, because the members in this node's log may be outdated. If `--peers` has
+        # changed, limit the wait: the change itself may be the reason why there is no leader.
         is_changed = self._peers != self._before
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._interval if is_changed else None):
@@ -112,7 +112,7 @@ class PeersOptionCheck:
         return silent & self._addresses.keys()
 
     async def _diagnose(self, node: NodeId) -> str:
-        """Return the mistake that keeps messages from a member, empty if none is found."""
+        """Return the misconfiguration that blocks messages to a member, or "" if none is found."""
         address = self._addresses[node]
         try:
             report = await identify(self._reach, address)
@@ -164,7 +164,7 @@ class PeersOptionCheck:
                 return
 
     async def _other_cluster(self, address: str) -> str:
-        """Return the cluster of the node at an address; empty for this one, or if it has none."""
+        """Return the cluster of the node at `address` if it is a different cluster, else ""."""
         try:
             founding = (await identify(self._reach, address)).founding
         except (LiferaftError, OSError) as error:

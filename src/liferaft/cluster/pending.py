@@ -1,8 +1,8 @@
 """Requests that wait for the Raft core: commands, membership changes, leadership transfers, reads.
 
 `Proposals` matches commands with log entries. The leader appends a command at an index in its term.
-If an entry with this index and term is applied, its result belongs to the command. If an entry of
-another term is applied at this index, the command was overwritten here. Another leader may have
+If an entry with this index and term is applied, its result belongs to the command. If an entry of a
+different term is applied at this index, the command was overwritten here. Another leader may have
 applied it nevertheless, so the client asks again in the same session.
 
 `Changes` has the callers that wait for a membership change or a transfer of leadership.
@@ -113,8 +113,8 @@ class Changes:
     """The callers that wait for a membership change or a transfer of leadership.
 
     A change is complete when a configuration at its index or later is committed and is not a joint
-    one. If this node stops leading before, another leader may still complete the change, so its
-    outcome is unknown.
+    one. If this node stops leading before then, another leader may still complete the change, so
+    its outcome is unknown.
     """
 
     def __init__(self) -> None:
@@ -215,8 +215,8 @@ class Read(Protocol):
 class Barrier:
     """A read that only waits until all writes acknowledged before it are applied.
 
-    `reached` is the future to wait for. `on_rejected` makes its exception if this node cannot
-    answer, from the id of the leader.
+    `reached` is the future to wait for. If the read is rejected, `on_rejected` is called with the
+    leader's id, and the future fails with the exception that it returns.
     """
 
     def __init__(self, on_rejected: Callable[[NodeId | None], Exception]) -> None:
@@ -309,7 +309,7 @@ class Reads:
 
     def _ask(self, kind: ReadKind, reads: list[Read], now: float) -> ReadAsked:
         self._last_read_id = read_id = self._last_read_id + 1
-        # A lease depends on the clocks of all nodes, and the age of the state must not.
+        # Lease reads do not advance `fresh_as_of`, which must not depend on other nodes' clocks.
         self._asked[read_id] = _Batch(reads, -math.inf if kind is ReadKind.LEASE else now)
         return ReadAsked(
             read_id,

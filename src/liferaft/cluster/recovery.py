@@ -33,7 +33,7 @@ class Survivor(msgspec.Struct, frozen=True):
 
 
 async def survey(disk: Disk, directory: str) -> Survivor:
-    """Return the contents of a node's disk. Changes no more than an ordinary start does.
+    """Return a summary of a node's disk. This writes no more than a normal start would.
 
     Raises `DataDirectoryError` if this is not a data directory or if it is in use, `DamagedLog`,
     and `DiskFailed`.
@@ -45,9 +45,10 @@ async def survey(disk: Disk, directory: str) -> Survivor:
 async def recover_alone(disk: Disk, directory: str, cluster_id: str) -> Survivor:
     """Make the node on this disk the only voter of a cluster with a new name.
 
-    All entries in its log will be committed. Returns the contents of the disk before. After an
-    interruption it may be called again. Raises the errors of `survey`, and `DataDirectoryError` if
-    the new name is that of the old cluster.
+    All entries in its log will be committed. Returns the node's identity, last entry id, hard state
+    and peers from before the recovery. After an interruption, this function may be called again.
+    Raises the errors of `survey`, and `DataDirectoryError` if the new name is that of the old
+    cluster.
     """
     async with _Locked(disk, directory) as locked:
         survivor = locked.survivor

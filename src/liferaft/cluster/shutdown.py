@@ -1,14 +1,14 @@
 """Graceful shutdown of a node, which leaves no unapplied command in the log.
 
 Entries are never applied by changed code, so a cluster that is stopped for an upgrade of its
-classes must have applied all its commands before:
+classes must have applied all its commands before it stops:
 
 - A leader that stops takes no more commands, waits until those in its log are applied, and hands
   over to another node.
 - A follower that stops notifies the leader first. If the other nodes are not a majority, the leader
   takes no more commands: they could not be committed, and would wait in the log for the next start.
-- A node leaves only after another one has the same state, if any other one answers. It could be the
-  last one that can execute the commands in the log: the others may run changed code already.
+- A node waits until another member has applied the same entries, unless no member answers. The
+  others may already run changed code, so this node could be the last that can execute them.
 - Each node stores its state in a snapshot, so the next start applies no entry again.
 """
 
@@ -35,7 +35,7 @@ SHUTDOWN_OBJECT: Final = "_shutdown"
 """The name of every node's `ShutdownPeer`."""
 
 APPLY_SECONDS_MAX: Final = 10.0
-"""How long a node that stops waits for the commands in its log: a follower may have to catch up."""
+"""Seconds that a stopping node waits for its log to be applied; a follower may need to catch up."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -75,7 +75,7 @@ class Shutdown:
         self._reach = reach
         self._reach_snapshots = reach_snapshots
         self._leaving: dict[NodeId, int] = {}
-        self._is_closed = False
+        self._lacks_quorum = False
 
     # Shutdown of this node.
 
@@ -173,7 +173,7 @@ class Shutdown:
             return
         self._leaving[node_id] = boot_id
         self._check()
-        if self._is_closed:
+        if self._lacks_quorum:
             await driver.wait_applied(driver.core.last_index)
 
     def note_message(self, node_id: NodeId, boot_id: int) -> None:
@@ -181,7 +181,7 @@ class Shutdown:
         if self._leaving.get(node_id, boot_id) != boot_id:
             del self._leaving[node_id]
             self._check()
-        elif self._is_closed:
+        elif self._lacks_quorum:
             self._check()  # this sender may complete a quorum
 
     def role_changed(self) -> None:
@@ -194,11 +194,11 @@ class Shutdown:
         """Accept commands only while a quorum answers without the nodes that are leaving."""
         core = self._driver.core
         role = core.state.role
-        self._is_closed = False
+        self._lacks_quorum = False
         if self._leaving and isinstance(role, Leader):
             since = asyncio.get_running_loop().time() - core.state.config.election_timeout
             staying = {node: each.acked_at > since for node, each in role.progress.items()}
             staying |= {**dict.fromkeys(self._leaving, False), self._node_id: True}
             result = vote_result(staying, core.configuration)
-            self._is_closed = result is not VoteResult.WON
-        self._driver.refuse_commands("no majority", is_active=self._is_closed)
+            self._lacks_quorum = result is not VoteResult.WON
+        self._driver.refuse_commands("no majority", is_active=self._lacks_quorum)

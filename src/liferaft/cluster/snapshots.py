@@ -3,7 +3,7 @@
 `Snapshots` takes, fetches and restores snapshots for the driver. `SnapshotPolicy` decides when one
 is taken. `SnapshotProvider` serves the files of a node to other nodes, in pieces and by ordinary
 calls, and `fetch_pieces` requests them. The receiver sets the pace, and after a lost connection
-continues where its file ends.
+resumes at the end of its partial file.
 
 The Raft core decides what a snapshot means for the log. It learns about a snapshot when the file is
 complete and on stable storage. At most one snapshot is taken and one fetched at a time.
@@ -189,7 +189,7 @@ async def fetch_pieces(
 ) -> AsyncGenerator[tuple[int, bytes], None]:
     """Yield the file of a snapshot from `offset` on, as (offset, piece).
 
-    Raises `Unreachable` if the source no longer has the snapshot, and the errors of calls.
+    Raises `Unreachable` if the source no longer has the snapshot. RPC errors propagate.
     """
     loop = asyncio.get_running_loop()
     async with reach(source) as stub:
@@ -234,7 +234,7 @@ class SnapshotMachine(Protocol):
         """Yield the whole state in chunks, which are made on demand; changes nothing."""
 
     def prepare(self, chunks: Iterable[bytes], /) -> Prepared:
-        """Decode a state from chunks, whose boundaries have no meaning.
+        """Decode a state from chunks, which may be split at any byte.
 
         May run on another thread, so it must not touch the machine. Raises `DamagedSnapshot`.
         """
@@ -297,8 +297,8 @@ class Snapshots:
         grown_bytes = log_bytes - self._log_bytes_at_last
         if not self._policy.is_due(applied_index - index, grown_bytes, size_bytes):
             return
-        # A node that was added later first applies entries from before its configuration arrived. A
-        # snapshot from there would have no members.
+        # A newly added node first applies entries that precede any configuration in its log. A
+        # snapshot at such an entry would list no members.
         if not self._position().configuration.voters:
             return
         if self._taking is None and self._loop.time() >= self._take_after:
@@ -311,7 +311,7 @@ class Snapshots:
         Raises `OSError` if it cannot be stored.
         """
         if self._taking is not None:
-            # This one may have an older state.
+            # The snapshot in progress may have begun before the latest entries were applied.
             await asyncio.wait([self._taking])
         newest = self.store.newest
         if newest is not None and newest.index >= self._position().index:

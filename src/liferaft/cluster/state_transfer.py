@@ -1,8 +1,8 @@
 """Fetches the state of another member when this node cannot apply an entry of the log.
 
-That happens when the entry was written for another version of the hosted classes, or when there was
-too little memory for its command. A member that has applied the entry has the state that follows
-from it, so this node installs a snapshot of that state and continues after it.
+That happens when the entry was written for a different version of the hosted classes, or when there
+was too little memory for its command. A member that has applied the entry has the state that
+follows from it, so this node installs a snapshot of that state and continues after it.
 
 If no member has applied the entry, an operator must decide how to continue: see
 `OverridableMachine`. This node acts on the decision only after a majority, itself included, has
@@ -44,7 +44,8 @@ class OverridableMachine(Protocol):
     def override(self, halt: Halt, last_index: int, /) -> bool:
         """Prepare to apply the entry as the operator has decided; return False without a decision.
 
-        `last_index` is the last entry of the log: a decision for changed code holds up to there.
+        `last_index` is the last entry of the log. If the operator accepts changed code, that
+        applies to all entries through `last_index`.
         """
 
 
@@ -88,7 +89,8 @@ class StateTransfer:
         since = loop.time()
         while (halt := self._driver.halt) is not None:
             if halt.error.is_code and not self._has_leaders_code():
-                # It would halt again at the next command, and might not understand the state.
+                # Do not fetch a state yet. This node would halt again at the leader's next command,
+                # and its code might not be able to decode the state.
                 self._explain(
                     halt,
                     "During a rolling restart with changed code this is expected: restart the next"

@@ -3,7 +3,7 @@
 `node.replicated_node` makes a node that hosts such objects. `machine.ReplicatedMachine` executes
 the commands, and `dispatcher.ReplicatedDispatcher` answers the clients.
 
-A command takes this way through the package:
+A command passes through the package in these steps:
 
 1. `ReplicatedDispatcher.dispatch` gets the call of a client. If it is a repeat, the client gets the
    stored reply. `admission` refuses it if the node is overloaded.

@@ -2,8 +2,8 @@
 
 In a queue that only grows, every reply is late, and the client has often given up before its
 command is executed. So a command is refused on arrival if the commands before it would delay it by
-more than `wait_max`, or beyond its deadline. The limit is a number of commands: as many as were
-applied in this time recently.
+more than `wait_max`, or beyond its deadline. The limit is a number of commands: the recent
+throughput multiplied by `wait_max`.
 
 Sessions share the limit. A session with less than an equal share may exceed it, so that a client
 with thousands of open calls does not block one that makes a single call at a time.
@@ -14,23 +14,23 @@ This module has no clock: `now` is a parameter, in seconds.
 from typing import Final
 
 COMMANDS_MAX: Final = 8_192
-"""The maximum number of open commands in any case: 16 MB at 2 kB for a small command."""
+"""The hard limit on open commands. At 2 kB of memory per small command, that is 16 MB."""
 
 COMMANDS_SHARED: Final = COMMANDS_MAX // 2
 """The part of `COMMANDS_MAX` that sessions share, as many commands as one connection may have open.
 The rest is for sessions with less than an equal share."""
 
 COMMANDS_MIN: Final = 64
-"""Up to this number, commands are accepted at any speed: they wait for a slow disk, and not for
-each other."""
+"""The limit on open commands never falls below this number, however low the throughput is. So few
+commands are delayed by a slow disk, not by each other."""
 
 WAIT_MIN: Final = 0.25
-"""The minimum of `wait_max` in seconds; a slow disk alone may take a tenth of it."""
+"""The lowest default for `wait_max`, in seconds. One slow disk write may take a tenth of this."""
 
 
 BYTES_SHARED_MIN: Final = 1024 * 1024
-"""The minimum of shared bytes. If the queue of the Raft core is smaller, the core limits it: the
-shares would have the size of single commands."""
+"""The lower bound on the bytes that sessions share. With less, a share would hold only about one
+command. If the Raft core's queue is smaller than this, the core enforces its own limit."""
 
 
 class Ticket:
@@ -58,7 +58,7 @@ class Admission:
     """Counts and limits the open commands of a node: those accepted and not yet answered."""
 
     def __init__(self, *, wait_max: float, queue_bytes_max: int) -> None:
-        """Limit the waiting time to `wait_max` seconds, many times the time of a single command.
+        """Limit queueing to `wait_max` seconds, which should be far longer than one command.
 
         Half of the Raft core's queue is shared, so that sessions below their share still find room.
         """
@@ -80,7 +80,8 @@ class Admission:
     ) -> Ticket | float:
         """Accept a command, or return the number of seconds after which to try again.
 
-        Return each ticket with `done`, once. `deadline` is the time at which the client gives up.
+        Pass each ticket to `done` exactly once. `deadline` is the time at which the client gives
+        up.
         """
         count = len(self._tickets)
         wait, limit = 0.0, COMMANDS_SHARED
@@ -99,7 +100,7 @@ class Admission:
         return ticket
 
     def done(self, ticket: Ticket, now: float, *, is_applied: bool) -> None:
-        """Remove a command that has an outcome. Applied commands count for the speed."""
+        """Remove a command that has an outcome. Only applied commands add to the throughput."""
         del self._tickets[ticket]
         self._count(ticket, -1)
         self._throughput.done(now, is_applied=is_applied)
@@ -124,7 +125,7 @@ class Admission:
         return False
 
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
-        """Return whether the session has at most an equal share, with this command.
+        """Return whether the session would stay within an equal share if this command is added.
 
         This is always true for a session without open commands, even if the command is large.
         """
@@ -139,8 +140,8 @@ class Admission:
 class _Throughput:
     """The number of commands that were applied per second recently.
 
-    It is requested only if a command has waited for a whole window. So the node was busy all the
-    time, and an idle node is not considered slow.
+    `Admission` reads this value only after a command has waited for a whole window. The node was
+    then busy throughout the window, so idle time is not mistaken for low throughput.
     """
 
     def __init__(self, window: float) -> None:

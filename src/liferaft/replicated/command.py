@@ -65,7 +65,7 @@ def unpack(data: bytes) -> Command:
     """Return the command in an entry.
 
     Raises `InvariantViolated` if the entry contains no command. The checksums of the log were
-    correct, so only another version of liferaft can have written it.
+    correct, so only a different version of liferaft can have written it.
     """
     if len(data) < _HEADER.size:
         raise InvariantViolated(f"an entry of {len(data)} bytes is too short for a command")

@@ -44,7 +44,7 @@ class CommandContext(QueryContext):
     """The context of a running command, with the time and the random seed of its log entry.
 
     `wall_now` is in seconds since 1970, `log_time` in seconds. The generator is made when the
-    command first draws a number, because this takes longer than most commands.
+    command first draws a number, because seeding it takes longer than most commands.
     """
 
     __slots__ = ("_generator", "has_read_log_time", "log_time", "seed", "wall_now")

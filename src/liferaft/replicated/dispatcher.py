@@ -50,7 +50,7 @@ from liferaft.rpc.wire.codec import encode, encode_failure
 from liferaft.rpc.wire.frames import Call, Failure
 
 LEADER_WITHIN: Final = 0.5
-"""Seconds that a new client waits for a leader during an election; most are shorter."""
+"""Seconds that a new client waits for a leader during an election. Most elections take less."""
 
 READ_ONLY_VIEWS: Final = (View.FOLLOWER, View.WITHIN, View.STALE)
 
@@ -168,7 +168,7 @@ class ReplicatedDispatcher:
             return
         size_bytes = len(request.frame)
         if size_bytes > self._command_bytes_max:
-            # The leader could not send such an entry to any follower, and neither could the next.
+            # The leader could not send such an entry to any follower, and nor could a later leader.
             number, name = request.call.number, request.call.method
             text = f"the arguments make {size_bytes} bytes; {self._command_bytes_max} are allowed"
             request.answer(encode_failure(number, InvalidArgument(f"{name}: {text}")))
@@ -326,7 +326,7 @@ class ReadOnlyDispatcher:
         if self._driver.is_stopped:
             return False  # It may have failed in the middle of a command.
         if self._view is View.WITHIN:
-            # The age counts at this moment, and not on arrival: the process may have been paused.
+            # Check the age now, because the process may have been paused since the call arrived.
             return self._driver.age <= bound_of(request.call.metadata)
         return self._view is View.STALE
 

@@ -1,17 +1,19 @@
 """Fingerprints of replicated classes: equal for equal code, in every process and Python version.
 
-The log holds commands, not their effects. A command that is executed again by changed code gives
-another state, so each command in the log names the fingerprint of the code that may execute it.
+The log holds commands, not their effects. A command that is executed again by changed code may
+produce a different state, so each command in the log names the fingerprint of the code that may
+execute it.
 
 The fingerprint covers the class, its bases, and the functions, classes and constants that they use,
 recursively, as far as they belong to the application: to the top-level package of the class, or to
 modules outside of the standard library and site-packages. For a constant, the fingerprint covers
 the code that computes it, because its value may differ between nodes (`HOST =
 os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
-formatting do not count.
+formatting are ignored.
 
-In case of doubt a statement counts. A fingerprint that changes without need costs a pause during an
-upgrade; one that misses a change alters acknowledged results.
+If it is unclear whether a statement affects the class, the fingerprint includes it. A fingerprint
+that changes without need costs a pause during an upgrade; one that misses a change alters
+acknowledged results.
 
 Code of liferaft is excluded, except that a recipe's fingerprint covers `liferaft.recipes`.
 Otherwise each new release of liferaft would change the fingerprint of every class.
@@ -182,7 +184,7 @@ class _Walk:
                     for origin in scope.imported(node, used.name):
                         texts.append(f"{origin.module}.{origin.name}")
                         self._describe_variable(origin)
-            # The other names of an import statement do not count.
+            # Leave out the text of an import, so that its unrelated names do not affect the result.
             if not isinstance(statement, ast.ImportFrom):
                 texts.append(_text_of(statement))
                 self._follow(statement, scope)
@@ -364,7 +366,7 @@ def _enter_definitions(node: ast.AST, prefix: str, found: dict[str, list[ast.AST
 def _statements(module_name: str) -> dict[str, list[ast.stmt]]:
     """Return the top-level statements of a module that may bind or change each variable.
 
-    A compound statement counts as a whole, because its condition or its loop decides the value.
+    A compound statement is included whole, because its condition or its loop decides the value.
     """
     found: dict[str, list[ast.stmt]] = {}
     for statement in _tree_of(module_name).body:

@@ -52,7 +52,8 @@ class LeaderClock:
     although their renewals already wait in the sockets (etcd issue 15247).
 
     `read` must be called at least twice in `pause_max` seconds: a longer time without a call counts
-    as a pause. The first call after a pause already follows the rule.
+    as a pause. `read` applies the limit itself, so even the first command after a pause gets a
+    limited reading.
     """
 
     def __init__(self, pause_max: float, now: float) -> None:

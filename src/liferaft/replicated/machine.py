@@ -295,15 +295,15 @@ class ReplicatedMachine:
         self.applied_index = 0
         self.log_time = LogTime()
         self._checkpoints = Checkpoints()
-        # Two objects that share a mutable value would be separated by a snapshot. Writing one finds
-        # such values before the node starts.
+        # Two objects that share a mutable value would get separate copies from a snapshot. Writing
+        # a trial snapshot finds such values before the node starts.
         for _ in self.snapshot():
             pass
 
     def apply(self, entry: Entry) -> bytes:
         """Execute the command in an entry and return the encoded reply.
 
-        Raises `CannotApply` if the command was written for other code than that of this node, if
+        Raises `CannotApply` if the command was written for a different version of the code, if
         the operator wants to skip it, or if there is too little memory.
         """
         if entry.index <= self.applied_index:
@@ -346,7 +346,7 @@ class ReplicatedMachine:
             )
 
     def override(self, halt: Halt, last_index: int) -> bool:
-        """Prepare to apply an entry as the operator decided; return False without a decision."""
+        """Enable the operator's override for the halted entry; return False if none applies."""
         if halt.error.is_state_lost:
             return False  # Only a restart from the last snapshot restores a complete state.
         if halt.error.is_code:
@@ -377,7 +377,7 @@ class ReplicatedMachine:
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
         """Decode a snapshot without changing the present state; may run on any thread.
 
-        The boundaries of the chunks have no meaning. Raises `DamagedSnapshot` if the snapshot is
+        The chunks may be split at any byte. Raises `DamagedSnapshot` if the snapshot is
         damaged or incomplete, and `ConfigurationError` if it has objects or classes that are not
         hosted here.
         """
@@ -518,5 +518,6 @@ def _call_of(command: Command) -> Call:
     try:
         return _call_decoder.decode(command.frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        # Leaders accept only calls that can be decoded, so another version of liferaft wrote this.
+        # Leaders accept only calls that can be decoded, so a different version of liferaft wrote
+        # this.
         raise InvariantViolated(f"a command contains no valid call: {error}") from error

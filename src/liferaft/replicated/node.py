@@ -41,7 +41,7 @@ def replicated_node(
     """Return a node that hosts `objects` by their names; it must still be started.
 
     Each object must be in its initial state, which must be the same on every node: the log has all
-    later changes. Tests pass another feature `level` than that of the program, and the simulator
+    later changes. Tests override the feature `level`, and the simulator
     passes `make_machine` to compare the replicas at each command.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`

@@ -17,7 +17,8 @@ RunInThread = Callable[[Callable[[], bytes]], Awaitable[bytes]]
 """Runs a function on a worker thread: see `Disk.run_concurrently`."""
 
 TIME_ENTRY_INTERVAL: Final = 5 * MICROSECONDS
-"""Microseconds between two time entries of an idle leader; an election loses at most this much."""
+"""Microseconds between two time entries of an idle leader. When the leader fails, the time since
+its last entry is not added to log time, so this interval limits that loss."""
 
 
 class Proposer:
@@ -45,7 +46,7 @@ class Proposer:
         self._tick_interval = pause_max / 2
         self._is_time_entry_pending = False
         self._run_in_thread = run_in_thread
-        self._joining: set[asyncio.Task[None]] = set()
+        self._large_proposals: set[asyncio.Task[None]] = set()
         self._loop.call_later(self._tick_interval, self._tick)
 
     def propose(
@@ -69,8 +70,8 @@ class Proposer:
         )
         if is_large:
             task = self._loop.create_task(self._propose_large(command, frame, proposal))
-            self._joining.add(task)
-            task.add_done_callback(self._joining.discard)
+            self._large_proposals.add(task)
+            task.add_done_callback(self._large_proposals.discard)
         else:
             self._driver.propose(command, proposal)
 
@@ -90,8 +91,8 @@ class Proposer:
             return
         log_time = self._machine.log_time
         # Time since the last reading of a term is lost when the term ends. Without time entries, a
-        # lease of 24 h that saw 23 h without calls and then an election would end after 47 h. So
-        # there is one at the start of a term, too.
+        # lease of 24 h that saw 23 h without calls and then an election would end after 47 h. A new
+        # leader also writes a time entry, because log time resumes only at its first entry.
         is_due = (
             log_time.term != core.current_term
             or reading - log_time.reading > TIME_ENTRY_INTERVAL - self._tick_interval * MICROSECONDS

@@ -26,8 +26,8 @@ BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
 def recursive_methods(cls: type) -> frozenset[str]:
     """Return the names of the methods that may start a recursion in the application's code.
 
-    Calls are matched by name: `.size` is a call of any method or function `size` on a variable, and
-    `size` one of a plain function.
+    Calls are matched by name only. The key `.size` stands for `variable.size()`, and matches every
+    method or function named `size`. The key `size` stands for `size()`, and matches only functions.
     """
     nodes = [node for source in sources_of(cls) for node in ast.walk(source)]
     methods = {each for node in nodes if isinstance(node, ast.ClassDef) for each in node.body}
@@ -36,7 +36,8 @@ def recursive_methods(cls: type) -> frozenset[str]:
         if isinstance(node, ast.FunctionDef):
             for name in [f".{node.name}"] if node in methods else [f".{node.name}", node.name]:
                 calls.setdefault(name, set()).update(_called_names(node))
-    # Without the functions that call no remaining one, only the paths into cycles are left.
+    # Repeatedly remove functions that call none of the remaining ones. The functions that are left
+    # are part of a call cycle, or lead into one.
     while leaves := [name for name, called in calls.items() if calls.keys().isdisjoint(called)]:
         for name in leaves:
             del calls[name]
@@ -58,7 +59,7 @@ def _called_names(function: ast.FunctionDef) -> set[str]:
 
 def call_unspecialized(command: Callable[[], object]) -> object:
     """Call `command` without specialized instructions, and return its result."""
-    before = sys.gettrace()  # that of a debugger has the same effect
+    before = sys.gettrace()  # a debugger's trace function has the same effect
     sys.settrace(before or _trace_nothing)
     try:
         return command()

@@ -25,10 +25,10 @@ from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN
 from liferaft.transport.base import FRAME_BYTES_MAX
 
 SESSION_IDLE_MAX: Final = 3600.0
-"""Seconds. Large, so that idle clients rarely need a new session, which costs a log entry."""
+"""Idle seconds until a session expires. This is long, because a new session costs a log entry."""
 
 SESSIONS_MAX: Final = 100_000
-"""20 MB, at about 200 bytes for an idle session."""
+"""The maximum number of sessions: 20 MB, at about 200 bytes for an idle session."""
 
 REPLIES_MAX: Final = 4096
 """The maximum number of unacknowledged replies of a session. Clients have fewer open calls."""
@@ -136,9 +136,9 @@ class SessionTable:
             self._reply_bytes -= oldest.reply_bytes
 
     def _drop_replies(self, newest: Session, newest_number: int) -> None:
-        """Drop old replies until at most half of the permitted size is left for them.
+        """Drop old replies until they fill at most half of the space that the newest one leaves.
 
-        Only half, because each time all sessions may have to be searched.
+        Freeing this much keeps the method from running often: each run may scan all sessions.
         """
         newest_bytes = len(newest.replies[newest_number])
         target_bytes = (REPLY_BYTES_MAX + newest_bytes) // 2

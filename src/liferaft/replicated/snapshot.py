@@ -148,7 +148,7 @@ class _Source:
         return collected.getvalue()
 
     def read_checksum(self) -> int:
-        """Return the next integer."""
+        """Read and return a 32-bit checksum."""
         (found,) = _CHECKSUM.unpack(self.read(_CHECKSUM.size))
         return int(found)
 
@@ -211,7 +211,8 @@ def read_snapshot(chunks: Iterable[bytes], objects: Mapping[str, ObjectState]) -
     """Return the state in a snapshot, for the objects that this node hosts.
 
     An object that is not in the snapshot gets its initial state. Raises `DamagedSnapshot` if the
-    snapshot is damaged or incomplete, and `ConfigurationError` if it has other objects.
+    snapshot is damaged or incomplete, and `ConfigurationError` if it contains an object that this
+    node does not host.
     """
     reader = _Reader(objects)
     for kind, body in read_sections(chunks):
@@ -276,7 +277,7 @@ class _Reader:
         if self._machine is None or self._has_missing_pieces():
             raise DamagedSnapshot("sections are missing at the end of the snapshot")
         unknown = [name for name in self._hosted if name not in self._objects]
-        firsts = {name: self._first_pieces(name, ()) for name in unknown}
+        firsts = {name: self._initial_pieces(name, ()) for name in unknown}
         return Contents(self._machine, self._sessions, self._objects | firsts)
 
     def _begin_object(self, head: _ObjectHead) -> None:
@@ -305,9 +306,9 @@ class _Reader:
         if not self._has_missing_pieces():
             pieces = self._objects[self._head.name]
             known = {*self._head.absent, *pieces}
-            pieces.update(self._first_pieces(self._head.name, known))
+            pieces.update(self._initial_pieces(self._head.name, known))
 
-    def _first_pieces(self, name: str, known: Collection[str]) -> Pieces:
+    def _initial_pieces(self, name: str, known: Collection[str]) -> Pieces:
         """Return the pieces of the object's initial state, without the `known` ones."""
         state = self._hosted[name]
         return {

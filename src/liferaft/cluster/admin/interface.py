@@ -13,7 +13,7 @@ ADMIN_OBJECT: Final = "_node"
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """The view of one node; other nodes may have another one. Indexes are those of the Raft paper.
+    """One node's view of the cluster, which may be outdated. Indexes are as in the Raft paper.
 
     - `compared_index`: the last entry after which the state was found equal to that of a majority
       since the node started, 0 if there was no comparison yet.
@@ -48,7 +48,8 @@ class NodeStatistics(msgspec.Struct, frozen=True):
 
     `reads` has the number of answered queries by kind: "linearizable", "lease", "follower",
     "within" and "stale" (docs/explanation/reads.md). `age` is the maximum age of the state in
-    seconds, None if it is unknown. Linearizable reads confirm the age, also on the leader.
+    seconds, None if it is unknown. The age is measured from the last read that a majority
+    confirmed, even on the leader.
     """
 
     core: CoreStatistics
@@ -111,7 +112,7 @@ class Membership(msgspec.Struct, frozen=True):
     """The members of a cluster.
 
     `spare` is the number of voters that may fail while the cluster can still write. Only voters
-    that are up to date count; the number is negative if they are no majority. It is None if the
+    that are up to date count; the number is negative if they are not a majority. It is None if the
     node that was asked does not lead, because only the leader knows it.
     """
 
@@ -135,7 +136,7 @@ class NodeAdmin(Protocol):
     """Administration of a node. Only the leader changes anything; other nodes refuse.
 
     A change raises `ChangeRefused` if another one is in progress. Removing a node is also refused
-    if one more failure could then stop the cluster, and could not before; `is_forced` omits this
+    if the cluster tolerates a failed voter now, but would not afterwards. `is_forced` skips this
     check.
     """
 

@@ -39,7 +39,7 @@ STATUS_SECONDS: Final = 1.0
 """Timeout for the status request to a member."""
 
 UP_TO_DATE_ENTRIES: Final = 1000
-"""Entries that a member may be behind the commit index while the leader streams the log to it.
+"""A member that is receiving the log is "up to date" if it lags by at most this many entries.
 
 Under full load that is a fraction of a second."""
 
@@ -234,8 +234,8 @@ class Admin:
     async def _check_new_node(self, node_id: NodeId, at: str) -> None:
         """Check that the node at an address has this name and can join the cluster.
 
-        Without this, a wrong address would use up the name: the node would be a member that no node
-        reaches, and could only be removed. Raises `ChangeRefused`.
+        Without this check, a wrong address would create an unreachable member. That member could
+        only be removed, and its name could never be used again. Raises `ChangeRefused`.
         """
         start = f"`liferaft node --join --id {node_id} --peers {node_id}={at},...`"
         try:
@@ -307,7 +307,11 @@ class Admin:
         )
 
     async def _problems(self) -> _Problems:
-        """Ask the members that look up to date: they answer heartbeats also with a full disk."""
+        """Return the problems that members report although their logs look up to date.
+
+        Heartbeats do not reveal these problems: a member answers them even if its disk is full or
+        it has stopped applying entries.
+        """
         core, now = self._node.driver.core, asyncio.get_running_loop().time()
         problems: _Problems = {}
 
@@ -404,7 +408,7 @@ def _without(current: Configuration, node_id: NodeId) -> Configuration:
 
 
 def _spare(configuration: Configuration, up_to_date: set[NodeId]) -> int:
-    """Return how many more voters may fail; below 0, how many are missing."""
+    """Return how many more voters may fail. A negative result is the shortfall from a majority."""
     halves = [configuration.voters, *filter(None, (configuration.voters_outgoing,))]
     return min(len(up_to_date & set(half)) - (len(half) // 2 + 1) for half in halves)
 

@@ -55,9 +55,9 @@ def encoded_pieces(
     """Yield the state of the object `name` as (part, piece).
 
     Equal states give equal pieces. A part is an attribute with its type from `shapes`, so two
-    versions of a class are compared only in their common attributes. The order of attributes does
-    not count: a new attribute is the last one where a snapshot was restored. Raises
-    `ConfigurationError` if the state cannot be encoded.
+    versions of a class are compared only in their common attributes. The order of attributes is
+    ignored, because a newly added attribute comes last on nodes that restored an older snapshot.
+    Raises `ConfigurationError` if the state cannot be encoded.
     """
     owner: Any = instance
     try:

@@ -65,7 +65,7 @@ class PlainState:
             self._codecs[name] = self._codec(name)
         self.shapes: Final = {name: _shape(self._hints[name]) for name in self._codecs}
         """A short text for the type of each possible piece, equal for equal types."""
-        self.first: Final = _first_of(self)
+        self.first: Final = _encode_initial_state(self)
 
     def names(self) -> tuple[str, ...]:
         """Return the names of the pieces, in their order."""
@@ -131,7 +131,7 @@ class CustomState:
         restored = _restored_type(type(instance))
         self._codec: Final = _codec_for(self._where, restored)
         self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
-        self.first: Final = _first_of(self)
+        self.first: Final = _encode_initial_state(self)
         self._try_to_restore()
 
     def names(self) -> tuple[str, ...]:
@@ -152,11 +152,11 @@ class CustomState:
             state = self._instance.snapshot()
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
-        # Parts of this state may share values: `restore` connects them again.
+        # Parts of this state may share values: `restore` must recreate the sharing.
         yield _encode_checked(state, self._codec, self._where, RoundTrip(may_share=True))
 
     def decode(self, name: str, body: bytes) -> object:
-        """Return the decoded piece; raises `ConfigurationError` if the snapshot has another."""
+        """Return the decoded piece; raises `ConfigurationError` for an unexpected `name`."""
         if name != CUSTOM_STATE:
             raise ConfigurationError(
                 f"the snapshot has {self.class_name}.{name}, and the class has {CUSTOM_STATE} "
@@ -200,12 +200,16 @@ def state_of(instance: object) -> ObjectState:
     return CustomState(instance) if has_custom_state(instance) else PlainState(instance)
 
 
-def _first_of(state: ObjectState) -> dict[str, bytes]:
+def _encode_initial_state(state: ObjectState) -> dict[str, bytes]:
     return dict(zip(state.names(), state.pieces(RoundTrip()), strict=True))
 
 
 def _codec_for(where: str, hint: Any) -> ValueCodec:
-    """Return the codec of a piece: a value, and its ints that become floats; see `round_trip`."""
+    """Return the codec of a piece.
+
+    A piece is stored as a pair: its value, and the ints in it that decoding would turn into floats,
+    by position. See `round_trip`.
+    """
     check_restorable(where, hint)
     return ValueCodec(tuple[hint, dict[int, int]])
 

@@ -1,9 +1,9 @@
 """Checks that a state is the same after encoding and decoding: values, types, order and sharing.
 
 An encoding loses information. A tuple in a `Sequence` becomes a list, and an object with two
-references becomes two objects. A replica that was restored from such a snapshot would give other
-results than the others. So every snapshot is decoded and compared before it replaces a part of the
-log.
+references becomes two objects. A replica that was restored from such a snapshot would give
+different results from the other replicas. So every snapshot is decoded and compared before it
+replaces a part of the log.
 
 One difference is corrected instead of refused, because it is frequent: an int in an attribute that
 is declared as float, as in `balance: float = 0`. The snapshot contains the positions of such ints
@@ -72,7 +72,8 @@ class RoundTrip:
 
     One object compares all parts of a snapshot, to find values that two parts share: they would be
     two values after decoding. The compared values must exist as long as this object. With
-    `may_share`, shared values are permitted, because the class connects them again.
+    `may_share`, shared values are permitted, because the class's `restore` method recreates the
+    sharing.
     """
 
     def __init__(self, *, may_share: bool = False) -> None:
@@ -319,7 +320,7 @@ def _parts_of(found: type, fields: tuple[str, ...]) -> Callable[[_Records], Iter
 
 
 def _flat(rows: Iterable[Any], fields: tuple[str, ...]) -> Iterable[object]:
-    # For a single field, these getters return the value itself and no tuple.
+    # For a single field, these getters return the value itself, not a tuple.
     return rows if len(fields) == 1 else chain.from_iterable(rows)
 
 
