@@ -108,7 +108,7 @@ class DeadlineExceeded(LiferaftError, TimeoutError):
 class OutcomeUnknown(LiferaftError):
     """The call may have been executed, but its result cannot be obtained.
 
-    The call was executed at most once, unless its method is declared as safe to repeat. Read the
+    The call was executed at most once, unless its method is marked as `idempotent`. Read the
     state of the object before you repeat the call. The causes are listed below, each with the
     module that detects it.
 

@@ -29,7 +29,10 @@ The leader ignores further requests, and the followers repeat them later.
 """
 
 READ_NUMBER_BITS = 48
-"""Bits in the random number of a node's first `ReadIndex` request; far below the limit of 62."""
+"""A node numbers its `ReadIndex` requests from a random value with this many bits.
+
+That leaves ample room below `NUMBER_MAX`.
+"""
 
 
 def ask_read(state: RaftState, event: ReadAsked, outbox: Outbox) -> None:

@@ -271,7 +271,7 @@ async def test_a_fetched_file_that_is_not_the_offered_snapshot_is_removed(
     left = await target.fetched_bytes(taken)
     other = Snapshot(8, 1, THREE, taken.size_bytes, taken.checksum)
     await target.add_fetched(other, 0, disk.content(source.path(taken)))
-    with pytest.raises(DamagedSnapshot, match="another snapshot"):
+    with pytest.raises(DamagedSnapshot, match="not the expected snapshot"):
         await target.verify_fetched(other)
 
     assert left == 0

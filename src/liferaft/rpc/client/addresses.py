@@ -16,8 +16,8 @@ address."""
 CONNECT_TIMEOUT: Final = 3.0
 CONNECT_TIMEOUT_FIRST: Final = 1.0
 """Timeout for connecting, in seconds. If there are several addresses, the first attempt uses the
-shorter value, which then doubles: a machine that is gone does not answer, and a distant one needs
-long."""
+shorter value, which then doubles: a short timeout skips a dead machine quickly, but a distant
+machine needs a longer timeout."""
 REDIRECTS_AT_ONCE_MAX: Final = 2
 """Maximum number of redirects followed without a pause, because nodes may redirect in a circle."""
 REDIRECT_IGNORED_MAX: Final = 0.2

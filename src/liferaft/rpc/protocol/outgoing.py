@@ -156,8 +156,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     @property
     def uses_peer_reference(self) -> bool:
         """Whether the call uses a reference that the server handed out."""
-        is_home = any(number < 0 for number in self.exported or ())
-        return self.object_name is not None or is_home
+        has_peer_argument = any(number < 0 for number in self.exported or ())
+        return self.object_name is not None or has_peer_argument
 
 
 class OutgoingSession(Generic[WaiterT]):
@@ -408,14 +408,14 @@ class OutgoingCalls(Generic[WaiterT]):
         self.is_draining = False
         self._asked = object_name
         self._signatures = signatures
-        self._draw_session = new_session_id
+        self._new_session_id = new_session_id
         self._bound_incarnation: bytes | None = None
         # Whether a server may already have opened the session.
         self._has_greeted = False
         self._incarnation = b""
         self._handshake_at = 0.0
         self._handshake_interval = 0.0
-        self._gives_back = is_balanced
+        self._is_balanced = is_balanced
         self._token = token
         self._interface_name = interface_name
         # Set when the connection was bound or must be closed. The driver resets the flag.
@@ -678,7 +678,7 @@ class OutgoingCalls(Generic[WaiterT]):
             # in the socket of a paused server, and reopen the session after it has expired. The
             # server would then execute late copies of calls that `_session_expired` has already
             # resent in a new session.
-            self.session.session_id = self._draw_session()
+            self.session.session_id = self._new_session_id()
         self._has_greeted = True
         self.state = State.GREETING
         self.disconnect = None
@@ -700,11 +700,11 @@ class OutgoingCalls(Generic[WaiterT]):
         self.outgoing.clear()
         if not self.is_failure_permanent:
             self.failure = reason
-        self._return_unaccepted()
+        self._fail_reassignable()
 
-    def _return_unaccepted(self) -> None:
+    def _fail_reassignable(self) -> None:
         """With `is_balanced`, fail the calls that the balancer may send to another server."""
-        if self._gives_back:
+        if self._is_balanced:
             for call in list(self.session.pending.values()):
                 text = f"{call.method.name}: {self.failure}"
                 if not call.sent_count:
@@ -900,7 +900,7 @@ class OutgoingCalls(Generic[WaiterT]):
         """
         self.forget()
         expired = self.session
-        self.session = OutgoingSession(self._draw_session())
+        self.session = OutgoingSession(self._new_session_id())
         self._bound_incarnation, self._has_greeted = None, False
         for call in expired.pending.values():
             is_plain = call.streams is None and not call.has_references
@@ -929,7 +929,7 @@ class OutgoingCalls(Generic[WaiterT]):
     def _server_stopping(self, _frame: wire.Leaving, _now: float) -> None:
         if self.state is State.BOUND:
             self.state = State.LEAVING
-            self._return_unaccepted()
+            self._fail_reassignable()
             self._leave_when_done()
 
     def _leave_when_done(self) -> None:

@@ -1,4 +1,4 @@
-"""Objects passed by reference: the references that each end of a session holds to the other's.
+"""Objects passed by reference: each end of a session can hold references to the peer's objects.
 
 `ReferenceTable` numbers and counts the references. It does not decide when the other end is gone,
 nor how the other end learns of released references: see `on_release` and `clear`.
@@ -255,7 +255,7 @@ class ReferenceTable:
         try:
             return method.walk_arguments(values, take)
         except InvalidArgument:
-            self._return_unaccepted([number for number, _ in came])
+            self._undo_received([number for number, _ in came])
             raise
 
     def not_taken(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
@@ -266,9 +266,9 @@ class ReferenceTable:
         """
         numbers: list[int] = []
         method.walk_arguments(values, lambda _, number: numbers.append(number))
-        self._return_unaccepted(numbers)
+        self._undo_received(numbers)
 
-    def _return_unaccepted(self, numbers: list[int]) -> None:
+    def _undo_received(self, numbers: list[int]) -> None:
         with self._lock:
             for number in numbers:
                 count = self._counts.get(number)

@@ -1,7 +1,8 @@
 """Describes interfaces as data: names, types and docstrings.
 
-`describe` makes a `Description` of an `Interface`. A client that does not have the class makes it
-again with `liferaft.rpc.schema.generation`. A description contains no code, and no names to import.
+`describe` makes a `Description` of an `Interface`. A client that does not have the class rebuilds
+the class from the description with `liferaft.rpc.schema.generation`. A description contains no
+code, and no names to import.
 """
 
 import enum
@@ -76,7 +77,7 @@ class Named(msgspec.Struct, frozen=True, tag="named"):
 
 
 class Reference(msgspec.Struct, frozen=True, tag="reference"):
-    """An object passed by reference; `key` is that of its interface in `Description.classes`."""
+    """An object passed by reference; `key` identifies its interface in `Description.classes`."""
 
     key: str
 
@@ -127,7 +128,7 @@ class FieldsDescription(msgspec.Struct, frozen=True, tag="fields"):
 
 
 class EnumDescription(msgspec.Struct, frozen=True, tag="enum"):
-    """An enumeration, of "Enum", "IntEnum" or "StrEnum"."""
+    """An enumeration. `kind` is "Enum", "IntEnum" or "StrEnum"."""
 
     name: str
     doc: str
@@ -349,7 +350,8 @@ class _TypeDescriber:
             is_array=kind == "named_tuple" or getattr(info, "array_like", False),
             tag_field=getattr(info, "tag_field", None),
             tag=getattr(info, "tag", None),
-            # A pydantic model is sent with one more field than it is described with.
+            # A pydantic model is sent with an extra field, `_unset`, that the description omits. So
+            # the generated class must accept unknown fields.
             forbids_unknown=getattr(info, "forbid_unknown_fields", False)
             and not hasattr(info.cls, STAND_IN),
         )

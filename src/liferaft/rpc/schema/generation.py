@@ -1,6 +1,6 @@
 """Makes classes, or their Python source, from the description of an interface.
 
-With them a client can call an object without having its class: `interface_class` returns a class,
+This lets a client call an object without having its class: `interface_class` returns a class,
 `python_source` the text of a module. Names from the network are checked and never evaluated.
 """
 
@@ -130,7 +130,7 @@ def _empty_interface(name: str, doc: str) -> type:
 
 
 def _fill_interface(made: type, classes: "Classes", methods: Sequence[MethodDescription]) -> type:
-    """Add the methods to a class. They may refer to the class itself, so it must exist."""
+    """Add the methods to a class. The class is created first, as methods may refer to it."""
     for method in methods:
         name = method.name if method.name in SPECIAL_METHODS else _identifier(method.name)
         setattr(made, name, _method(classes, made.__name__, method))
@@ -145,7 +145,7 @@ class Classes:
         self._made: dict[str, Any] = {}
 
     def make_all(self) -> None:
-        """Create every class, which finds all errors; raises `ProtocolError`."""
+        """Create every class now, so that an invalid description raises `ProtocolError` early."""
         for key in self._described:
             self._named(key)
 
@@ -200,7 +200,7 @@ class Classes:
             else:
                 hints: dict[str, Any] = {}
                 made = self._made[key] = _make_fields(described, hints)
-                # After the class was stored, because it may contain itself.
+                # Resolve the fields only after storing the class, because it may contain itself.
                 hints.update((f.name, self._field(described, f)) for f in described.fields)
                 made.__annotations__.update(hints)
         return self._made[key]
@@ -365,7 +365,11 @@ def _needs_keywords(described: FieldsDescription) -> bool:
 
 
 def _factory(field: FieldDescription, hints: Mapping[str, Any]) -> Callable[[], Any]:
-    """Return a function that creates the default value. An unknown default is not sent."""
+    """Return a function that creates the default value.
+
+    If the description has no default, the value is `UNSET`, so the field is not sent and the server
+    fills it in.
+    """
 
     def make() -> Any:
         if field.default is msgspec.UNSET:
@@ -376,7 +380,11 @@ def _factory(field: FieldDescription, hints: Mapping[str, Any]) -> Callable[[], 
 
 
 def default_of(value: Any, hint: Any) -> Any:
-    """Return a default, converted to its annotation if possible: None may be used for any type."""
+    """Return a default value, converted to its annotation if possible.
+
+    A default that does not match is returned unchanged, because None is a common default for any
+    type.
+    """
     try:
         return msgspec.convert(value, type=hint)
     except (msgspec.ValidationError, TypeError):
@@ -483,7 +491,7 @@ class _Writer:
         return "\n\n".join("\n".join(part) for part in (froms, others) if part)
 
     def _in_order(self) -> list[str]:
-        """Return the keys in an order in which defaults can use the classes before them."""
+        """Return the keys so that each class follows the classes that its defaults may use."""
         order: dict[str, None] = {}
 
         def visit(key: str, within: tuple[str, ...]) -> None:
@@ -613,7 +621,7 @@ class _Writer:
     # Types and values.
 
     def _use(self, name: str) -> str:
-        """Return a name, and import it."""
+        """Return `name`, and add its import to the generated module if it needs one."""
         if name in _MODULES:
             self._imported[name] = None
         return name

@@ -64,7 +64,7 @@ def oneway(method: MethodT) -> MethodT:
 def idempotent(method: MethodT) -> MethodT:
     """Mark a method that may be executed twice, so that it is repeated if the server restarts.
 
-    Without the mark, a call that was running then raises `OutcomeUnknown`.
+    Without the mark, a call that was in progress during the restart raises `OutcomeUnknown`.
     """
     setattr(method, IDEMPOTENT, True)
     return method
@@ -73,8 +73,8 @@ def idempotent(method: MethodT) -> MethodT:
 def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
     """Allow a method, or all methods of a class, only for clients with one of these roles.
 
-    The roles of a method replace those of its class. Clients get roles by their token. A server
-    without tokens allows every call.
+    The roles of a method replace those of its class. A client's token determines its roles. A
+    server without tokens allows every call.
     """
 
     def mark(decorated: DecoratedT) -> DecoratedT:
@@ -87,9 +87,10 @@ def role(*names: str) -> Callable[[DecoratedT], DecoratedT]:
 def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], DecoratedT]:
     """Declare the exceptions of a method, or of all methods of a class.
 
-    The client gets them as these classes, with their attributes, `args`, text, cause and notes;
-    `__init__` is not called. `remote_traceback` has the server's traceback. A subclass arrives as
-    the nearest declared class, unless it is one of Python's built-in exceptions.
+    The client raises these exceptions as instances of the declared classes, with their attributes,
+    `args`, text, cause and notes; `__init__` is not called. `remote_traceback` has the server's
+    traceback. A subclass arrives as the nearest declared class, unless it is one of Python's
+    built-in exceptions.
     """
 
     def mark(decorated: DecoratedT) -> DecoratedT:
@@ -145,7 +146,8 @@ class MethodSignature:
     """One method of an interface.
 
     `result_items` is set if the result is a stream. `argument_items` has the parameters that are
-    streams, by position from 1. `result_walk` and `argument_walks` are the same for references.
+    streams, by position from 1. `result_walk` and `argument_walks` likewise identify the result and
+    the parameters that contain references.
     """
 
     def __init__(
@@ -467,7 +469,7 @@ def _reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
     parameters = _parameters(where, function, hints)
     if "return" not in hints:
         raise InterfaceError(f"{where}: the return type is not annotated")
-    # This comes first, because it names the parameter that has an unsupported type.
+    # Write the signature first, because its error names the parameter that has an unsupported type.
     writer = TypeWriter(_write_target)
     text = _method_text(where, name, parameters, hints["return"], writer) + writer.definitions()
     result_items, argument_items = _streams(where, parameters, hints["return"])
@@ -661,7 +663,10 @@ class _Text:
 
 
 def _default_text(where: str, default: object) -> str:
-    """Return a default value as text. Not its repr, which may contain a memory address."""
+    """Return a default value as text.
+
+    Avoids the repr of objects, which may contain a memory address.
+    """
     if type(default) in (type(None), bool, int, float, str, bytes):
         return repr(default)
     try:
@@ -694,7 +699,8 @@ def _constructor_classes(exception: type[BaseException]) -> list[type]:
     """
     found: list[type] = []
     for owner in exception.__mro__:
-        # These annotations are optional: a note on the exception names each value that is replaced.
+        # Unusable annotations can be ignored. If a value then cannot be sent, it is replaced, and a
+        # note on the exception says so.
         with contextlib.suppress(NameError, TypeError):
             for hint in typing.get_type_hints(vars(owner).get("__init__")).values():
                 with contextlib.suppress(UnsupportedType):

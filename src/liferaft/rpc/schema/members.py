@@ -104,7 +104,8 @@ def _is_data(member: object) -> bool:
 
 
 def _refuse_protocol_attributes(cls: type) -> None:
-    # The attributes of other classes are their state. Those of a Protocol are promised to clients.
+    # The attributes of an ordinary class are its internal state and can be ignored. A Protocol
+    # promises its attributes to clients, and a stub cannot provide them.
     if typing.Protocol not in typing.cast("tuple[object, ...]", cls.__bases__):
         return
     for owner in cls.__mro__:
@@ -172,14 +173,15 @@ def _read_method(where: str, member: Any, bindings: Bindings) -> Method:
 
 
 def _has_annotations(layer: object) -> bool:
-    # Without a name it is an instance, and the annotations are those of its attributes.
+    # A layer without `__name__` is a callable instance. Its annotations describe its attributes,
+    # not its parameters.
     return hasattr(layer, "__name__") and bool(getattr(layer, "__annotations__", None))
 
 
 def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[..., Any]:
-    """Return a plain function that declares the same method as another kind of callable."""
+    """Return a plain function with the signature and marks of a callable that is not one."""
     member = layers[0]
-    # The signature is that which a user of an instance sees; None stands for `self`.
+    # Compute the signature of the bound method. None is a placeholder for `self`.
     bound = member
     if isinstance(member, functools.partialmethod):
         bound = functools.partial(member.func, None, *member.args, **member.keywords)

@@ -25,7 +25,10 @@ Walk = Callable[[Any, Replace], Any]
 """Returns a copy of a value in which the references are replaced."""
 
 CACHED_CLASSES_MAX: Final = 1_024
-"""Maximum number of cached interfaces. Descriptions from servers create new ones."""
+"""Maximum number of cached interfaces.
+
+A limit is needed because each description from a server creates new classes.
+"""
 
 _SEQUENCES: Final = (list, abc.Sequence, abc.Collection, abc.MutableSequence)
 _VALUE_BASES: Final = (enum.Enum, str, int, float, bytes, tuple)
@@ -35,7 +38,8 @@ _MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
 class ReferenceTarget:
     """The declared type of a reference: an interface, or a function.
 
-    `interface_class` declares it. For a function it has one method, `call`.
+    `interface_class` is the class that declares the methods. For a function, this class has one
+    method, `call`.
     """
 
     def __init__(self, name: str, interface_class: type, *, is_function: bool) -> None:

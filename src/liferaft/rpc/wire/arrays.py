@@ -23,7 +23,10 @@ EXTENSION: Final = 1
 """The code of the MessagePack extension type for arrays."""
 
 ALIGNMENT: Final = 16
-"""Bytes; enough for every element type, and frames in memory start at such an address."""
+"""The alignment of array data, in bytes.
+
+It suffices for every element type, and received frames start at addresses that are multiples of it.
+"""
 
 _EXT_32: Final = 0xC9
 _HEAD: Final = Struct(">BIBH")
@@ -56,7 +59,7 @@ def array_type() -> Any:
 
 
 def flat_bytes(array: Any) -> memoryview:
-    """Return the bytes of an array, row by row, without a copy if they are in this order.
+    """Return the bytes of an array, in row-major order. Copies only if the layout differs.
 
     Raises `TypeError` unless the elements are numbers, dates or strings of fixed length.
     """
@@ -104,11 +107,11 @@ def is_basic_scalar(value: Any) -> bool:
 
 
 def encode_array(value: object) -> object:
-    """Encode an array; msgspec's `enc_hook`. Raises `TypeError` for others."""
+    """Encode an array; msgspec's `enc_hook`. Raises `TypeError` for any other value."""
     if is_array(value):
         data = flat_bytes(value)
         return msgspec.Raw(array_head(value, 0) + data)
-    # The same text as msgspec's without a hook.
+    # Use the message that msgspec raises when it has no hook.
     raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
 
 
@@ -122,7 +125,7 @@ def decode_array(hint: Any, value: object) -> Any:
 def read_array(value: object) -> Any:
     """Return the array in an extension. It is read-only, because it uses the frame's memory.
 
-    It is copied only if it is not aligned. Raises `ValueError`.
+    The data is copied only if it is not aligned. Raises `ValueError`.
     """
     if not isinstance(value, msgspec.msgpack.Ext) or value.code != EXTENSION:
         raise ValueError("Expected an array, encoded as extension 1")

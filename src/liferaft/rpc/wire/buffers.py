@@ -2,7 +2,7 @@
 
 The encoded part of such a message is its outline, with a placeholder for each large buffer. The
 frame consists of the pieces of the outline and the buffers between them. The receiver sees the same
-bytes as if they had been copied.
+bytes as if the buffers had been copied.
 
 An argument must not change until the call has its reply. A result must stay the same as long as a
 repeated call may be answered with it, so it is sent without a copy only if it cannot change:
@@ -37,7 +37,8 @@ LARGE_BYTES: Final = 256 * 1024
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 _PLACEHOLDER: Final = b"\xc4\x10\x9f\x1c\x83\x5e\x27\xb1\x60\x0a\xd2\x4b\x95\xee\x38"
 """Start of a placeholder: a MessagePack binary of 16 bytes. No suffix of it is also a prefix, so
-matches cannot overlap. If a message contains the same bytes, another number is used."""
+matches cannot overlap. The last three bytes are a counter, which is increased if the message
+happens to contain the placeholder."""
 
 
 class LargeFrame(Gathered):
@@ -62,7 +63,7 @@ class LargeFrame(Gathered):
         super().__init__([*buffers, outline[start:]])
 
     def with_outline(self, outline: bytes) -> "LargeFrame":
-        """Return a frame with the same buffers and another outline."""
+        """Return a frame with the same buffers and a different outline."""
         return LargeFrame(outline, self._placeholder, self._large_buffers)
 
 
@@ -207,7 +208,7 @@ def _is_unshared(array: Any) -> bool:
     """Return whether no other code refers to the result, so that it cannot change.
 
     Called only by `encode_reply`, which a job's `encode` calls with the result of its method. If
-    there are more references than on this path, the method has kept one.
+    the array has more references than these calls account for, the method has kept a reference.
     """
     owner = array
     while is_array(owner) and owner.base is not None:

@@ -26,11 +26,13 @@ from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 RETRY_AFTER_MAX: Final = 3600.0
-"""Seconds; a longer delay requested by a server is ignored."""
+"""A client ignores a server's `retry_after` of this many seconds or more."""
 
 _decoder: Final[msgspec.msgpack.Decoder[Frame]] = msgspec.msgpack.Decoder(Frame)
 _PATH: Final = re.compile(r"(.*) - at `\$\[(\d+)\]([^`]*)`", re.DOTALL)
-"""The position that msgspec appends to its message. The last match counts, because the message of a
+"""The position that msgspec appends to its message.
+
+The last match is used, because the message of a
 user's class may end in the same way."""
 
 encode = converters.encode
@@ -77,7 +79,7 @@ class ArgumentsCodec:
     def pack(self, arguments: tuple[Any, ...] | msgspec.Raw) -> tuple[Any, ...] | msgspec.Raw:
         """Check the arguments and prepare them for a frame, unless they are encoded already.
 
-        Raises `InvalidArgument` for one that would not arrive unchanged.
+        Raises `InvalidArgument` for an argument that would not arrive unchanged.
         """
         if not isinstance(arguments, tuple):
             return arguments
@@ -88,7 +90,7 @@ class ArgumentsCodec:
         return packed
 
     def encode(self, arguments: tuple[Any, ...]) -> msgspec.Raw:
-        """Encode the arguments; raises `InvalidArgument` for one that cannot be sent."""
+        """Encode the arguments; raises `InvalidArgument` if an argument cannot be sent."""
         try:
             return msgspec.Raw(encode(self._codec.pack(arguments)))
         except ENCODING_ERRORS as error:
@@ -107,10 +109,10 @@ class ArgumentsCodec:
         return arguments
 
     def error(self, arguments: tuple[Any, ...], cause: Exception) -> InvalidArgument:
-        """Return the error for arguments that cannot be encoded, with the name of the first one."""
+        """Return an error that names the first argument that cannot be encoded."""
         if isinstance(cause, converters.Mismatch):
             return mark_as_call_error(InvalidArgument(self._with_parameter_name(str(cause))))
-        # The errors of the encoder have no position.
+        # The encoder does not say which argument failed, so encode them one by one.
         for name, hint, argument in zip(self._names, self._types, arguments, strict=True):
             try:
                 encode(ValueCodec(hint).pack(argument))
@@ -172,8 +174,8 @@ def encode_raised(
 ) -> bytes:
     """Return the `Failure` frame for an exception of a method.
 
-    A refusal that the method raised itself says that nothing was executed. One that it received
-    from another server does not, so it is sent as a `RemoteError`.
+    A refusal that the method raised itself says that nothing was executed. A refusal that the
+    method received from a nested call gives no such guarantee, so it is sent as a `RemoteError`.
     """
     if not isinstance(error, errors.Refused | InvalidArgument) or declared_codec(error, declared):
         return encode_failure(number, error, declared, has_traceback=has_traceback)
@@ -186,8 +188,9 @@ def encode_raised(
 def encode_expired(number: int) -> bytes:
     """Return the `Failure` frame for a call of an unknown session.
 
-    It has its own kind, because a method may also raise the `SessionExpired` of a call that it
-    made, and then the call was executed.
+    The frame has the separate kind "expired", which means that this copy of the call was not
+    executed. The class name alone would be ambiguous: a method that was executed may pass on the
+    `SessionExpired` of a nested call.
     """
     text = "the session was idle for too long, and the server has deleted its replies"
     return encode(Failure(number, EXPIRED, "SessionExpired", text, "", NOTHING))

@@ -5,8 +5,8 @@ base and drops the time zone of a `datetime`. `Compiler` therefore builds a tree
 each annotation. `pack` checks a value before it is encoded, and returns most values unchanged.
 
 Each converter also has a *wire type*, an annotation that msgspec supports. msgspec validates the
-received data against it, and `unpack` converts the result to the annotated type. There are two
-forms. The *exact* form is used for MessagePack. The *public* form is used for signatures,
+received data against it, and `unpack` converts the result to the annotated type. Wire types come in
+two forms. The *exact* form is used for MessagePack. The *public* form is used for signatures,
 descriptions and JSON; it omits details that matter only to Python, such as a `bool` for an `int`.
 """
 
@@ -100,7 +100,7 @@ class Converter:
     """Base class of the converters; there is one subclass for each kind of annotation."""
 
     name: str
-    """The type in messages and tags."""
+    """The name of the type in error messages and in the tags of unions."""
     outline: Any
     """The wire type without its contents: enough to see whether a union is ambiguous."""
     parts: Sequence["Converter"] = ()
@@ -109,7 +109,7 @@ class Converter:
     is_native = True
     """Whether msgspec supports the annotation, provided that it supports the parts."""
     needs_trial = False
-    """Whether only decoding shows that a value arrives unchanged."""
+    """Whether the sender must decode each value as a trial, to see that it arrives unchanged."""
 
     def __init__(self, hint: Any, compiler: "Compiler") -> None:
         self.hint = hint
@@ -207,7 +207,8 @@ def _pack_time(value: dt.datetime | dt.time) -> Any:
         return value
     if offset is None:
         raise Mismatch(f"the time zone {zone} has no UTC offset for this value: use a `datetime`")
-    # A MessagePack timestamp would arrive in UTC, with another hour and possibly another day.
+    # A MessagePack timestamp would arrive in UTC, with a different hour and possibly a different
+    # day.
     text, key = value.isoformat(), getattr(zone, "key", None)
     if isinstance(value, dt.datetime) and key is not None and key in _zones():
         return Ext(ZONED_TIME_EXTENSION, f"{text}[{key}]".encode())
@@ -220,7 +221,7 @@ def _unpack_time(value: Ext) -> dt.datetime:
     if value.code != ZONED_TIME_EXTENSION:
         raise Mismatch("Expected `datetime`, got `ext`")
     text, _, key = str(value.data, "utf-8").removesuffix("]").partition("[")
-    # `ZoneInfo` looks for a file or a package with this name, so it gets only known names.
+    # `ZoneInfo` looks for a file or a package with this name, so pass it only known names.
     if key not in _zones():
         raise Mismatch(f"the receiver does not know the time zone {key[:64]!r}: install tzdata")
     sent = dt.datetime.fromisoformat(text)
@@ -416,7 +417,8 @@ class _Record(Converter):
             **options,
         )
         self._has_wire_types = False
-        # User code may set more attributes at the receiver, too; the trial compares them.
+        # If the class runs user code, undeclared attributes are not refused here: the same code may
+        # set them at the receiver. The trial decoding compares these attributes.
         self._has_dict = bool(layout.cls.__dictoffset__) and not layout.runs_user_code
         # Registered before its fields are compiled, because a class may contain itself.
         compiler.records[hint] = self
@@ -630,8 +632,9 @@ class _Custom(Converter):
         if not isinstance(value, codec.cls):
             raise self._mismatch(value)
         encoded = _call(codec.encode, value)
-        # A codec may restore subclasses: that of `Path` gets and returns a `PosixPath`. The codecs
-        # of model fields have the class `object`, and the trial of the model checks them.
+        # A codec may restore subclasses: the codec of `Path` gets and returns a `PosixPath`. The
+        # codecs of model fields have the class `object`, and the trial decoding of the model checks
+        # their values.
         is_subclass = codec.cls not in (type(value), object)
         if is_subclass and type(_call(codec.decode, encoded)) is not type(value):
             raise self._mismatch(value, codec.cls)
@@ -864,7 +867,7 @@ class Compiler:
         try:
             msgspec.msgpack.Decoder(hint)
         except TypeError:
-            # msgspec supports only integers and strings as their values.
+            # msgspec supports only integers and strings as the values of enums and literals.
             if self._model is None:
                 raise
             return False

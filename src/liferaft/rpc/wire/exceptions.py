@@ -20,7 +20,7 @@ from liferaft.rpc.wire.frames import NOTHING, Failure
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 TRACEBACK_CHARACTERS_MAX: Final = 16 * 1024
-"""Maximum length of a traceback. That of a recursion error is long and repeats itself."""
+"""Maximum length of a traceback. The traceback of a recursion error is long and repetitive."""
 
 NESTED_MAX: Final = 32
 """Maximum number of causes and other exceptions inside one exception. Causes can form a cycle."""
@@ -108,7 +108,7 @@ class _Writer:
     ) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Return `Failure.fields` and `Failure.details`."""
         notes = [_sendable(str(note)) for note in getattr(error, "__notes__", ())]
-        # The new traceback contains that of an earlier server.
+        # Drop the note with an earlier server's traceback: the new traceback includes it.
         details = _Details(notes=[note for note in notes if not note.startswith(_TRACEBACK_TITLE)])
         if type(error) is not codec.cls and type(error) in _BUILT_IN.values():
             details.built_in = type(error).__name__
@@ -126,7 +126,8 @@ class _Writer:
         try:
             return msgspec.Raw(encode(codec.untyped.pack(value)))
         except ENCODING_ERRORS:
-            # A refusal would hide the exception itself, so the client gets a substitute and a note.
+            # Failing here would hide the original exception, so the client gets a substitute and a
+            # note.
             name = f"args[{key}]" if key.isdecimal() else key
             details.notes.append(
                 f"liferaft replaced {name}, because its type {type(value).__name__} cannot be"
@@ -168,7 +169,7 @@ def _slots_of(cls: type) -> dict[str, Any]:
         if owner not in (BaseException, BaseExceptionGroup)
         for name, slot in vars(owner).items()
         if isinstance(slot, types.MemberDescriptorType)
-        # This is often the served object itself.
+        # `AttributeError.obj` is often the served object itself.
         and (owner, name) != (AttributeError, "obj")
     }
 
@@ -184,7 +185,7 @@ def _attributes_of(error: BaseException) -> dict[str, Any]:
 
 
 def _is_state(cls: type, name: str) -> bool:
-    """Return whether a peer may set this attribute. It must not replace methods."""
+    """Return whether a peer may set this attribute. A peer must not replace methods."""
     is_special = name.startswith("__") or name == _TRACEBACK or not name.isidentifier()
     return not is_special and not callable(getattr(cls, name, None))
 
@@ -267,7 +268,7 @@ def _subclass_with_text(cls: type) -> type:
         "__module__": cls.__module__,
         "__qualname__": cls.__qualname__,
         "__str__": lambda self: vars(self)[_TEXT],
-        # For `copy` and process pools, which cannot find this class by its name.
+        # Needed by `copy` and process pools, which cannot find this class by its name.
         "__reduce__": lambda self: (
             _create_with_text,
             (cls, self.args, _attributes_of(self) | vars(self)),

@@ -1,4 +1,6 @@
-"""The frames of the protocol: MessagePack arrays, the kind first. See docs/reference/wire.md.
+"""The frames of the protocol: MessagePack arrays whose first element is the frame's kind.
+
+See docs/reference/wire.md.
 
 The network may lose, repeat or reorder any frame. Every exchange can therefore be repeated safely:
 the sender repeats a request until its answer arrives.
@@ -31,7 +33,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """The answer to `Hello`. `incarnation` is a new random value at each start of the server.
 
-    If it differs from the previous one, the server has forgotten the client's session.
+    If `incarnation` has changed, the server has restarted and has forgotten the client's session,
+    unless the session is durable.
     """
 
     version: int
@@ -45,8 +48,8 @@ class Bind(msgspec.Struct, frozen=True, array_like=True, tag=3):
     If `object` is empty, the server chooses it by the name of the client's `interface` and by the
     signatures. `signatures` maps each method that the client may use to its signature as text.
     `is_resumed` is True if the session was bound to this object before, over an earlier connection.
-    A server that does not know the session then answers `Unbound` with code "expired". If it opened
-    a new session, it might execute a call twice.
+    A server that does not know the session then answers `Unbound` with code "expired". If the
+    server opened a new session instead, it might execute a call twice.
     """
 
     object: str
@@ -58,8 +61,9 @@ class Bind(msgspec.Struct, frozen=True, array_like=True, tag=3):
 class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """The server has the object, and the signatures match.
 
-    `object` is its full name. With `is_durable`, the session is part of the replicated state, so
-    unanswered calls may be sent again to any server that has the object.
+    `asked` repeats the name in the `Bind`, and `object` is the object's full name. With
+    `is_durable`, the session is part of the replicated state, so unanswered calls may be sent again
+    to any server that has the object.
     """
 
     asked: str
@@ -74,7 +78,8 @@ EXPIRED: Final = "expired"
 class Unbound(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """The object cannot be used: `code` is "missing", "mismatch", "expired", or a refusal.
 
-    A refusal has the name of its class in liferaft.errors: "NoLeader", "Overloaded", "Refused".
+    For a refusal, `code` is the name of a class in liferaft.errors: "NoLeader", "Overloaded",
+    "Refused".
     """
 
     asked: str
@@ -128,11 +133,11 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Send call `number` to another server; 0 means the last `Bind`.
+    """Tells the client to send call `number` to another server; 0 refers to the last `Bind`.
 
-    Nothing was executed here, or the session is durable, so that a repetition is safe. `address` is
-    the other server's, or None if this one does not know it: then try the others after a pause.
-    `reason` then tells the user why there is no such server.
+    Resending is safe: either this server executed nothing, or the session is durable. `address` is
+    the address of the other server. If it is None, this server knows no such server, `reason`
+    explains why, and the client tries its other addresses after a pause.
     """
 
     number: int
@@ -141,7 +146,7 @@ class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The answer to a repeated call that is still running: repeat it less often."""
+    """The answer to a repeated call that is still running. The client then resends less often."""
 
     number: int
 
@@ -192,8 +197,8 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True, tag=18):
     """Items of a stream of call `number`; both ends send these.
 
     The number is negative for a call that the server made. `channel` is 0 for the result, or the
-    position of a parameter, from 1. `sequence` is the number of items before these. `is_last` marks
-    the end of the stream, which counts as one more item.
+    position of a parameter, from 1. `sequence` is the number of items in all earlier chunks of the
+    stream. `is_last` marks the end of the stream, which counts as one more item.
     """
 
     number: int
@@ -206,8 +211,8 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True, tag=18):
 class Credit(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """The answer to `Chunk`: how many items arrived, and how much the sender may send.
 
-    An item may be sent while all items before it have fewer than `until` bytes in total. With
-    `is_closed` the reader needs nothing more.
+    The sender may send another item if all earlier items total fewer than `until` bytes.
+    `is_closed` means that the reader has stopped and wants no more items.
     """
 
     number: int

@@ -1,14 +1,14 @@
 """Refuses frames in which containers are nested too deeply.
 
-Decoding uses one level of a limit for each container: up to Python 3.11 the recursion limit of
-1,000, in 3.12 and 3.13 a separate one of 1,500 or 10,000, and from 3.14 the size of the thread's
-stack. A frame that one node can just decode might be too deep for another, or a few calls deeper on
-the same node. In the log, such a frame would stop every node that applies it. So a frame must be
-readable with many levels to spare, and more than `_READABLE_MAX` levels are refused with every
-version of Python.
+The decoder recurses once for each level of nesting. Its depth is limited by the recursion limit of
+1,000 up to Python 3.11, by a separate limit of 1,500 or 10,000 in 3.12 and 3.13, and by the size of
+the thread's stack from 3.14. A frame that one node can just decode might be too deep for another
+node, or for the same node when its call stack is a little deeper. In the log, such a frame would
+stop every node that applies it. So a frame must be readable with many levels to spare, and more
+than `_READABLE_MAX` levels are refused with every version of Python.
 
-Every sent and received frame above a minimum size is checked, so the check is fast: it never
-decodes the frame, and reads a long one to its end only if it has many values.
+Every sent and received frame above a minimum size is checked, so the check must be fast: it never
+decodes the frame, and reads a long frame to its end only if it has many values.
 """
 
 import functools
@@ -41,11 +41,14 @@ _COPIED_BYTES_MAX: Final = 1024 * 1024
 """Above this size, copying the frame is slower than 400 function calls."""
 
 _VALUES_MAX: Final = 48
-"""Maximum number of values that are checked one by one. This takes about as long as skipping the
-frame, and a call with a few arguments, one of them long, has half as many."""
+"""Maximum number of values that are checked one by one.
+
+Checking this many takes about as long as letting msgspec skip over the frame. A typical call with
+one long argument has half as many values.
+"""
 
 _ROUNDS_MAX: Final = 8
-"""How often the whole frame may be scanned before each value is checked."""
+"""How many full scans `_is_deep_by_rows` may spend before it checks value by value."""
 
 _skip: Final = msgspec.msgpack.Decoder(msgspec.Raw).decode
 _rows: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -54,7 +57,8 @@ _rows: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 def is_nested_too_deep(data: bytes) -> bool:
     """Return whether decoding `data` might exceed the stack, here or on another node.
 
-    Always False up to `NESTING_MAX` levels. Takes a few microseconds, and nothing for short data.
+    Always False up to `NESTING_MAX` levels. Takes a few microseconds, and returns at once for short
+    data.
     """
     if len(data) <= NESTING_MAX:
         return False
@@ -73,7 +77,7 @@ def is_deeper_than(data: memoryview, levels: int) -> bool:
 
 
 def _is_deep_by_the_limit(data: bytes) -> bool:
-    """Return whether `data` cannot be skipped with many levels of the stack left."""
+    """Return whether skipping over `data` overflows the stack if a safety margin is used up."""
     try:
         if len(data) > _COPIED_BYTES_MAX and _HAS_ONE_STACK:
             _skip_at_depth(data, _SPARE_LEVELS)
@@ -165,7 +169,8 @@ def _skip_at_depth(data: bytes, levels: int) -> None:
 def _has_few_values(data: bytes) -> bool:
     """Return whether `data` has at most `_VALUES_MAX` values before its last bytes.
 
-    Each container has at least one byte, so they cannot be nested deeper than `NESTING_MAX`.
+    The last `NESTING_MAX - _VALUES_MAX` bytes are not examined. Each container takes at least one
+    byte, so such data cannot be nested deeper than `NESTING_MAX`.
     """
     sizes = _SIZES
     enough = len(data) - (NESTING_MAX - _VALUES_MAX)
@@ -179,7 +184,7 @@ def _has_few_values(data: bytes) -> bool:
 
 
 def _size_of_long_value(data: bytes | memoryview, offset: int) -> int:
-    """Return the size of a bin, ext or str value that contains its length."""
+    """Return the size of a bin, ext or str value that has a length field."""
     width, extra = _LENGTHS[data[offset]]
     start = offset + 1
     return 1 + width + extra + int.from_bytes(data[start : start + width], "big")
@@ -196,7 +201,7 @@ def _head_of_container(data: bytes | memoryview, offset: int) -> tuple[int, int]
 
 
 def _size_of_value(first: int) -> int:
-    """Return the size of a value that starts with the byte `first`, 0 if it contains its length.
+    """Return the size of a value whose first byte is `first`; 0 if it has a length field.
 
     For containers this is the size of the head. MessagePack, "Formats": fixstr; then bool and nil,
     float, uint, int and fixext; then array and map.

@@ -40,7 +40,7 @@ class Layout(NamedTuple):
     create: Callable[[dict[str, Any]], Any]
     read: Callable[[Any, str, Any], Any] = getattr
     options: Mapping[str, Any] = {}
-    """The options of a Struct with the same encoding."""
+    """The msgspec options that give a generated Struct the same encoding as this class."""
     is_native: bool = True
     """Whether msgspec encodes and decodes all fields."""
     runs_user_code: bool = False
@@ -61,7 +61,7 @@ def is_record(cls: type) -> bool:
 
 
 def field_names(cls: Any) -> tuple[str, ...]:
-    """Return the names of the fields that instances have as attributes; none for other classes."""
+    """Return the field names of a Struct, dataclass, attrs class or model; otherwise `()`."""
     if issubclass(cls, msgspec.Struct):
         return tuple(cls.__struct_fields__)
     if hasattr(cls, "__dataclass_fields__"):
@@ -181,7 +181,8 @@ def _attrs_layout(cls: Any, hint: Any) -> Layout:
             for f in fields
         ],
         create,
-        # msgspec omits private fields, and supports neither of the other two.
+        # msgspec omits private fields, and supports neither unannotated fields nor defaults that
+        # take `self`.
         is_native=not any(
             f.name.startswith("_") or f.name not in hints or getattr(f.default, "takes_self", False)
             for f in fields
@@ -253,7 +254,8 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
         if cls.__pydantic_root_model__:
             return cls(**values)
         for name in unset & values.keys():
-            # The validators of a field do not expect its default.
+            # Omit a value that is the field's default. pydantic does not validate defaults, so the
+            # field's validators may reject it.
             if (values[name] == declared[name].default) is True:
                 del values[name]
         values = values.pop(_EXTRA_FIELDS, {}) | values

@@ -1,7 +1,8 @@
 """Encodes and decodes the values of one annotation. A value arrives as it was sent, or is refused.
 
 `ValueCodec` is the MessagePack codec for arguments, results, items of streams and snapshots, and
-`JsonCodec` is that of the HTTP gateway. Both are built once for an annotation, from `converters`.
+`JsonCodec` is the codec of the HTTP gateway. Both are built once for an annotation, from
+`converters`.
 """
 
 import contextlib
@@ -36,7 +37,7 @@ With Python's recursion limit as the only limit, replicas could disagree about a
 
 
 class ValueCodec:
-    """The MessagePack codec of an annotation; raises `UnsupportedType` if it cannot have one.
+    """The MessagePack codec of an annotation; raises `UnsupportedType` for an unsupported type.
 
     `pack` checks a value and prepares it for `encode`. It raises one of `ENCODING_ERRORS`.
     Instances of the `known` classes are allowed where the annotation is `Any`.
@@ -70,7 +71,8 @@ class ValueCodec:
             try:
                 return self._decode_directly(data)
             except msgspec.ValidationError as error:
-                # The wire type accepts only these two in addition to the annotation.
+                # Try the wire type only for a bool or an extension. It accepts nothing else that
+                # the annotation rejects.
                 if "got `bool`" not in str(error) and "got `ext`" not in str(error):
                     raise
         value = self._decode_wire_type(data)
@@ -163,7 +165,7 @@ class JsonCodec:
 
 
 class PublicTypes:
-    """Gives the public wire types of annotations. A class has the same one in all of them."""
+    """Converts annotations to public wire types. Each class always gets the same wire type."""
 
     def __init__(self) -> None:
         self._compiler = Compiler(is_exact=False)

@@ -317,7 +317,7 @@ class SnapshotStore:
     def _check_fetched(self, path: str, snapshot: Snapshot) -> None:
         content = verify_snapshot(self._disk, path)
         if content.snapshot != snapshot or content.head.cluster_id != self._cluster_id:
-            raise DamagedSnapshot(f"{path} is another snapshot than {snapshot}")
+            raise DamagedSnapshot(f"{path} is not the expected snapshot {snapshot}")
 
     async def _free_bytes(self) -> int:
         return await self._disk.run_concurrently(partial(self._disk.free_bytes, self._directory))
