@@ -2,7 +2,8 @@
 
 A user's code may keep state in its modules. If all runs shared one process, a run would depend on
 the runs before it, and the command that repeats it alone would not fail. The code may also read the
-real clock or real randomness, so a failure gets its command only if it occurs again.
+real clock or real randomness, so a failure is reported with a command to repeat it only if it
+occurs again with the same seed.
 """
 
 import multiprocessing
@@ -18,7 +19,8 @@ from liferaft.sim.run import SimulationFailed, SimulationResult, Simulator, know
 from liferaft.sim.workloads import user_workload
 
 REPETITIONS: Final = 5
-"""How often a failure must occur again if its text varies, as with values from the real clock."""
+"""How many reruns must reproduce a failure whose message varies, for example because it contains
+the real time. If the message is the same, two reruns are enough."""
 
 
 def run_isolated(
@@ -30,8 +32,8 @@ def run_isolated(
 ) -> SimulationResult:
     """Like `run_seed`, but in a forked process; a failure that does not repeat has no `command`.
 
-    Observers collect their data in this process, so a run with observers is not isolated. It must
-    be the last one.
+    Observers collect their data in this process, so a run with observers is not isolated. Such a
+    run must be the last in this process, because it can leave state in the user's modules.
     """
     if observers:
         return run_seed(seed, options, observers=observers, fault_log=fault_log)

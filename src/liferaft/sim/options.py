@@ -27,7 +27,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of one run. Together with a seed they determine the run.
 
     Faults are injected for `seconds` of virtual time. Each client makes `burst` concurrent calls
-    and waits for all of them. With `burst=0`, about every second run has bursts of up to 20 calls;
+    and waits for all of them. With `burst=0`, about half of the runs have bursts of up to 20 calls;
     calm runs and runs of a user's class have none.
 
     `keep` lists the steps of the fault schedule that are executed; None means all. `changes` says

@@ -86,7 +86,8 @@ class SimulationFailed(LiferaftError):
 
 
 _BUFFER_BYTES: Final = 64 * 1024
-"""Events are hashed in batches, because a call of the hash function costs more than hashing."""
+"""Events are hashed in batches, because the overhead of each call exceeds the cost of hashing one
+event."""
 
 
 class TraceDigest:
@@ -278,7 +279,7 @@ class Simulation:
                 world.violate(violation)
 
     async def _watch(self, world: World) -> None:
-        """Let the workload check the replicas at regular intervals."""
+        """Call `Workload.check_now` at regular intervals to check the replicas."""
         while not self._is_over and not world.violations:
             try:
                 self._workload.check_now(world)
@@ -287,7 +288,7 @@ class Simulation:
             await asyncio.sleep(WATCH_INTERVAL)
 
     async def _check_end(self, world: World, judge: Client) -> None:
-        """Check that the cluster works, the clients' results, and that all replicas are equal."""
+        """Check that the cluster answers, the clients' results are right, and replicas agree."""
         try:
             async with asyncio.timeout(PROGRESS_SECONDS):
                 await self._workload.check_end(judge, world)
@@ -354,7 +355,7 @@ class Simulation:
 def behind(world: World) -> list[NodeId]:
     """Return the nodes that do not run or have not applied every entry.
 
-    Call it again each time: a command that timed out for its client may still be applied.
+    Do not cache the result: a command that timed out for its client may still be applied.
     """
     return [node_id for node_id in world.node_ids if _is_behind(world, node_id)]
 
@@ -457,7 +458,8 @@ def run_seed(
     options = checked(options)
     if options.target:
         make = user_workload(options.target, options.workload, options.invariants)
-        # A user's code may call the functions of `random`. Its failure must repeat nevertheless.
+        # A user's code may call the functions of `random`. Seed that module, so that failures are
+        # still repeatable.
         state = random_module.getstate()
         random_module.seed(seed)
         try:

@@ -150,7 +150,8 @@ def _added(results: Sequence[SimulationResult], field: str) -> dict[str, int]:
 
 
 SECONDS_AFTER = 1.0
-"""Seconds from the last fault to the end of the shortest run that is tried."""
+"""When `shrink` shortens a run, it first tries to end it this many seconds after the last fault
+starts."""
 
 OnTry = Callable[[int, SimulationFailed], None]
 """Called after each run with the number of runs, and the shortest failure so far."""

@@ -47,7 +47,7 @@ def _has(effects: Sequence[Effect], kind: type[Effect]) -> bool:
 
 
 def turns_after(moment: Moment, turns: int) -> Moment:
-    """Return the moment that is `turns` turns of the node after `moment`."""
+    """Return a predicate that is true `turns` turns after `moment` was last true."""
     left: int | None = None
 
     def happens(events: Sequence[Event], effects: Sequence[Effect]) -> bool:
@@ -87,8 +87,8 @@ class Triggers:
     def __init__(self) -> None:
         self._waiting: dict[NodeId, Trigger] = {}
 
-    def fire_if_due(self, node_id: NodeId, trigger: Trigger) -> None:
-        """Add a trigger for a node, and replace the one before."""
+    def arm(self, node_id: NodeId, trigger: Trigger) -> None:
+        """Make `trigger` wait for a turn of the node, replacing the node's previous trigger."""
         before, self._waiting[node_id] = self._waiting.get(node_id), trigger
         if before is not None:
             before.fired.set()

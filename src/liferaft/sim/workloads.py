@@ -78,7 +78,8 @@ class Client:
     def stub(self, object_name: str, interface: type) -> Any:
         """Return this client's stub of an object; its methods are awaited.
 
-        This also holds if `interface` has blocking methods, because a simulation has no threads.
+        The methods are async even if `interface` has blocking methods, because a simulation has no
+        threads.
         """
         if object_name not in self._stubs:
             creator = CallerStubCreator(Interface.of(interface))
@@ -158,7 +159,7 @@ TODO: Final = "TodoList"
 DICTIONARY: Final = "KeyValue"
 KEYS: Final = 4
 LARGE_BYTES: Final = (20_000, 120_000)
-"""The sizes of large values: from one segment of the simulated log to several."""
+"""The minimum and maximum size of a large value, which fills one to several log segments."""
 ITEMS_MAX: Final = 60
 """Clients complete items with ids up to this number, many of which do not exist yet."""
 CHECK_SECONDS: Final = 20.0
@@ -192,9 +193,9 @@ class TodoLedger:
         for text in self.refused:
             if times[text]:
                 raise InvariantViolated(f"exactly once: {text!r} was refused, but is in the list")
-        non_members = sorted(set(times) - {*self.acknowledged, *self.unknown})
-        if non_members:
-            raise InvariantViolated(f"exactly once: no client has added {non_members[0]!r}")
+        unexpected = sorted(set(times) - {*self.acknowledged, *self.unknown})
+        if unexpected:
+            raise InvariantViolated(f"exactly once: no client has added {unexpected[0]!r}")
 
 
 class BuiltinWorkload:
@@ -371,7 +372,8 @@ def _short(value: bytes | None) -> str | None:
 
 
 RETRY_INTERVAL: Final = 0.1
-"""Virtual seconds between two attempts of the last step. The caller limits the total time."""
+"""Virtual seconds between two attempts of the step in `check_end`. The caller limits the total
+time."""
 
 Step = Callable[[Any, random_module.Random], Awaitable[None]]
 Invariant = Callable[[Any], object]

@@ -5,7 +5,7 @@ crashes, pauses and stops nodes when the faults in `sim.faults` ask for it. If a
 itself, `World` checks that an injected fault explains this, and reports a violation otherwise.
 
 Every part of the world has its own random source, derived from the seed and the name of the part.
-So an additional draw in one place does not change the others.
+So drawing one more random number in one part does not change the numbers of other parts.
 """
 
 import asyncio
@@ -69,14 +69,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     compare_interval: float = COMPARE_INTERVAL
 
     def with_leases(self, clock_error: float | None) -> "Settings":
-        """Return a copy with this `RaftConfig.lease_clock_error`; None does not change it."""
+        """Return a copy with this `RaftConfig.lease_clock_error`; None keeps the current value."""
         if clock_error is None:
             return self
         return replace(self, raft=replace(self.raft, lease_clock_error=clock_error))
 
 
 def draw_settings(source: Callable[[str], Random]) -> Settings:
-    """Draw the settings of a run; `source` returns the random source for a part of them."""
+    """Draw the settings of a run; `source(name)` returns an independent random source."""
     draw = source("snapshots")
     keep_entries = draw.choice((1, 20, RaftConfig().keep_entries))
     raft = replace(_draw_raft_config(source("limits")), keep_entries=keep_entries)
@@ -104,7 +104,7 @@ def _draw_raft_config(draw: Random) -> RaftConfig:
 
 
 def _draw_snapshot_policy(draw: Random) -> SnapshotPolicy:
-    """Return the default policy, with which short runs have no snapshots, or one with many."""
+    """Return a policy that takes frequent snapshots, or sometimes the default policy."""
     if draw.random() < 0.2:
         return SnapshotPolicy()
     return SnapshotPolicy(
@@ -329,7 +329,7 @@ class World:
     async def shut_down(self, node_id: NodeId) -> bool:
         """Stop a running node like its process on SIGTERM: a leader transfers leadership first.
 
-        Returns False if the node had ended before.
+        Returns False if the node is not running, or ends during the leadership transfer.
         """
         node = self.nodes.get(node_id)
         if node is None or not node.is_running:
@@ -423,7 +423,8 @@ class World:
     def keep_down(self, node_id: NodeId, *, comes_back: bool) -> None:
         """Prevent starts of a node until `release_dead`.
 
-        With `comes_back` false, the node is removed then, unless it is still a member.
+        If `comes_back` is false and the cluster has removed the node by then, `release_dead`
+        retires it instead of letting it restart.
         """
         self._dead[node_id] = comes_back
 
@@ -434,7 +435,7 @@ class World:
 
     @property
     def non_members(self) -> tuple[NodeId, ...]:
-        """The nodes that are not members yet, or were removed and do not know it."""
+        """The nodes that have not been added to the cluster yet. Removed nodes are excluded."""
         known = {*self.members.names, *self.members.committed.retired}
         return tuple(node_id for node_id in self.node_ids if node_id not in known)
 
@@ -474,7 +475,7 @@ class World:
             self.crash(node_id)
 
         trigger = Trigger(is_due, crash)
-        self.triggers.fire_if_due(node_id, trigger)
+        self.triggers.arm(node_id, trigger)
         await self.triggers.wait_fired(node_id, trigger)
 
     def reset_disk_latency(self, node_id: NodeId) -> None:
@@ -559,13 +560,15 @@ class World:
 class DiskDamage:
     """Records which disks are damaged, and limits the damage so that the cluster can survive it.
 
-    The faults in `sim.faults.disk` ask before they damage a disk, and register how to repair it.
+    The faults in `sim.faults.disk` call `can_damage` before they damage a disk, and pass a repair
+    function to `add`.
     """
 
     def __init__(self, world: "World") -> None:
         self._world = world
         self._damage: dict[NodeId, list[Callable[[], None]]] = {}
-        # The last node that lost its data. No other node may lose its data before it has caught up.
+        # The last node that lost its data. Until that node has caught up, no other node may lose
+        # data.
         self._last_wiped: NodeId | None = None
         self._rolled_back: dict[NodeId, None] = {}
 

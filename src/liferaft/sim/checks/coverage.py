@@ -1,4 +1,4 @@
-"""Coverage marks: rare situations that runs should reach, and how often they did.
+"""Coverage marks: rare situations that runs should reach, and how often runs reached them.
 
 A simulation in which no follower ever has a longer log than its leader proves nothing about that
 case. So each such situation has a name here, and the summary of `liferaft sim` lists those that no
@@ -179,7 +179,7 @@ _FAR: Final = 50
 
 
 class _Writes(msgspec.Struct):
-    """The latest writes of a node since its start, by their numbers.
+    """The numbers (`Persist.mark`) of a node's latest writes since it started.
 
     `overwriting` is the write that replaces entries whose own write is still under way; 0 for none.
     """
@@ -211,7 +211,7 @@ class Coverage:
         self._cores: Callable[[], Mapping[NodeId, RaftCore]] = dict
 
     def watch(self, cores: Callable[[], Mapping[NodeId, RaftCore]]) -> None:
-        """Also detect situations that involve several nodes; `cores` returns the running ones."""
+        """Also detect situations that involve several nodes; `cores` returns the live cores."""
         self._cores = cores
 
     def hit(self, mark: str) -> None:

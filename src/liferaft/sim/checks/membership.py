@@ -71,7 +71,7 @@ class MembershipTracker:
         return bool(asked & set(self.names))
 
     def note_crash(self, core: RaftCore) -> None:
-        """Record that a node is about to crash, which may be the leader of a joint phase."""
+        """Before a node crashes, count a coverage mark if it is the leader of a joint phase."""
         configurations = core.state.configurations
         if core.role == "leader" and configurations.latest.voters_outgoing:
             self._hit("a leader crashes in a joint phase")

@@ -23,16 +23,20 @@ from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.rpc.wire.frames import Call
 
 COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Above this size the oldest copies are dropped. The comparison at the end of the run remains."""
+"""If the stored state copies exceed this size, the oldest are dropped. The replicas are still
+compared at the end of the run."""
 
 SHOWN_MAX: Final = 200
-"""Number of characters that are printed of a value."""
+"""Maximum number of characters of a value in a report."""
 
 _MISSING: Final = object()
 
 
 class Moment(Enum):
-    """When the states are compared, with the advice for a difference that first appears then."""
+    """Before or after a command.
+
+    Each value is the advice to print if the states first differ at that moment.
+    """
 
     BEFORE = (
         "The state changed outside of a command. Check that __init__ is deterministic, that queries"
@@ -104,7 +108,7 @@ class ReplicaChecker:
 
 
 class CheckedMachine(ReplicatedMachine):
-    """A state machine that shows its state to a `ReplicaChecker` around each command."""
+    """A state machine that passes its state to a `ReplicaChecker` before and after each command."""
 
     def __init__(
         self,
@@ -153,14 +157,15 @@ def _decoded(raw: msgspec.Raw) -> object:
 
 
 def _difference(path: str, one: Any, other: Any) -> Difference | None:
-    """Return the first difference of two values. The order of a set does not count."""
+    """Return the first difference of two values. The order of set elements is ignored."""
     if _is_equal(one, other):
         return None
     ones, others = _parts(path, one), _parts(path, other)
     if type(one) is not type(other) or ones is None or others is None:
         return Difference(path, _shown(one), _shown(other))
     if ones.keys() - others.keys() and others.keys() - ones.keys() and path:
-        # Typical for keys that are random ids. Both keys say more than one that is missing.
+        # Each side has keys that the other lacks, which is typical for random ids. Showing the keys
+        # of both sides helps more than reporting one key as missing.
         shown = (
             _shown({key: own[key] for key in own if key not in foreign})
             for own, foreign in ((one, other), (other, one))

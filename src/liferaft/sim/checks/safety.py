@@ -9,7 +9,7 @@ Properties of Figure 3 of the paper, and what a client may rely on:
 - *election safety*: a term has at most one leader.
 - *leader append-only*: a leader never overwrites or deletes entries of its log.
 - *log matching*: two entries with the same index and term have the same data, and follow entries of
-  the same term. By induction the logs are equal up to there.
+  the same term. By induction the logs are equal up to that index.
 - *leader completeness*: a leader has every entry that any node knew as committed in an earlier
   term.
 - *state machine safety*: no two nodes apply, or know as committed, different entries at one index.
@@ -22,11 +22,11 @@ Properties of Figure 3 of the paper, and what a client may rely on:
 - *a snapshot never rolls back*: a restored snapshot contains committed entries only, and more of
   them than the node had applied.
 
-A log may begin after a snapshot. Entries that the snapshot covers count as applied and stored. If
-the log does not connect to the newest snapshot, the node discards it.
+A log may begin after a snapshot. Entries that the snapshot covers count as applied and stored. A
+node discards its log if the log does not continue from the last entry of its newest snapshot.
 
-Rules of the algorithm, mostly of Figure 2. Breaking one may violate the properties above only much
-later:
+The following rules come from the algorithm itself, mostly from Figure 2. They are checked too,
+because a broken rule may lead to a violation of the properties above only much later:
 
 - *won votes*: a leader has the votes of a majority in its term; in a joint phase, of both
   majorities.
@@ -93,9 +93,9 @@ from liferaft.raft.types import CONFIGURATION, Configuration, Entry, HardState, 
 class LogMatching:
     """All entries that were ever written, by index and term, with the term of the entry before.
 
-    `members` has the configurations among them. `_recent` is a run of consecutive known entries.
-    Followers write the same objects as their leader, so comparing with this list is much cheaper
-    than looking up each entry.
+    `members` holds the decoded configuration entries. `_recent` is a run of consecutive known
+    entries. Followers write the same objects as their leader, so comparing with this list is much
+    cheaper than looking up each entry.
     """
 
     def __init__(self) -> None:
@@ -135,7 +135,8 @@ class LogMatching:
     def members_of(self, log: RaftLog, committed_terms: Sequence[int]) -> Configuration | None:
         """Return the latest configuration in a log, or None if it contains none.
 
-        Entries up to the log's base index are the committed ones.
+        Entries up to the log's base index are compacted, so their terms are taken from
+        `committed_terms`.
         """
         for (index, term), configuration in sorted(self.members.items(), reverse=True):
             if index <= log.base_index:
@@ -171,7 +172,7 @@ def runs_of(terms: Sequence[int]) -> str:
 NOTHING: Final = HardState()
 
 ANY_TERM: Final = 0
-"""The term of entries that a snapshot covers. It is not compared any more."""
+"""A placeholder for the term of an entry that a snapshot covers. It matches every term."""
 
 
 @dataclass(slots=True)
@@ -180,7 +181,7 @@ class NodeHistory:
 
     The fields from `is_new_life` to `last_index` concern the time since the node's last start.
 
-    - `led_term`: as a leader, the term in which it became one.
+    - `led_term`: the term in which the node last became leader.
     - `members`, `members_index`: as a leader, the configuration at the end of its last turn, and
       the index of its entry.
     - `last_received`, `contact_until`: as a leader, the time of the last answer of each member, on
@@ -294,7 +295,7 @@ def check_read(node_id: NodeId, node: NodeHistory, effect: ReadReady) -> None:
 
 
 def check_confirmed(node_id: NodeId, node: NodeHistory, state: RaftState, message: Message) -> None:
-    """Check a message that was sent without waiting for a write: it may only confirm stored data.
+    """Check that a message that was sent without waiting for a write confirms only stored data.
 
     Messages of an earlier term are not checked, because their entries may have been replaced.
     """
@@ -490,8 +491,9 @@ def check_counted(
 ) -> None:
     """Check that a quorum stores the entries that a leader has committed in this turn.
 
-    If the configuration changed during the turn, the leader may have counted with either one; with
-    the new one only after the entries before it were committed.
+    If the configuration changed during the turn, the leader may have used the quorum of the old or
+    of the new configuration. The new quorum is valid only if the old quorum stores the entry of the
+    old configuration.
     """
     index, before = core.commit_index, node.members
     assert before is not None
@@ -538,8 +540,8 @@ def begin_contact(node: NodeHistory, core: RaftCore) -> None:
 def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) -> None:
     """Record answers; raise `InvariantViolated` if a leader continues without a quorum.
 
-    Section 6.2 of the dissertation. A node measures from the time at which it sent the heartbeat;
-    this check measures from the arrival of the answer, which is more lenient.
+    See section 6.2 of the dissertation. A node measures from the time at which it sent the
+    heartbeat; this check measures from the arrival of the answer, which is more lenient.
     """
     state, now = core.state, core.state.now
     for event in events:

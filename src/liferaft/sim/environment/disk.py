@@ -1,8 +1,8 @@
 """The disk of a simulated node from its start to its crash; after the crash it refuses all work.
 
-The tasks of a crashed node still run to their end in the simulation. Those of a real process could
-not write any more, so `Mount` rejects their operations. The disk itself, with its faults, is
-`sim.environment.faulty_disk.FaultyDisk`.
+The tasks of a crashed node still run to their end in the simulation. A real process cannot write
+after it has crashed, so `Mount` rejects the disk operations of these tasks. The disk itself, with
+its faults, is `sim.environment.faulty_disk.FaultyDisk`.
 """
 
 import errno
@@ -18,8 +18,8 @@ from liferaft.storage.disk import Disk, File, ResultT
 class Mount(Disk):
     """The access of one node process to a `FaultyDisk`.
 
-    Nodes call the other methods only within functions that they pass to `run`, so it is enough to
-    check there.
+    Nodes call the other methods only within functions that they pass to `run`, so the other methods
+    need not check for a crash.
     """
 
     def __init__(self, disk: FaultyDisk) -> None:

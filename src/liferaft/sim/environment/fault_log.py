@@ -1,7 +1,7 @@
 """A record of the faults in a run, the nodes that were down or paused, and the first violation.
 
-`sim.report.timeline` shows it on the page of a run. Nothing reads it during the run, so it does not
-influence the run. All times are true virtual time, in seconds.
+`sim.report.timeline` shows this record on the HTML page of a run. Nothing reads it during the run,
+so it does not influence the run. All times are true virtual time, in seconds.
 """
 
 from collections.abc import Callable, Iterator
@@ -32,7 +32,7 @@ class FaultSpan(msgspec.Struct):
 
 
 class NodeSpan(msgspec.Struct):
-    """A time in which a node was down or paused. `end` is None while it lasts."""
+    """A period in which a node was down or paused. `end` is None while it lasts."""
 
     node_id: NodeId
     condition: Condition
@@ -45,7 +45,7 @@ _fault: ContextVar[FaultSpan | None] = ContextVar("liferaft_simulated_fault", de
 
 
 def note(text: str) -> None:
-    """Add a note to the fault that is being executed, once; without a fault, do nothing."""
+    """Add a note to the fault that the current task is executing, if any. Skip duplicates."""
     fault = _fault.get()
     if fault is not None and fault.end is None and text not in fault.notes:
         fault.notes.append(text)
@@ -75,7 +75,7 @@ class FaultLog:
             span.end = self.now()
 
     def begin(self, node_id: NodeId, condition: Condition, why: str) -> None:
-        """Record that a node is down or paused from now on, if it is not yet."""
+        """Record that a node is down or paused from now on, unless that is already recorded."""
         if self.ended_at is None and (node_id, condition) not in self._open:
             span = NodeSpan(node_id, condition, why, self.now())
             self._open[node_id, condition] = span

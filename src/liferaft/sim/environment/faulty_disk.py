@@ -4,15 +4,17 @@
 seed. It is as strict as POSIX allows:
 
 - Unsynced data can be lost in a power failure, in any part and in any order.
-- A new or changed name can be lost until its directory is synced.
-- After a failed sync the data still reads as before, but no later sync writes it to the disk.
+- The creation, renaming or removal of a file can be lost until its directory is synced.
+- After a failed sync reads still return the new data, but no later sync writes that data to the
+  disk.
 
 `run` does its work at once, then lets virtual time pass on the event loop before it returns. Until
 then the work counts as being in progress, and a power failure can interrupt it between any two of
 its steps. Other work waits in a queue.
 
-`Volume` holds the files: their content as it reads now (in the system's cache) and as it would be
-after a power failure (on stable storage). `FaultyDisk` adds time, open files, locks and errors.
+`Volume` holds the files: their content as reads return it now (from the system's cache) and as it
+would be after a power failure (on stable storage). `FaultyDisk` adds time, open files, locks and
+errors.
 
 New directories are durable at once. Losing one would lose all files in it, which tests nothing
 about the log.
@@ -40,14 +42,14 @@ DEFAULT_LATENCY = 0.001
 
 
 class Inode:
-    """A file's content, as it reads now and as it would be after a power failure."""
+    """A file's content, both as reads return it now and as it would be after a power failure."""
 
     def __init__(self) -> None:
         self.content: Final = bytearray()
         self.durable: Final = bytearray()
 
     def replace(self, offset: int, data: bytes) -> None:
-        """Overwrite bytes in both contents, without making the file longer."""
+        """Overwrite bytes in the cache and on stable storage, without making the file longer."""
         for content in (self.content, self.durable):
             stop = min(offset + len(data), len(content))
             content[offset:stop] = data[: max(0, stop - offset)]
@@ -97,7 +99,8 @@ class Volume:
     A journal holds the changes in order until a sync makes them durable. Changes made after
     `begin_work` belong to work in progress; its syncs take effect with `end_work`.
 
-    `lost_changes` and `torn_writes` count the changes that a power failure has lost.
+    `lost_changes` and `torn_writes` count the changes that power failures and failed syncs have
+    lost or torn.
     """
 
     def __init__(self, random: random.Random) -> None:
@@ -157,7 +160,7 @@ class Volume:
             self._settle()
 
     def fail_sync(self, target: Inode | str) -> None:
-        """Let a sync fail: the changes still read as before, but no later sync writes them.
+        """Simulate a failed sync: reads still return the changes, but no later sync writes them.
 
         Linux reports such an error once, and marks the pages as clean.
         """
@@ -189,7 +192,7 @@ class Volume:
     # Changes from outside, durable at once.
 
     def image(self) -> dict[str, bytes]:
-        """Return the durable content of all durable names."""
+        """Return the files that are on stable storage, as a mapping from path to content."""
         return {path: bytes(inode.durable) for path, inode in self._durable_names.items()}
 
     def restore(self, image: dict[str, bytes]) -> None:
@@ -516,13 +519,14 @@ class FaultyDisk(Disk):
     def kill(self) -> None:
         """End the process that uses the disk. Its files are closed, its locks are released.
 
-        The cache stays. Work in progress is finished, and work in the queue is dropped.
+        Unsynced data stays in the operating system's cache. Work in progress is finished, and work
+        in the queue is dropped.
         """
         self._end_life()
         self.volume.end_work()
 
     def crash(self) -> None:
-        """Let the power fail: each change that was not synced is lost, kept or torn."""
+        """Simulate a power failure: each change that was not synced is lost, kept or torn."""
         self.volume.stop_work()
         self._end_life()
         self.volume.lose_power()
@@ -551,11 +555,11 @@ class FaultyDisk(Disk):
     # Faults.
 
     def fail(self, operation: Operation, error: int, *, count: int = 1) -> None:
-        """Let the next `count` operations of a kind fail with an error number (`errno.EIO`)."""
+        """Make the next `count` operations of a kind fail with an error number (`errno.EIO`)."""
         self._faults[operation] = (error, count)
 
     def stick(self) -> None:
-        """Let no work finish until `unstick`, like a device that does not respond."""
+        """Block the completion of all work until `unstick`, like a device that does not respond."""
         self._is_stuck = True
 
     def unstick(self) -> None:
@@ -588,7 +592,7 @@ class FaultyDisk(Disk):
         return partial(inode.replace, offset, before)
 
     def forget(self, path: str) -> Callable[[], None]:
-        """Remove a durable name, like a damaged directory; return a function that restores it."""
+        """Lose a file, as a damaged directory would; return a function that restores the file."""
         return self.volume.forget(path)
 
     def take_fault(self, operation: Operation) -> None:
@@ -626,7 +630,7 @@ class FaultyDisk(Disk):
         return sorted(self.volume.names)
 
     def content(self, path: str) -> bytes:
-        """Return a file's content as it reads now."""
+        """Return a file's current content, including unsynced changes."""
         return bytes(self.volume.inode(path).content)
 
     def move(self, source: str, target: str) -> None:
@@ -647,7 +651,7 @@ class FaultyDisk(Disk):
         return self.volume.used_bytes()
 
     def room_bytes(self) -> int:
-        """Return how many more bytes fit."""
+        """Return the free space in bytes."""
         return 2**62 if self.capacity_bytes is None else self.capacity_bytes - self.used_bytes()
 
 

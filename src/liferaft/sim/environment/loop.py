@@ -31,7 +31,10 @@ WALL_START = 1_700_000_000.0
 
 
 class Clock:
-    """The two clocks of a machine. All times are in seconds; `true` is a time of the event loop."""
+    """The monotonic clock and the wall clock of a machine.
+
+    All times are in seconds; `true` is a time of the event loop.
+    """
 
     def __init__(self, *, started_at: float = 0.0) -> None:
         self.wall_error = 0.0
@@ -108,7 +111,8 @@ class _Handle(asyncio.TimerHandle):
         loop: "VirtualLoop",
         context: Context,
     ) -> None:
-        # Only the attributes that the loop uses, because a run makes millions of handles.
+        # Skip the base class's __init__ and set only the attributes that the loop uses. This saves
+        # time, because a run creates millions of handles.
         self._context = context
         self._loop = loop
         self._callback = callback
@@ -223,7 +227,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         *args: *ArgumentsT,
         context: Context | None = None,
     ) -> "_Handle":
-        """Run the callback at a true time."""
+        """Run the callback when the loop's `true_time` reaches `when`, ignoring machine clocks."""
         context = contextvars.copy_context() if context is None else context
         handle = _Handle(callback, args, self, context)
         handle._when = when  # noqa: SLF001 - a class of this module

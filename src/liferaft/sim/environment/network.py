@@ -56,7 +56,7 @@ class Conditions(msgspec.Struct, frozen=True):
 
     @property
     def is_fair(self) -> bool:
-        """Whether frames that are sent together arrive together."""
+        """Whether frames are never lost, duplicated, reordered or given a long delay."""
         return not (self.loss or self.duplicate or self.reorder or self.long_delay)
 
 
@@ -117,7 +117,7 @@ class SimulatedNetwork:
 
     def set_conditions(self, conditions: Conditions) -> Undo:
         """Apply these conditions until they are undone. The latest ones have priority."""
-        # A copy, so that undo removes the right one of two equal conditions.
+        # Store a copy, so that `undo` can find it by identity even if the same object is set twice.
         mine = msgspec.structs.replace(conditions)
         self._conditions.append(mine)
         note(_described(mine))
@@ -236,7 +236,7 @@ class SimulatedNetwork:
         return (self.delay(source, target),)
 
     def may_be_overtaken(self) -> bool:
-        """Draw whether later frames may overtake this one."""
+        """Decide at random whether later frames may overtake the frame that is being sent."""
         is_free = self._random.random() < self.conditions.reorder
         self.statistics.reordered += is_free
         return is_free
@@ -423,10 +423,10 @@ class _SimulatedTransport:
             begin = max(self._last_arrival, self._loop.true_time + delay)
             end = self._last_arrival = begin + len(frame) / bytes_per_second
             if len(frame) > HIGH_WATER_BYTES:
-                self._notify_sending_paused(is_clogged=True)
+                self._notify_sending_paused(is_paused=True)
                 self._loop.call_at_true(
                     end,
-                    partial(self._notify_sending_paused, is_clogged=False),
+                    partial(self._notify_sending_paused, is_paused=False),
                     context=self.context,
                 )
             for step in range(int((end - begin) / PROGRESS_INTERVAL)):
@@ -437,9 +437,9 @@ class _SimulatedTransport:
                 )
             self._loop.call_at_true(end, self.other.arrive, (frame,), context=self.other.context)
 
-    def _notify_sending_paused(self, *, is_clogged: bool) -> None:
+    def _notify_sending_paused(self, *, is_paused: bool) -> None:
         if not self._is_closed and self._receiver is not None:
-            if is_clogged:
+            if is_paused:
                 self._receiver.sending_paused()
             else:
                 self._receiver.sending_resumed()

@@ -1,7 +1,7 @@
 """The faults and operator actions of a simulated run.
 
 `schedule` draws them from the seed, with their times, and executes them. Each of the other modules
-has a table `KINDS` with one kind of fault: `network` (delays, losses, partitions), `process`
+has a table `KINDS` with one family of faults: `network` (delays, losses, partitions), `process`
 (crashes, pauses), `disk` (errors, damage), `clock`, `membership` (adding and removing nodes,
 transfers) and `upgrades`.
 

@@ -47,7 +47,8 @@ async def _slow_leader(world: World, draw: random_module.Random) -> None:
     others = [node_id for node_id in world.node_ids if node_id != leader]
     directions = [pair for other in others for pair in ((leader, other), (other, leader))]
     undo = world.network.cut(*directions)
-    # By now the others have a leader. Clients whose connections break find it; the rest stay.
+    # Wait until the other nodes have elected a leader. Then break half of the clients' connections,
+    # so that these clients can find the new leader while the rest stay with the old one.
     await asyncio.sleep(draw.uniform(0.7, 1.2))
     for client in draw.sample(world.client_hosts, len(world.client_hosts) // 2):
         world.network.reset_connections(client)

@@ -1,15 +1,16 @@
 """Disk faults: errors, full and slow disks, damaged files, and lost disks.
 
 Only damage that a cluster must survive is injected. At any time, only a minority of the disks is
-damaged, and only data that is known to be synced: closed log segments, whose end the next segment
-confirms, and the identity file. (Damage to the last record before a segment is closed cannot be
-told from a torn write; see storage/wal/recovery.py.) A node must refuse to start with such a disk,
-unless it does not need the damaged part. Then the operator repairs the disk.
+damaged. Damage affects only data that is known to be synced: snapshots, the identity file, and
+closed log segments, whose end the next segment confirms. (Damage to the last record before a
+segment is closed cannot be told from a torn write; see storage/wal/recovery.py.) A node must refuse
+to start with such a disk, unless it does not need the damaged part. Then the operator repairs the
+disk.
 
-A voter whose disk is lost or replaced by an old copy forgets its votes and entries. It notices
-this, and ends, when a node that remembers its acknowledgements sends it a message. After a restart
-the others do not remember them, so these faults happen only while all others have everything that
-the voter had acknowledged.
+A voter whose disk is lost or replaced by an old copy forgets its votes and entries. The voter
+detects the loss and stops when it gets a message from a node that remembers its acknowledgements.
+But nodes forget those acknowledgements when they restart. So these faults are injected only while
+all other nodes have every entry that the voter had acknowledged.
 """
 
 import asyncio
@@ -140,7 +141,7 @@ async def _overwritten_write(world: World, draw: random_module.Random) -> None:
     disk = world.disks[leader]
     disk.stick()
     trigger = Trigger(_Overwriting(), lambda _: None)
-    world.triggers.fire_if_due(leader, trigger)
+    world.triggers.arm(leader, trigger)
     pairs = [(leader, other) for other in others] + [(other, leader) for other in others]
     undo = world.network.cut(*pairs)
     await asyncio.sleep(draw.uniform(0.6, 1.6))
@@ -212,7 +213,7 @@ async def _has_closed_segments(world: World, node_id: NodeId, *, is_at_rest: boo
 
 
 def _closed_segments(world: World, node_id: NodeId) -> list[str]:
-    """Return the closed segments. The last one counts only if the next segment contains data."""
+    """Return the paths of the segments that are followed by a segment with records."""
     disk = world.disks[node_id]
     begun = [
         path
@@ -253,7 +254,7 @@ def _flip_identity(world: World, node_id: NodeId, draw: random_module.Random) ->
 
 
 def _stale_block(world: World, node_id: NodeId, draw: random_module.Random) -> Callable[[], None]:
-    """Restore the old content of one block: the disk reported a write that it did not make."""
+    """Fill one block with zeros, as if the disk reported a write that it did not make."""
     disk = world.disks[node_id]
     path = draw.choice(_closed_segments(world, node_id))
     return disk.overwrite(path, _draw_block(disk.content(path), draw), bytes(BLOCK_BYTES))
@@ -262,7 +263,7 @@ def _stale_block(world: World, node_id: NodeId, draw: random_module.Random) -> C
 def _misdirected_write(
     world: World, node_id: NodeId, draw: random_module.Random
 ) -> Callable[[], None]:
-    """Write one block to the place of another one, and leave its own place unchanged."""
+    """Copy one block to a wrong offset, and leave zeros at its correct offset."""
     disk = world.disks[node_id]
     path = draw.choice(_closed_segments(world, node_id))
     content = disk.content(path)
@@ -342,7 +343,7 @@ async def _forget(
     *,
     is_possible: Callable[[], bool] = lambda: True,
 ) -> None:
-    """Wait until a node may lose its data, then replace its disk."""
+    """Wait until the cluster can survive the loss of a node's data, then replace that disk."""
     node_id = node_id or draw.choice(world.node_ids)
     for _ in range(MOMENTS_MAX):
         if not is_possible():
@@ -360,7 +361,7 @@ async def _forget(
     if await world.start(node_id):
         world.marks.hit("a node starts after its disk was lost")
     # The other nodes remember this node's acknowledgements until they restart, and make it stop
-    # when they see that it has lost data.
+    # when they see that it has lost data. Restart them, so that this node can rejoin.
     await asyncio.sleep(draw.uniform(0.0, 0.5))
     for peer in world.node_ids:
         if peer != node_id and peer in world.nodes:

@@ -1,8 +1,8 @@
 """Operator actions: adding and removing members, priorities and leadership transfers.
 
-They are steps of the fault schedule, and happen during other faults. They are drawn from their own
-random source, so that the other faults of a seed are the same with and without them. Added nodes
-are new machines with new names.
+These actions are steps of the fault schedule, and happen during other faults. They are drawn from
+their own random source, so that the other faults of a seed are the same with and without them.
+Added nodes are new machines with new names.
 
 The operator makes the same calls as `liferaft member` and `liferaft transfer`, over the simulated
 network. So each call may be lost, refused, or answered by a node that no longer leads.
@@ -112,7 +112,7 @@ class Operator:
 
 
 MACHINES_MAX: Final = 8
-"""The largest number of machines at a time, unless a run begins with more."""
+"""Maximum number of machines at a time. A run may always have two more than it started with."""
 
 Action = Callable[[World, Random], Awaitable[None]]
 
@@ -317,7 +317,7 @@ async def _split_joint_phase(world: World, draw: Random) -> None:
         undos.append(world.network.cut(*directions, *((b, a) for a, b in directions)))
 
     trigger = Trigger(is_due, split)
-    world.triggers.fire_if_due(leader, trigger)
+    world.triggers.arm(leader, trigger)
     change = _replace if draw.random() < 0.5 else _change_voters
     await asyncio.gather(world.triggers.wait_fired(leader, trigger), change(world, draw))
     await asyncio.sleep(draw.uniform(0.3, 1.5))

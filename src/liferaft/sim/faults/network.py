@@ -85,7 +85,7 @@ async def _isolated_leader(world: World, draw: random_module.Random) -> None:
 
 
 async def _flapping(world: World, draw: random_module.Random) -> None:
-    """Isolate a node and reconnect it repeatedly, about as fast as elections take."""
+    """Isolate a node and reconnect it repeatedly, at intervals close to the election timeout."""
     world.counts["flapping"] += 1
     node = draw.choice(world.node_ids)
     others = [node_id for node_id in world.node_ids if node_id != node]
@@ -149,7 +149,7 @@ async def _clients_cut_off(world: World, draw: random_module.Random) -> None:
 
 
 async def _changed_majority(world: World, draw: random_module.Random) -> None:
-    """Crash the leader when it commits, and restart it with the nodes that lack the new entries.
+    """Crash the leader when it commits, then connect it only to nodes that lack the new entries.
 
     The two majorities have only the leader in common, so entries that it did not store would be
     lost. In half of the runs its disk is the slowest one, so that the others store entries before

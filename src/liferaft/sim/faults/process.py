@@ -30,7 +30,7 @@ async def restart(world: World, node_id: NodeId, *, after: float) -> None:
 
 
 async def await_power_cut(world: World, draw: random_module.Random, node_id: NodeId) -> None:
-    """Wait until the power should fail: return immediately, or while the node writes."""
+    """Choose the moment of a power failure: return either at once or during the next write."""
     if draw.random() >= DURING_WRITE_SHARE:
         return
     note(node_id)
@@ -151,7 +151,7 @@ async def _crash_before_sync(world: World, draw: random_module.Random) -> None:
 
     node_id = draw.choice(world.node_ids)
     trigger = Trigger(is_due, lambda _: None)
-    world.triggers.fire_if_due(node_id, trigger)
+    world.triggers.arm(node_id, trigger)
     await world.triggers.wait_fired(node_id, trigger)
     await asyncio.sleep(draw.uniform(0.0, world.disk_latency_max[node_id]))
     await await_power_cut(world, draw, node_id)
@@ -161,8 +161,8 @@ async def _crash_before_sync(world: World, draw: random_module.Random) -> None:
     await restart(world, node_id, after=draw.uniform(0.0, 1.0))
 
 
-async def _crash_of_new_leader(world: World, draw: random_module.Random) -> None:
-    """Crash a candidate when it wins its election."""
+async def _crash_at_vote(world: World, draw: random_module.Random) -> None:
+    """Crash a node when it receives a reply to a vote or pre-vote request."""
 
     def is_due(events: Sequence[Event], _effects: Sequence[Effect]) -> bool:
         return any(
@@ -221,7 +221,7 @@ async def _pause_before_answer(world: World, draw: random_module.Random) -> None
 
     note(leader)
     trigger = Trigger(is_due, pause)
-    world.triggers.fire_if_due(leader, trigger)
+    world.triggers.arm(leader, trigger)
     await world.triggers.wait_fired(leader, trigger)
     await asyncio.sleep(draw.uniform(0.3, 2.0))
     world.resume(leader)
@@ -246,7 +246,7 @@ KINDS: Final[Mapping[str, Callable[[World, random_module.Random], Awaitable[None
     "bounce at an election": _bounce_at_election,
     "crash at an event": _crash_at_event,
     "crash before a sync": _crash_before_sync,
-    "crash at a vote": _crash_of_new_leader,
+    "crash at a vote": _crash_at_vote,
     "pause": _pause,
     "pause of the leader": _pause_of_leader,
     "pause before an answer": _pause_before_answer,

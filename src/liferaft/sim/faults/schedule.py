@@ -5,7 +5,8 @@ the number of the step, starts at its own time and undoes itself. So a run can b
 some of its steps, and these behave as before. `sim.seeds.shrink` uses this to find a short run with
 the same failure.
 
-`KINDS` has all faults. The profile of a run selects families of them.
+`KINDS` has all faults. The profile of a run selects which families (network, process, disk, clock)
+are used.
 """
 
 import asyncio

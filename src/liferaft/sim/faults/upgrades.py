@@ -1,7 +1,7 @@
 """Rolling upgrades to newer program versions, during other faults.
 
-They are drawn from their own random source, so that the other faults of a seed are the same with
-and without them.
+Upgrades are drawn from their own random source, so that the other faults of a seed are the same
+with and without them.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ _CHANCE: Final = 0.25
 
 
 async def _rolling_upgrade(world: World, draw: Random) -> None:
-    """Restart every node in turn with a newer version, or only some of them."""
+    """Restart all or some of the nodes with a newer version, one at a time."""
     world.counts["rolling upgrade"] += 1
     level, pause_max = world.programs.newest + 1, draw.choice((0.3, 3.0))
     waiting, others = _upgrade_order(world, draw)
@@ -46,7 +46,8 @@ async def _upgrade_without_one(world: World, draw: Random) -> None:
 def _upgrade_order(world: World, draw: Random) -> tuple[Sequence[NodeId], Sequence[NodeId]]:
     """Return the nodes that are not members yet, and the members, each in random order.
 
-    Upgrade those that are not members first: a node that joins with too old a version ends.
+    The caller upgrades the non-members first, because a node stops if it joins with a version that
+    is too old.
     """
     waiting = world.non_members
     others = [node_id for node_id in world.node_ids if node_id not in waiting]

@@ -1,8 +1,8 @@
 """The timeline of a run as an HTML page: a lane for each node, with its roles, messages and faults.
 
 The page is a single file that loads nothing: it contains its style, script and data. `timeline.js`
-describes the data and draws them. This module collects them from the state changes of `events`
-and from the `FaultLog`, and escapes them for HTML.
+describes the data and draws the timeline. This module collects the data from the state changes of
+`events` and from the `FaultLog`, and escapes it for HTML.
 """
 
 import html
@@ -52,7 +52,7 @@ class MessageRow(msgspec.Struct, array_like=True):
 
 
 class StateRow(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a node from a time on."""
+    """The state of a node from `time` until its next row."""
 
     time: float
     role: str
@@ -63,7 +63,7 @@ class StateRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ConditionRow(msgspec.Struct, frozen=True, array_like=True):
-    """A time in which a node was down or paused."""
+    """A period in which a node was down or paused."""
 
     node: int
     condition: str
@@ -84,7 +84,7 @@ class FaultRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NotableEvent(msgspec.Struct, frozen=True, array_like=True):
-    """An event in the list of the page. `node` is -1 if it concerns the whole cluster."""
+    """An entry of the page's event list. `node` is -1 if it concerns the whole cluster."""
 
     time: float
     kind: str
@@ -215,7 +215,7 @@ def _messages(transitions: Iterable[Transition], position: dict[NodeId, int]) ->
     """Return all messages with the times at which they arrived.
 
     A received message is matched with the latest equal message that is still under way. If there is
-    none, the network has duplicated one.
+    none, the network has duplicated a message that already arrived.
     """
     rows: list[MessageRow] = []
     under_way: dict[TracedMessage, list[MessageRow]] = {}
