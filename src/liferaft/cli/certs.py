@@ -23,7 +23,8 @@ def authority(
     name
         Name of the authority in certificates.
     force
-        Replace an existing authority. Its certificates become invalid.
+        Replace an existing authority. Certificates from the old authority are not valid under the
+        new one.
     """
     from liferaft.ops.certificates import make_authority  # noqa: PLC0415 - an optional extra
 

@@ -20,7 +20,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 
 PREFIX_SHOWN_MAX: Final = 10
-"""Number of operations of the prefix that are printed."""
+"""At most this many operations are printed from the end of the linearizable prefix."""
 
 _STATUS: Final = {
     Outcome.LINEARIZABLE: ExitStatus.OK,
@@ -83,7 +83,7 @@ def check(
     model
         Kind of object: register, cas-register, kv, queue, lock, counter, set or todo.
     initial
-        Initial value of the object, as JSON or text. By default it is empty.
+        Initial value of the object, as JSON or text. By default the object starts empty.
     timeout
         Time limit in seconds.
     memory
@@ -113,7 +113,7 @@ def check(
 def _model(name: str, initial: str | None) -> Model:
     if name not in MODELS:
         raise ConfigurationError(f"--model is {name}: it must be one of {', '.join(MODELS)}")
-    # All models in MODELS have the parameter `initial`, but their base class has not.
+    # All models in MODELS have the parameter `initial`, but their base class does not.
     make = cast(Callable[..., Model], MODELS[name])
     if initial is None:
         return make()

@@ -23,7 +23,7 @@ POLL_INTERVAL: Final = 0.1
 """Seconds between two requests to a node that is not the leader."""
 
 TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
-"""The environment variable with the token, used without `--token-file`."""
+"""The environment variable with the token, used if `--token-file` is not given."""
 
 
 @Parameter(name="*", group="Connection options")
@@ -94,7 +94,8 @@ async def ask_leader(
 async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
     """Ask all nodes at the same time, until one of them is the leader or the timeout has passed.
 
-    A follower's answer only adds an address to ask, because the leader that it names may be dead.
+    If a follower names a leader, that node is asked as well. The follower's answer is not enough,
+    because the named leader may be dead.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + connection.timeout

@@ -38,7 +38,7 @@ class ExitStatus(IntEnum):
     UNREACHABLE = 3
     """No server could be reached, or the cluster has no leader."""
     UNDECIDED = 3
-    """Time or memory were not sufficient for a result. Only `liferaft check` uses this meaning."""
+    """The time limit or the memory limit was reached. Only `liferaft check` uses this meaning."""
     UNKNOWN = 4
     """There was no reply in time. It is unknown whether the call was executed."""
     REFUSED = 5
@@ -46,7 +46,7 @@ class ExitStatus(IntEnum):
     DAMAGED = 6
     """The data on disk is damaged, differs from the other nodes, or the disk failed."""
     INTERRUPTED = 130
-    """Ctrl-C, with the status that shells use."""
+    """The user pressed Ctrl-C. Shells use the same status for SIGINT."""
     OUTPUT_CLOSED = 141
     """The reader of the output has exited, for example `head`. Shells report SIGPIPE like this."""
 

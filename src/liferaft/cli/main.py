@@ -63,7 +63,7 @@ def main() -> NoReturn:
     """Run the command line of this process and exit."""
     try:
         status = run(sys.argv[1:])
-        # A pipe is buffered, so a short output meets a closed pipe only here.
+        # Output to a pipe is buffered, so a short output raises BrokenPipeError only at this flush.
         print(end="", flush=True)
     except (BrokenPipeError, SystemExit) as error:
         # rich converts BrokenPipeError to SystemExit.
@@ -120,8 +120,8 @@ def create_app(command: str) -> "App":
             f"liferaft.cli.{module}:{name}",
             name=name,
             group=groups[group],
-            # The help of a subcommand itself is its whole docstring, so the summary must not
-            # replace that.
+            # `liferaft COMMAND --help` must show the command's whole docstring. Passing the summary
+            # would replace it.
             help=None if name == command else summary,
         )
     return app
@@ -140,7 +140,7 @@ def _run(arguments: Sequence[str]) -> int:
 
 
 def _usage_message(app: "App", arguments: Sequence[str], error: "CycloptsError") -> str:
-    """Describe an invalid command line, with the nearest valid word and the help to read."""
+    """Describe an invalid command line, suggest a similar command, and point to `--help`."""
     from cyclopts import exceptions  # noqa: PLC0415 - an optional extra
 
     words, apps, rest = app.parse_commands(arguments)
@@ -159,7 +159,7 @@ def _usage_message(app: "App", arguments: Sequence[str], error: "CycloptsError")
 
 
 def _shown_default(value: Any) -> Any:
-    """Hide the defaults of switches and of options whose help describes an empty value."""
+    """Hide defaults of False and "" in the help, because they add no information."""
     return None if value is False or value == "" else value
 
 

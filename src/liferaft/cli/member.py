@@ -57,9 +57,9 @@ def add(
     node
         Name of the new node. The name of a removed node cannot be used again.
     address
-        Address at which other nodes and clients reach it.
+        Address at which other nodes and clients reach the new node.
     learner
-        Add it as a learner, which receives the log but never votes.
+        Add the node as a learner, which receives the log but never votes.
     """
     asyncio.run(ask_leader(addresses, connection, partial(_add, node, address, is_learner=learner)))
     role = (
@@ -115,7 +115,7 @@ def remove(
     node
         Name of the member. Its process exits if it is running.
     force
-        Remove it even if one further failure could then stop the cluster.
+        Remove the member even if one further failure could then stop the cluster.
     """
     asyncio.run(
         ask_leader(addresses, connection, lambda admin: admin.remove(node, is_forced=force))

@@ -100,11 +100,11 @@ def node(
     snapshot_log_bytes
         Also take a snapshot after this number of bytes in the log.
     keep_entries
-        Number of log entries before a snapshot that are kept for followers that are slightly
-        behind.
+        Number of log entries to keep although a snapshot covers them, so that followers that are
+        slightly behind can catch up without the snapshot.
     compare_interval
         Interval in seconds at which the nodes compare their states; a node that differs from the
-        majority stops. 0 disables it. Must be equal on all nodes.
+        majority stops. 0 disables the comparison. Must be equal on all nodes.
     lease_clock_error
         Enable reads="lease", which the leader answers without a round of heartbeats. The value is
         the largest relative difference between the clock rates of two nodes, for example 0.1; a
@@ -149,7 +149,8 @@ def node(
         the traffic and make calls.
     accept_changed_code
         Execute log entries that no node has executed yet, although the hosted classes have changed
-        since. Use it only if a log message asks for it. See docs/guides/upgrades.md.
+        since the entries were written. Use it only if a log message asks for it. See
+        docs/guides/upgrades.md.
     skip_entry
         Skip the command at this log index, which no node can execute. Use it only if a log message
         asks for it.
@@ -245,8 +246,9 @@ class NodeThread(threading.Thread):
         """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._request_stop)
-        # The system may deliver a signal to any thread. That wakes the main thread only where it
-        # waits for this socket, and not in join().
+        # The system may deliver a signal to any thread. A signal for a different thread would not
+        # interrupt join(), so the main thread waits on this socket, to which Python writes at every
+        # signal.
         signal.set_wakeup_fd(self._wakeup_writer.fileno())
         self.start()
         while not self._has_ended:

@@ -1,4 +1,4 @@
-"""Objects of a server whose interface this program does not have, with arguments as text.
+"""Calls a server's objects without a local copy of their interfaces, with arguments from text.
 
 Used by `call`, `describe`, `http` and `shell`. The server sends a description of each object, from
 which the stub is made. Arguments are parsed as JSON or Python literals. They are never evaluated,
@@ -25,7 +25,7 @@ from liferaft.rpc.server.directory import DIRECTORY_OBJECT, Directory, read_desc
 
 
 class RemoteObject:
-    """One object of a server. All of its methods are awaited, also those that usually block."""
+    """One object of a server. All its methods are awaited, even those declared with `def`."""
 
     def __init__(self, description: Description, stub: object, interface: Interface) -> None:
         self.description = description
@@ -114,10 +114,10 @@ class RemoteServer:
             await aclose(directory)
 
     async def object(self, name: str = "") -> RemoteObject:
-        """Return the object with this name; with "" the only object of the server.
+        """Return the object with this name; "" selects the server's only object.
 
-        The case of letters matters only if several names differ in nothing else. Raises
-        `NoSuchObject`.
+        The name is case-insensitive, unless several objects have names that differ only in case.
+        Raises `NoSuchObject`.
         """
         if name not in self._objects:
             self._objects[name] = await self._connect_object(name)

@@ -25,12 +25,13 @@ from liferaft.sim.seeds import Outcome, SeedFailure, Summary, run_seeds
 from liferaft.sim.seeds import shrink as shrink_run
 
 FAILURES_SHOWN_MAX: Final = 3
-"""One mistake often fails every seed, and a hundred reports would hide the first one."""
+"""Maximum number of failures that are printed without `--verbose`. One mistake often fails every
+seed, and a hundred reports would hide the first one."""
 
 _DEFAULTS: Final = SimulationOptions()
 _NOT_REPEATABLE: Final = (
-    "The run had no violation when it was repeated, or another one. It depends on something outside"
-    " the simulation, such as the real clock, uuid.uuid4() or a file."
+    "The run had no violation when it was repeated, or it had a different one. It depends on"
+    " something outside the simulation, such as the real clock, uuid.uuid4() or a file."
 )
 Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 
@@ -59,7 +60,7 @@ class RunOptions:
     """Kind of faults: mixed, network, process, disk, clock or calm (none)."""
 
     changes: Changes = _DEFAULTS.changes
-    """Runs in which members and leaders are also changed: "no", "some" (half of them) or "all"."""
+    """Which runs also change members and leaders: "no" (none), "some" (about half) or "all"."""
 
     keep: str = ""
     """Inject only these faults of the run: their numbers, separated by commas, or none."""
@@ -110,13 +111,13 @@ def sim(
         Approximate number of calls of all clients together per virtual second.
     burst
         Number of calls that a client makes concurrently. 0 means one call in half of the runs, and
-        up to 20 in the others; always one with your own class and without faults.
+        up to 20 in the others; with your own class or with --profile calm, 0 always means one.
     workload
         For your own class: module:function of an async function that is called with a stub and a
         random.Random, and makes one step of one client.
     invariant
         For your own class: module:function of a function that is called with a replica's object,
-        and raises or returns False if it is wrong. Repeat the option for several.
+        and raises or returns False if the object's state is wrong. Repeat the option for several.
     """
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     options = SimulationOptions(
@@ -201,7 +202,7 @@ def _run_one(seed: int, runs: RunOptions, options: SimulationOptions, simulator:
 def _recorded(
     seed: int, options: SimulationOptions, simulator: Simulator, recording: Recording
 ) -> SimulationResult | SimulationFailed:
-    """Run the seed, and finish the recording also after a violation."""
+    """Run the seed, and write the recording even if a property is violated."""
     try:
         result = simulator.run(
             seed, options, observers=recording.observers, fault_log=recording.fault_log

@@ -39,7 +39,7 @@ wal = App(name="wal", help="Inspect, verify or repair the log in a node's data d
 
 @wal.command
 def inspect(directory: Path, /, *, entries: str = "") -> int:
-    """Print the content of a data directory, up to the first damage. Changes nothing.
+    """Print the content of a data directory, up to the first damage, without modifying it.
 
     Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
     directory.
@@ -65,7 +65,7 @@ def inspect(directory: Path, /, *, entries: str = "") -> int:
 
 @wal.command
 def verify(directory: Path, /) -> int:
-    """Check all checksums in a data directory. Changes nothing.
+    """Check all checksums in a data directory, without modifying it.
 
     Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
     directory. A final write that a crash interrupted does not count as damage, because it was never

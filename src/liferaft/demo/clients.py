@@ -36,7 +36,8 @@ PAUSE_MAX: Final = 0.03
 
 COMPLETE_SHARE: Final = 0.4
 LIST_SHARE: Final = 0.08
-"""Shares of the calls that complete an item and that list all items; the others add one."""
+"""The fractions of calls that complete an item (`COMPLETE_SHARE`) and that list all items
+(`LIST_SHARE`). The remaining calls add an item."""
 
 
 class ClientOptions(msgspec.Struct, frozen=True):
@@ -207,7 +208,7 @@ def _connect(address: str, network: Network, stopping: threading.Event) -> Todo 
 
 
 class CallCounts(msgspec.Struct):
-    """The calls of one client so far, and the list as it last saw it."""
+    """The number of calls that one client has made, and the item counts from its last listing."""
 
     added: int = 0
     completed: int = 0
@@ -254,7 +255,8 @@ class Record:
 class Clients:
     """Starts and stops the client processes, and reads their reports.
 
-    `leak` holds the faults of the frames that each client sends. The logs are in `directory`.
+    `leak` sets how each client drops, delays and duplicates its outgoing frames. The logs are in
+    `directory`.
     """
 
     def __init__(self, count: int, *, address: str, seed: int, leak: Leak, directory: Path) -> None:

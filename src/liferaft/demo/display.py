@@ -16,7 +16,7 @@ from liferaft.demo.clients import CallCounts
 from liferaft.raft.types import NodeId
 
 STATE_INTERVAL: Final = 4.0
-"""Seconds between two descriptions of the state in plain lines."""
+"""Seconds between two status reports of `PlainDisplay`."""
 
 ROLE_STYLES: Final = {"leader": "bold green", "follower": "", "candidate": "yellow"}
 

@@ -29,14 +29,14 @@ STATUS_INTERVAL: Final = 0.25
 
 NODES_MAX: Final = 9
 DURATION_MIN: Final = 2.0
-"""Seconds; a shorter run leaves no time for an election between two faults."""
+"""Minimum duration in seconds. A shorter run leaves no time for an election between two faults."""
 
 
 class DemoOptions(msgspec.Struct, frozen=True):
     """The settings of one run; times in seconds.
 
     `loss`, `delay` (the maximum) and `duplicate` apply to each frame that a node or client sends.
-    `duration` is the time in which the clients write, without starting up and comparing.
+    `duration` is how long the clients write. It excludes the startup and the final comparison.
     """
 
     nodes: int = 3

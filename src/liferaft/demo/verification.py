@@ -5,7 +5,7 @@ compares it with the replies. The comparison succeeds if these hold for every no
 
 - Each acknowledged item exists exactly once, with the acknowledged number.
 - An item whose call had no answer exists at most once, and there are no other items.
-- Each acknowledged completion exists, by the client that was reported.
+- Each item whose completion was acknowledged is marked as done by the client that the reply named.
 - The items, their order, and the digest of the state are the same as on the other nodes.
 """
 

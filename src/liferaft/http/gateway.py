@@ -36,8 +36,8 @@ TIMEOUT: Final = 30.0
 TIMEOUT_MIN: Final = 1e-3
 TIMEOUT_MAX: Final = 1e6
 GRACE: Final = 0.25
-"""Seconds after the deadline in which a stub may still raise an error that is more specific than
-the timeout of the gateway."""
+"""Seconds that the gateway waits beyond a call's deadline before it reports a timeout. This gives a
+stub time to raise its own, more specific error."""
 DOCUMENT_PATH: Final = "/openapi.json"
 
 
@@ -257,7 +257,7 @@ def _check_content_type(route: Route, headers: dict[bytes, bytes], body: bytes) 
 
 
 def _as_exception(error: BaseException) -> Exception:
-    """Replace `SystemExit` and the like, which would end the event loop of the ASGI server."""
+    """Convert `SystemExit` and the like to `RuntimeError`, so that the ASGI server survives."""
     if isinstance(error, Exception):
         return error
     replacement = RuntimeError(f"the method raised {error!r}")
@@ -290,8 +290,8 @@ async def _send(
 async def _send_lines(send: Send, first: Any, items: AsyncIterator[Any], route: Route) -> None:
     """Send a stream line by line.
 
-    If it fails, the connection is closed in the middle of the body, because the status has already
-    been sent.
+    If the stream fails, the connection is closed in the middle of the body, because the status has
+    already been sent.
     """
     headers = [(b"content-type", LINES.encode())]
     await send({"type": "http.response.start", "status": 200, "headers": headers})

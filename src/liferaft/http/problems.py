@@ -70,7 +70,7 @@ _STATUSES: Final[tuple[tuple[type[LiferaftError], int], ...]] = (
     (Unreachable, 502),
 )
 _PERMANENT: Final = (NoSuchObject, PermissionDenied, ReadOnly)
-"""Refusals for which a later attempt does not help."""
+"""Refusals that a retry cannot fix, so their responses have no Retry-After header."""
 
 
 def problem(status: int, detail: str = "") -> Problem:
@@ -91,7 +91,7 @@ def problem_of(error: BaseException, method: MethodSignature) -> Problem:
 
 
 def retry_after(error: BaseException) -> int | None:
-    """Return after how many seconds the client may try again, or None if that does not help."""
+    """Return the seconds that the client should wait before a retry, or None if none is advised."""
     if not isinstance(error, Refused) or isinstance(error, _PERMANENT):
         return None
     hint = error.retry_after if isinstance(error, Overloaded) else None

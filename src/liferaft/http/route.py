@@ -46,7 +46,7 @@ class Route:
         self.encode = JsonCodec(self.result_type).encode
 
     def decode(self, body: bytes) -> tuple[Any, ...]:
-        """Parse the request body; raises `InvalidArgument` with the name of the member."""
+        """Parse the request body; raises `InvalidArgument` that names the invalid field."""
         if self.takes_lines:
             return (self._items(body),)
         try:
@@ -66,7 +66,8 @@ class Route:
     async def call(self, arguments: tuple[Any, ...]) -> Any:
         """Call the method and return its result; a stream is returned as an async iterator."""
         call = self.method.prepare(self._function, arguments)
-        # A stream keeps its thread for as long as the client reads, so it gets a new one.
+        # A stream keeps its thread for as long as the client reads, so it gets a dedicated thread
+        # instead of one from the pool.
         thread = (
             CallThread.new("liferaft-http")
             if self.is_streaming

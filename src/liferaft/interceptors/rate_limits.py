@@ -1,4 +1,4 @@
-"""`rate_limit`: refuse calls above a rate, with a token bucket for all clients or for each.
+"""`rate_limit`: refuse calls above a rate, with one shared token bucket or one per key.
 
 Calls are refused before any work is done, and are never delayed. The error contains the time after
 which the client may try again.
@@ -13,8 +13,8 @@ from liferaft.errors import ConfigurationError, Overloaded
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 
 KEYS_MAX: Final = 10_000
-"""Limit for the number of buckets. The least recently used one is removed, and starts full if its
-key appears again."""
+"""Limit for the number of buckets. Above the limit, the least recently used bucket is removed. It
+starts full if its key appears again."""
 
 
 class _Bucket:
@@ -36,8 +36,9 @@ def rate_limit(
     """Return an interceptor that accepts `per_second` calls per second, and `burst` at once.
 
     `burst` is by default `per_second`, and at least 1. With `key`, for example
-    `lambda call: call.peer`, each value that it returns has a separate limit. Further calls raise
-    `Overloaded` with `retry_after`. Raises `ConfigurationError` unless `per_second` is above 0.
+    `lambda call: call.peer`, each value that `key` returns has a separate limit. Calls above the
+    limit raise `Overloaded` with `retry_after`. Raises `ConfigurationError` unless `per_second` is
+    above 0.
     """
     if not per_second > 0:
         raise ConfigurationError(f"per_second is {per_second}: it must be above 0")

@@ -1,7 +1,8 @@
 """`retry`: repeat calls that were refused, or that may safely be executed twice.
 
-Lost packets do not need this, because stubs resend calls until the deadline. A call that may have
-been executed is repeated only if its method is idempotent. A call with streams is never repeated.
+You do not need this interceptor to handle lost packets, because stubs resend calls until the
+deadline. A call that may have been executed is repeated only if its method is idempotent. A call
+with streams is never repeated.
 """
 
 import asyncio
@@ -28,8 +29,9 @@ def retry(
     it, the last error is raised. Raises `ConfigurationError` for fewer than one attempt.
 
     Pauses double from `first_pause` to `pause_max` seconds, and each is reduced by up to half at
-    random. If the server's `retry_after` is longer, the pause is up to 1.5 times as long as that.
-    Without the random part, all clients that were refused together would return together.
+    random. If the server's `retry_after` is longer, the pause is 1 to 1.5 times `retry_after`.
+    Without this jitter, clients that were refused at the same time would all retry at the same
+    time.
     """
     if attempts < 1:
         raise ConfigurationError(f"attempts is {attempts}: it must be at least 1")
@@ -49,8 +51,8 @@ def retry(
                 if not left or not _may_repeat(error, invocation) or _exceeds_deadline(wait):
                     if unknown is None or unknown is error:
                         raise
-                    # The last error says that nothing was executed, but an earlier attempt may
-                    # have been.
+                    # The last error says that nothing was executed, but an earlier attempt may have
+                    # been executed.
                     raise unknown from error
             await asyncio.sleep(wait)
             pause = min(2 * pause, pause_max)

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 Side = Literal["client", "server"]
 
 BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0)
-"""Seconds. A call on loopback takes about 30 microseconds, the default timeout is 10 s."""
+"""Upper bounds of the histogram buckets for call durations, in seconds. For comparison, a call on
+loopback takes about 30 microseconds, and the default timeout is 10 s."""
 
 
 def log_calls(
@@ -141,7 +142,7 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
                 "rpc.method": invocation.method,
                 "network.peer.address": invocation.peer,
             },
-            # Both would record the text of the exception, which may contain arguments.
+            # These two options would record the text of the exception, which may contain arguments.
             record_exception=False,
             set_status_on_exception=False,
         ) as span:

@@ -1,7 +1,7 @@
 """A certificate authority for development, and certificates that it signs. Needs `liferaft[tls]`.
 
 Keys use the curve P-256, and only their owner can read them. The authority keeps no list of its
-certificates and cannot revoke them, so use another one in production.
+certificates and cannot revoke them, so use a real certificate authority in production.
 """
 
 import datetime as dt
@@ -24,13 +24,15 @@ AUTHORITY: Final = "authority"
 AUTHORITY_DAYS: Final = 3_650
 CERTIFICATE_DAYS: Final = 397
 CLOCK_SKEW: Final = dt.timedelta(minutes=5)
-"""Certificates are valid from this long ago, so that machines with slow clocks accept new ones."""
+"""A new certificate is backdated by this much, so that a machine whose clock is behind accepts
+it."""
 
 
 def make_authority(directory: Path, *, name: str, force: bool = False) -> Path:
     """Make an authority's certificate and key in `directory`, and return the certificate's path.
 
-    Raises `ConfigurationError` if there is one already, unless `force` is set.
+    Raises `ConfigurationError` if the directory already contains an authority, unless `force` is
+    set.
     """
     certificate_path, key_path = _paths(directory, AUTHORITY)
     _check_free(certificate_path, key_path, force=force)
@@ -51,8 +53,8 @@ def issue_certificate(
 ) -> Path:
     """Issue a certificate for `hosts` (names and addresses) and return its path.
 
-    Clients and servers can use it. Raises `ConfigurationError` if there is no authority, if the
-    name is taken and `force` is not set, or if a host is invalid.
+    The certificate is valid for both clients and servers. Raises `ConfigurationError` if there is
+    no authority, if the name is taken and `force` is not set, or if a host is invalid.
     """
     if not name or name == AUTHORITY or Path(name).name != name:
         raise ConfigurationError(f"{name!r} cannot be used as a file name: choose another name")

@@ -1,12 +1,12 @@
 """A child process that ends when its parent does, even if the parent is killed.
 
 - The child's standard input is a pipe from the parent. When the parent has ended, even by SIGKILL,
-  the pipe is closed. The child watches it, and stops.
+  the pipe is closed. The child must watch the pipe and stop when it closes.
 - The child has its own process group, so that Ctrl-C in a terminal reaches only the parent. If the
   parent ends while the child is stopped by SIGSTOP, the system sends SIGHUP to the child, because
   its process group has become an orphan.
 
-Signals are sent only to processes that were started here, and each of them is waited for.
+This module sends signals only to processes that it has started, and waits for each to exit.
 """
 
 import asyncio
@@ -58,11 +58,11 @@ class ChildProcess:
         return self._process.returncode
 
     async def read_line(self) -> str:
-        """Return the next line of its stdout without the line end, or "" at the end."""
+        """Return the next line of the child's stdout without the newline, or "" at end of file."""
         return (await self._stdout.readline()).decode(errors="replace").rstrip("\n")
 
     async def lines(self) -> AsyncIterator[str]:
-        """Yield the lines of its stdout."""
+        """Yield the lines of the child's stdout."""
         async for line in self._stdout:
             yield line.decode(errors="replace").rstrip("\n")
 
@@ -70,21 +70,20 @@ class ChildProcess:
         """Send a signal, if the process still runs."""
         if self._process.returncode is not None:
             return
-        # Not Process.send_signal: it polls first, and if the child has just ended, this takes the
-        # exit status from asyncio, which then reports 255. The process id cannot belong to another
-        # process yet, because asyncio has not waited for the child before the next iteration of the
-        # loop.
+        # Do not use Process.send_signal. It polls the child first, and if the child has just
+        # exited, the poll consumes the exit status, so asyncio reports 255. os.kill is safe: the
+        # process id is not reused until asyncio reaps the child in a later loop iteration.
         with contextlib.suppress(ProcessLookupError):
             os.kill(self.pid, number)
 
     async def write_line(self, line: str) -> None:
-        """Write a line to its standard input, if the process still runs."""
+        """Write a line to the child's standard input, if the child still runs."""
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self._stdin.write(f"{line}\n".encode())
             await self._stdin.drain()
 
     def close_stdin(self) -> None:
-        """Close its standard input, which asks the process to finish and end."""
+        """Close the child's standard input, which asks the child to finish its work and exit."""
         self._stdin.close()
 
     async def wait(self) -> int:

@@ -1,7 +1,7 @@
 """Changes the network faults of a running node from another process.
 
-The object is served on a separate connection without faults, so that an isolated node can still be
-reconnected.
+The `ConnectionControl` object is served on a separate connection without faults, so that an
+isolated node can still be reconnected.
 """
 
 from collections.abc import Sequence
@@ -16,10 +16,13 @@ CONTROL_OBJECT: Final = "LinkControl"
 
 
 class ConnectionControl(Protocol):
-    """The faults of a process's connections, as a remote object."""
+    """A remote interface that injects faults into the connections of a process."""
 
     async def set_leak(self, leak: Leak) -> None:
-        """Change how outgoing frames are lost, delayed, duplicated and reordered. Keep cuts."""
+        """Change how outgoing frames are lost, delayed, duplicated and reordered.
+
+        Earlier calls of `cut` stay in effect.
+        """
 
     async def cut(
         self, *, peers: list[str] | None = None, outgoing: bool = True, incoming: bool = True
@@ -27,8 +30,8 @@ class ConnectionControl(Protocol):
         """Drop all frames in the given directions, while connections seem open.
 
         With `peers`, this affects only connections that this process has opened to these addresses.
-        To stop the frames on connections that the peers have opened, cut them there too. Cuts add
-        up. Raises `AddressError`.
+        To stop the frames on connections that the peers have opened, call `cut` on those peers too.
+        Earlier cuts stay in effect. Raises `AddressError`.
         """
 
     async def heal(self) -> None:
@@ -42,7 +45,7 @@ class ConnectionControl(Protocol):
 
 
 class _Cut(msgspec.Struct, frozen=True):
-    """The affected connections: all if `peers` is empty, otherwise those opened to these peers."""
+    """The affected connections: all if `peers` is None, otherwise those opened to these peers."""
 
     peers: tuple[Address, ...] | None
     outgoing: bool

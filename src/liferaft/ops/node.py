@@ -45,7 +45,7 @@ async def serve_node(
     async with _network(options) as network, AsyncExitStack() as stack:
         disk = SystemDisk()
         stack.push_async_callback(disk.close)
-        # Not from the seed: a restarted node must not use the same session ids again.
+        # Do not use the seed here: a restarted node must not use the same session ids again.
         random = random_module.Random()
         node = replicated_node(config, options.objects, network=network, disk=disk, random=random)
         await node.start()
@@ -90,7 +90,7 @@ async def _network(options: NodeOptions) -> AsyncIterator[Network]:
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop of uvloop, which is about three times as fast, or of asyncio without uvloop."""
+    """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop."""
     try:
         import uvloop  # noqa: PLC0415 - not available on Windows
     except ImportError:

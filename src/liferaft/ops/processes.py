@@ -1,8 +1,8 @@
 """A cluster of `liferaft node` processes on this machine, for demonstrations and tests.
 
 Each node has its own process and data directory, and connections with configurable faults.
-`LocalCluster` is an async context manager. Its processes always end with it, even if this process
-is killed (see `liferaft.ops.child`).
+`LocalCluster` is an async context manager. The node processes always stop when the block exits, and
+also if this process is killed (see `liferaft.ops.child`).
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.leaky import Leak
 
 START_TIMEOUT: Final = 30.0
-"""Seconds from the start of a node until it must listen. Reading a long log takes most of them."""
+"""Seconds that a node may take to start listening. Reading a long log is the slowest part."""
 
 STOP_TIMEOUT: Final = 30.0
 """Seconds from SIGTERM until `stop_node` uses SIGKILL."""
@@ -42,8 +42,9 @@ POLL_INTERVAL: Final = 0.05
 STATUS_TIMEOUT: Final = 1.0
 
 PORTS: Final = range(10_000, 32_000)
-"""Ports below the range for outgoing connections. While a node is down, a port of that range could
-be assigned to another connection, or a connecting peer could be connected to itself.
+"""Ports for the nodes, below the system's ephemeral range. If a node used an ephemeral port, an
+outgoing connection could take that port while the node is down. A peer that connects to the node
+could even get it as its source port, and connect to itself.
 """
 
 
@@ -57,7 +58,7 @@ def children_of(pid: int) -> list[int]:
     The list is empty if the process has ended, or if the system does not support this.
     """
     children: list[int] = []
-    # The system lists them by the thread that created them.
+    # Linux lists each child under the thread that created it.
     for thread in Path(f"/proc/{pid}/task").glob("*/children"):
         with contextlib.suppress(OSError):
             children += map(int, thread.read_text().split())
@@ -240,8 +241,8 @@ class LocalCluster:
         """Isolate a node: drop all frames in the given directions, while connections seem open.
 
         Without `peers`, this affects all its connections, also those of clients. With `peers`, it
-        affects only connections that this node has opened to them; to separate a pair of nodes, cut
-        both.
+        affects only connections that this node has opened to them; to separate two nodes, call
+        `cut` for each of them.
         """
         known = self.addresses
         addresses = None if peers is None else [known[peer] for peer in peers if peer in known]
@@ -372,7 +373,7 @@ def agreed_leader(statuses: Sequence[NodeStatus], size: int) -> NodeStatus | Non
 def free_addresses(count: int) -> list[str]:
     """Return loopback addresses with free ports."""
     addresses: list[str] = []
-    # Not from a seed: clusters with the same seed may run at the same time.
+    # Do not use the seed here: concurrent clusters with the same seed would pick the same ports.
     for port in random_module.SystemRandom().sample(PORTS, len(PORTS)):
         with socket.socket() as probe:
             try:

@@ -50,9 +50,9 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     bytes_per_second: float = 0.0
     """Bandwidth of each connection in each direction. 0 means unlimited."""
     is_cut_up: bool = False
-    """Hold all bytes for the target, as if a cable were unplugged."""
+    """Hold back all bytes from clients to the target, as if a cable were unplugged."""
     is_cut_down: bool = False
-    """Hold all bytes from the target."""
+    """Hold back all bytes from the target to clients."""
     is_refusing: bool = False
     """Reset new connections."""
 
@@ -78,8 +78,8 @@ class ProxyStatus(msgspec.Struct, frozen=True, kw_only=True):
 class ByteProxy:
     """Forwards connections to another address, under conditions that can be changed.
 
-    Random delays are drawn from `seed`, so that they are the same in every run. Use it on a running
-    event loop, with `async with` or with `start` and `stop`.
+    Random delays are drawn from `seed`, so that they are the same in every run. Use the proxy on a
+    running event loop, with `async with` or with `start` and `stop`.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class ByteProxy:
 
     @property
     def address(self) -> Address:
-        """The address on which it listens, with the actual port after `start`."""
+        """The address on which the proxy listens, with the actual port after `start`."""
         if self._server is None or self._listen.kind == "unix":
             return self._listen
         port: int = self._server.sockets[0].getsockname()[1]
@@ -171,7 +171,8 @@ class ByteProxy:
         self._bytes[direction] += count
 
     def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # A separate task, because asyncio would log the exception of a cancelled task.
+        # Create the task here. If asyncio's server created it, asyncio would log an error when
+        # `stop` cancels it.
         task = asyncio.get_running_loop().create_task(self._serve(reader, writer))
         self._tasks[task] = None
 
@@ -351,7 +352,7 @@ class _Pipe:
 
 
 _BROKEN: Final = bytes(bytearray(b"broken"))
-"""Marks an end that was closed abruptly."""
+"""A marker in a pipe's buffer: reading from the source failed at this point."""
 
 
 def _reset(writer: asyncio.StreamWriter) -> None:
@@ -380,7 +381,7 @@ class FrameProxy:
 
     @property
     def address(self) -> Address:
-        """The address on which it listens, with the actual port after `start`."""
+        """The address on which the proxy listens, with the actual port after `start`."""
         return self._listen if self._listener is None else self._listener.address
 
     async def start(self) -> Self:
@@ -476,7 +477,7 @@ CONTROL_OBJECT: Final = "leaky"
 
 @raises(ConfigurationError)
 class ProxyControl(Protocol):
-    """The conditions of a proxy, as a remote object. "Up" is the direction to the target."""
+    """The remote interface that controls a proxy. "Up" means from the client to the target."""
 
     async def set(
         self,
@@ -490,8 +491,8 @@ class ProxyControl(Protocol):
     ) -> None:
         """Change the given values, and keep the others.
 
-        Times are in seconds, rates in bytes. `loss`, `duplicate` and `reorder` are probabilities,
-        and available for frames only.
+        Times are in seconds, and the rate is in bytes per second. `loss`, `duplicate` and `reorder`
+        are probabilities, which only a proxy started with `--frames` supports.
         """
 
     async def cut(self, *, up: bool = True, down: bool = True) -> None:

@@ -23,7 +23,8 @@ class Held:
     """An acquired lock: its fencing token, the owner's name, and the end of the lease.
 
     `until` is in seconds of log time, which only commands can read. The holder measures its lease
-    on its own clock, starting before its call of `acquire` or `renew`, and stops a little earlier.
+    on its own clock, starting before its call of `acquire` or `renew`, and must stop its work a
+    little before the lease ends.
     """
 
     token: int
@@ -123,7 +124,10 @@ class LeaseLock:
 
     @raises(LockLost, ValueError)
     def renew(self, token: int, seconds: float) -> Held:
-        """Extend the lease. An expired one is lost, even if no other client holds the lock."""
+        """Extend the lease.
+
+        An expired lease cannot be renewed, even if no other client has taken the lock.
+        """
         until = _end_of(seconds)
         if self._held is None or self._held.token != token or monotonic() >= self._held.until:
             raise LockLost(token)

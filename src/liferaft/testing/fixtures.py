@@ -1,4 +1,8 @@
-"""The pytest fixtures. They import late, because pytest loads this module in every run."""
+"""The pytest fixtures.
+
+Each fixture imports its dependencies only when it is used, because pytest loads this module in
+every run.
+"""
 
 import os
 import sys

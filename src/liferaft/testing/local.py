@@ -1,6 +1,6 @@
 """`RunningCluster`: a cluster of real processes on loopback, with blocking methods and stubs.
 
-It is `liferaft.ops.processes.LocalCluster` for tests that are not `async def`.
+It wraps `liferaft.ops.processes.LocalCluster` for tests that are not `async def`.
 """
 
 import asyncio
@@ -148,7 +148,8 @@ class LocalClusterFactory:
     ) -> RunningCluster:
         """Start a cluster of `size` processes and return it when they all listen.
 
-        `leak` holds the faults of the frames that each node sends; `seed` makes them reproducible.
+        `leak` sets how each node drops, delays and duplicates its outgoing frames. `seed` makes
+        these faults reproducible.
         """
         local = self.on_loop(objects, size=size, seed=seed, leak=leak)
         return self._stack.enter_context(RunningCluster(local))

@@ -54,7 +54,7 @@ class LeakyProxy:
         return self._bridge.run(self._status())
 
     def close(self) -> None:
-        """Stop the proxy and close all connections; called once."""
+        """Stop the proxy and close all connections. Call this only once."""
         try:
             self._bridge.run(self._proxy.stop())
         finally:

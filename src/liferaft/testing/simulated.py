@@ -37,8 +37,8 @@ class SimulatedCluster:
     """The running nodes n1, n2, ...; as a context manager, it stops them at the end.
 
     Methods that are not coroutines can be called from the test and also inside `run`.
-    `lease_clock_error` is the setting of `RaftConfig`. Methods raise `ConfigurationError` if a node
-    does not exist or is not in the required state.
+    `lease_clock_error` sets the `RaftConfig` field of that name. Methods raise `ConfigurationError`
+    if a node does not exist or is not in the required state.
     """
 
     def __init__(
@@ -144,8 +144,8 @@ class SimulatedCluster:
         `interface` may be the hosted class itself: a simulation has no threads, so methods that
         usually block are awaited too. `name` is needed if the cluster hosts several objects and
         none has the interface's name. `timeout` limits each call, in virtual seconds. `reads` has
-        the meaning of `liferaft.connect`. The client knows the addresses of `nodes`, in this order;
-        by default those of all nodes.
+        the same meaning as in `liferaft.connect`. The client knows the addresses of `nodes`, in
+        this order; by default those of all nodes.
         """
         creator = CallerStubCreator(Interface.of(interface))
         for node_id in nodes:
@@ -234,7 +234,7 @@ class SimulatedCluster:
         self._on_loop(lambda: self.world.pause(node_id))
 
     def resume(self, node_id: NodeId) -> None:
-        """Continue a paused node. It does not notice how much time has passed."""
+        """Resume a paused node. Its clock has kept running during the pause."""
         self._check_exists(node_id)
         self._on_loop(lambda: self.world.resume(node_id))
 
