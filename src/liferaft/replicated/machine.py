@@ -31,6 +31,7 @@ from liferaft.errors import (
     Refused,
 )
 from liferaft.raft.types import Entry
+from liferaft.replicated import determinism
 from liferaft.replicated.command import Command, CommandKind, unpack
 from liferaft.replicated.determinism import CommandContext, QueryContext
 from liferaft.replicated.fingerprint import fingerprint_of
@@ -46,6 +47,7 @@ from liferaft.replicated.state.digest import (
     encoded_state,
 )
 from liferaft.replicated.state.encoding import state_of
+from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.rpc.protocol.reads import VIEW_MARK
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
@@ -65,6 +67,13 @@ _call_decoder: Final = msgspec.msgpack.Decoder(Call)
 _CALL: Final = int(CommandKind.CALL)
 _OPEN_SESSION: Final = int(CommandKind.OPEN_SESSION)
 _TIME: Final = int(CommandKind.TIME)
+
+_DETERMINISTIC: Final = (
+    determinism.now,
+    determinism.monotonic,
+    determinism.random,
+    determinism.uuid4,
+)
 
 _QUERY_MARK: Final = "__liferaft_query__"
 
@@ -125,6 +134,12 @@ class ReplicatedObject:
                     " cache is not part of the state, so the nodes would differ; remove the cache"
                 )
         encoded_state(name, instance)
+        checks = {
+            method: FieldCheck(each.arguments.hint, is_snapshot=False, deterministic=_DETERMINISTIC)
+            for method, each in self.interface.methods.items()
+            if method not in self.queries
+        }
+        self._checks = {method: each.check for method, each in checks.items() if each.is_needed}
         cls: type = type(instance)
         self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
         # The time of the last log line for each exception of a method, and the number of exceptions
@@ -141,7 +156,7 @@ class ReplicatedObject:
             missing = NoSuchObject(f"{self.name} has no method {call.method}")
             return encode_failure(call.number, missing)
         try:
-            arguments = signature.arguments.decode(call.arguments)
+            arguments = signature.arguments.decode(call.arguments, self._checks.get(call.method))
             method = signature.prepare(getattr(self.instance, call.method), arguments)
             result = call_unspecialized(method) if call.method in self._unspecialized else method()
             try:

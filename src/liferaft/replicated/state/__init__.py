@@ -7,5 +7,6 @@ Modules:
 - `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
 - `attribute_types`: finds the declared type of each attribute, which decoding needs
 - `round_trip`: checks that encoding and decoding do not change a value
+- `field_check`: refuses records with removed fields, or with defaults that differ between nodes
 - `digest`: an encoding that is equal for equal states in all processes, and its hash
 """

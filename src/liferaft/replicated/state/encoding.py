@@ -23,6 +23,7 @@ from liferaft.replicated.state.attribute_types import (
     mutable_class_attributes,
 )
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
 from liferaft.rpc.schema.interface import TypeWriter
 from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
@@ -254,6 +255,7 @@ def _encode_checked(value: object, codec: ValueCodec, where: str, round_trip: Ro
 
 def _decode(codec: ValueCodec, body: bytes, where: str) -> object:
     try:
+        FieldCheck(codec.hint, is_snapshot=True).check(body)
         return restore_ints(*codec.decode(body))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ConfigurationError(

@@ -232,7 +232,9 @@ class _Restorer:
         """Return the corrected value: the same object if it is mutable, otherwise a new one."""
         if type(value) is float:
             self._floats += 1
-            return self._ints.get(self._floats - 1, value)
+            original = self._ints.get(self._floats - 1, value)
+            # The positions shift if a record has gained a float field since the snapshot.
+            return original if float(original) == value else value
         if self._kinds.of(type(value)).check is RoundTrip.check_encodings:
             return value
         if isinstance(value, dict):

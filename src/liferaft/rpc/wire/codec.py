@@ -6,7 +6,7 @@ interface declares, a built-in exception, a class of liferaft.errors, or a `Remo
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -72,8 +72,8 @@ class ArgumentsCodec:
         self._method = method
         self._names = tuple(names)
         self._types = tuple(types)
-        row: Any = tuple.__class_getitem__(tuple(types))
-        self._codec = ValueCodec(row)
+        self.hint: Any = tuple.__class_getitem__(tuple(types))
+        self._codec = ValueCodec(self.hint)
         self.classes = self._codec.classes
 
     def pack(self, arguments: tuple[Any, ...] | msgspec.Raw) -> tuple[Any, ...] | msgspec.Raw:
@@ -96,10 +96,17 @@ class ArgumentsCodec:
         except ENCODING_ERRORS as error:
             raise self.error(arguments, error) from error
 
-    def decode(self, data: msgspec.Raw | bytes) -> tuple[Any, ...]:
-        """Decode the arguments; raises `InvalidArgument` with the name of the parameter."""
+    def decode(
+        self, data: msgspec.Raw | bytes, check: Callable[[Any], None] | None = None
+    ) -> tuple[Any, ...]:
+        """Decode the arguments; raises `InvalidArgument` with the name of the parameter.
+
+        `check` gets valid data, and may refuse it with a `msgspec.ValidationError`.
+        """
         try:
             arguments: tuple[Any, ...] = self._codec.decode(data)
+            if check is not None:
+                check(data)
         except MemoryError:
             raise  # The arguments may be valid, and other replicas may execute the command.
         except (msgspec.ValidationError, converters.Mismatch) as error:

@@ -416,6 +416,7 @@ class _Record(Converter):
             {STAND_IN: True, "__doc__": (typing.get_origin(hint) or hint).__doc__},
             **options,
         )
+        self._struct = compiler.adapt(self._struct, layout)
         self._has_wire_types = False
         # If the class runs user code, undeclared attributes are not refused here: the same code may
         # set them at the receiver. The trial decoding compares these attributes.
@@ -775,9 +776,19 @@ class Opaque:
 
 
 class Compiler:
-    """Builds converters in the exact or the public form. `known` classes are allowed as `Any`."""
+    """Builds converters in the exact or the public form. `known` classes are allowed as `Any`.
 
-    def __init__(self, *, is_exact: bool, known: Iterable[type] = ()) -> None:
+    `adapt` may replace the wire type of each record by a subclass.
+    """
+
+    def __init__(
+        self,
+        *,
+        is_exact: bool,
+        known: Iterable[type] = (),
+        adapt: Callable[[Any, Layout], Any] = lambda struct, _: struct,
+    ) -> None:
+        self.adapt = adapt
         self.is_exact = is_exact
         self.known = tuple(known)
         self.records: dict[Any, Converter] = {}

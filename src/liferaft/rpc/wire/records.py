@@ -29,6 +29,8 @@ class Field(NamedTuple):
     name: str
     hint: Any
     is_required: bool
+    factory: object = None
+    """The function that makes the default value, if there is one."""
 
 
 class Layout(NamedTuple):
@@ -113,12 +115,16 @@ def _field_hints(cls: type, hint: Any) -> dict[str, Any]:
     return {name: substitute(hints[name], bindings.get(owners[name], {})) for name in hints}
 
 
+def _factory_of(field: Any) -> object:
+    return field.default_factory if callable(field.default_factory) else None
+
+
 def _struct_layout(cls: Any, hint: Any) -> Layout:
     fields = msgspec.structs.fields(hint)
     copied = ("tag", "tag_field", "array_like", "forbid_unknown_fields")
     return Layout(
         cls,
-        [Field(field.name, field.type, field.required) for field in fields],
+        [Field(f.name, f.type, f.required, _factory_of(f)) for f in fields],
         lambda values: cls(**values),
         options={
             "rename": {field.name: field.encode_name for field in fields},
@@ -148,7 +154,12 @@ def _dataclass_layout(cls: Any, hint: Any) -> Layout:
     return Layout(
         cls,
         [
-            Field(f.name, hints[f.name], f.default is missing and f.default_factory is missing)
+            Field(
+                f.name,
+                hints[f.name],
+                f.default is missing and f.default_factory is missing,
+                _factory_of(f),
+            )
             for f in fields
         ],
         create,
@@ -177,7 +188,12 @@ def _attrs_layout(cls: Any, hint: Any) -> Layout:
     return Layout(
         cls,
         [
-            Field(f.name, hints.get(f.name, f.type or Any), f.default is attr.NOTHING)
+            Field(
+                f.name,
+                hints.get(f.name, f.type or Any),
+                f.default is attr.NOTHING,
+                f.default.factory if isinstance(f.default, attr.Factory) else None,
+            )
             for f in fields
         ],
         create,
@@ -236,7 +252,12 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
     declared, extra = cls.model_fields, cls.model_config.get("extra")
     fields = [
         # pydantic does not validate defaults, so None can be the default for any type.
-        Field(name, f.annotation | None if f.default is None else f.annotation, f.is_required())
+        Field(
+            name,
+            f.annotation | None if f.default is None else f.annotation,
+            f.is_required(),
+            _factory_of(f),
+        )
         for name, f in declared.items()
     ]
     if extra == "allow":

@@ -44,6 +44,7 @@ class ValueCodec:
     """
 
     def __init__(self, hint: Any, known: Iterable[type] = ()) -> None:
+        self.hint: Final = hint
         self._converter = Compiler(is_exact=True, known=known).compile(hint)
         converters = reachable([self._converter])
         has_any = any(isinstance(each, Untyped) for each in converters)
