@@ -25,6 +25,15 @@ class Mapped(Exception):
         raise KeyError(name)
 
 
+@dataclass
+class Page:
+    kind: str
+
+    def __post_init__(self) -> None:
+        if self.kind:
+            raise {"memory": MemoryError, "exit": SystemExit}[self.kind]
+
+
 class Book:
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -44,6 +53,10 @@ class Book:
             "frozen": Frozen(line),
             "mapped": Mapped(),
         }[kind]
+
+    def turn(self, page: Page, kind: str) -> Page:
+        page.kind = kind
+        return page
 
     @raises(Refused)
     def refuse(self) -> None:
@@ -116,7 +129,7 @@ def test_an_exception_that_cannot_be_formatted_is_a_result() -> None:
 
     answer = failure_of(opened(log).apply(log.call(ALICE, 1, "write", "a line", "mapped")))
 
-    assert "Mapped" in answer.type_name + answer.message
+    assert "Mapped" in answer.type_name
 
 
 @pytest.mark.parametrize("kind", ["memory", "wrapped", "group"])
@@ -126,3 +139,20 @@ def test_a_lack_of_memory_is_not_a_result(kind: str) -> None:
 
     with pytest.raises(CannotApply, match=r"too little memory for entry 2, a call of Book\.write"):
         machine.apply(log.call(ALICE, 1, "write", "a line", kind))
+
+
+@pytest.mark.parametrize(("argument", "result"), [("memory", ""), ("", "memory")])
+def test_a_lack_of_memory_in_a_codec_is_not_a_result(argument: str, result: str) -> None:
+    log = Log()
+    machine = opened(log)
+
+    with pytest.raises(CannotApply, match="too little memory"):
+        machine.apply(log.call(ALICE, 1, "turn", {"kind": argument}, result))
+
+
+def test_an_exit_in_the_constructor_of_an_argument_refuses_the_command() -> None:
+    log = Log()
+
+    answer = failure_of(opened(log).apply(log.call(ALICE, 1, "turn", {"kind": "exit"}, "")))
+
+    assert "InvalidArgument" == answer.type_name

@@ -19,6 +19,7 @@ import liferaft
 from liferaft.http import Gateway
 from liferaft.rpc.protocol import call_chain, object_dispatcher, workers
 from liferaft.rpc.protocol.interception import Invocation, Proceed
+from liferaft.rpc.wire.custom import CODECS, CustomCodec
 from liferaft.transport.memory import MemoryNetwork
 
 tenant = contextvars.ContextVar("tenant", default=0)
@@ -467,3 +468,52 @@ def test_a_method_can_stop_its_own_server_and_reply() -> None:
     for thread in set(threading.enumerate()) - before:
         thread.join()
     assert not server.is_running
+
+
+def test_an_exception_that_cannot_be_formatted_is_sent_and_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    class Mapped(Exception):
+        def __getattr__(self, name: str) -> str:
+            raise KeyError(name)
+
+        def __str__(self) -> str:
+            raise SystemExit
+
+    def run(number: int) -> int:
+        raise Mapped
+
+    with (
+        serving({"is_serial": True}, run=run) as stub,
+        pytest.raises(liferaft.RemoteError, match="Mapped"),
+    ):
+        stub.run(1)
+    assert "raise Mapped" in caplog.text
+
+
+@pytest.mark.parametrize("error", [SystemExit, KeyboardInterrupt, MemoryError])
+def test_any_exception_while_decoding_ends_only_the_call(
+    error: type[BaseException], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Token:
+        pass
+
+    def decode(_: str) -> Token:
+        raise error
+
+    class Desk:
+        def take(self, token: Token | None) -> Token | None:
+            return token
+
+        def give(self) -> Token:
+            return Token()
+
+    monkeypatch.setitem(CODECS, Token, CustomCodec(Token, str, decode))
+    with liferaft.serve(Desk(), Desk, "127.0.0.1:0") as server:
+        stub: Any = liferaft.connect(Desk, server.address)
+        with stub:
+            with pytest.raises(liferaft.LiferaftError, match=error.__name__):
+                stub.take(Token())
+            with pytest.raises(liferaft.ProtocolError):
+                stub.give()
+            assert stub.take(None) is None

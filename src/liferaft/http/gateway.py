@@ -23,8 +23,10 @@ from liferaft.rpc.protocol.stub import is_stub
 from liferaft.rpc.protocol.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import contains_array_type
+from liferaft.rpc.wire.exceptions import make_printable
 
 logger = logging.getLogger("liferaft.http")
+logger.addFilter(make_printable)
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]

@@ -25,7 +25,7 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.schema.interface import MethodSignature
-from liferaft.rpc.wire.exceptions import declared_codec
+from liferaft.rpc.wire.exceptions import declared_codec, text_of
 from liferaft.rpc.wire.values import public_value
 
 CONTENT_TYPE: Final = "application/problem+json"
@@ -104,4 +104,4 @@ def _declared(error: BaseException, name: str, fields: Mapping[str, Any]) -> Pro
         plain: dict[str, Any] = msgspec.to_builtins(found)
     except (TypeError, ValueError):
         plain = {}
-    return Problem(TITLES[409], 409, str(error), name, plain)
+    return Problem(TITLES[409], 409, text_of(error), name, plain)

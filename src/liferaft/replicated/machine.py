@@ -53,13 +53,14 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import encode, encode_expired, encode_failure, encode_raised
-from liferaft.rpc.wire.exceptions import ExceptionCodec
+from liferaft.rpc.wire.exceptions import ExceptionCodec, make_printable
 from liferaft.rpc.wire.frames import Call, Reply
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.frames import joined
 
 _log: Final = logging.getLogger("liferaft.replicated")
+_log.addFilter(make_printable)
 
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
@@ -175,19 +176,12 @@ class ReplicatedObject:
         self, call: Call, error: BaseException, declared: Sequence[ExceptionCodec]
     ) -> bytes:
         """Return the reply for an exception of a method, and log it unless it is expected."""
-        try:
-            if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
-                self._log_exception(call, error)
-            # The reply to a command is replicated state, and a traceback has file paths, which may
-            # differ between the nodes.
-            is_query = call.method in self.queries
-            return encode_raised(call.number, error, declared, has_traceback=is_query)
-        except BaseException as broken:  # noqa: BLE001 - formatting runs code of the exception
-            # An error here would stop every node, and again at each start.
-            name = type(error).__name__
-            text = f"formatting the exception raised {type(broken).__name__}"
-        _log.error("%s.%s raised %s; %s", self.name, call.method, name, text)
-        return encode_failure(call.number, RuntimeError(f"{name}: {text}"))
+        if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
+            self._log_exception(call, error)
+        # The reply to a command is replicated state, and a traceback has file paths, which may
+        # differ between the nodes.
+        is_query = call.method in self.queries
+        return encode_raised(call.number, error, declared, has_traceback=is_query)
 
     def _log_exception(self, call: Call, error: BaseException) -> None:
         """Log an exception that the interface does not declare, with its traceback.
@@ -205,7 +199,12 @@ class ReplicatedObject:
         more = f" ({left_out} more since the last line like this)" if left_out else ""
         _log.error("%s raised %s%s", name, raised, more, exc_info=error)
         if _log.isEnabledFor(logging.DEBUG):
-            _log.debug("the arguments of %s were %r", name, msgspec.msgpack.decode(call.arguments))
+            try:
+                arguments = msgspec.msgpack.decode(call.arguments)
+            except (msgspec.DecodeError, *ENCODING_ERRORS):
+                # A record that is a key cannot be decoded without its type.
+                arguments = bytes(call.arguments)
+            _log.debug("the arguments of %s were %r", name, arguments)
 
 
 def _layers(instance: object, method: str) -> list[Any]:

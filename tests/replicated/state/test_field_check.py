@@ -91,7 +91,7 @@ def test_a_new_field_needs_a_constant_default(kind: str) -> None:
     assert [1] == load(book, book_of(new))[0].b
     for factory in (uuid.uuid4, liferaft.uuid4, lambda: uuid.uuid4().hex):
         with pytest.raises(ConfigurationError, match=r"Job\.id is missing.*constant default"):
-            load(book, book_of(job_class(kind, {"title": str, "id": uuid.UUID | str}, id=factory)))
+            load(book, book_of(job_class(kind, {"title": str, "id": uuid.UUID}, id=factory)))
 
 
 def test_a_new_float_field_does_not_get_the_value_of_another_field() -> None:

@@ -107,6 +107,20 @@ def test_the_special_methods_of_containers_are_served_and_described() -> None:
             assert (2, "b", ["a", "b"]) == (len(stub), stub[1], list(stub))
 
 
+def test_the_truth_value_comes_from_the_served_object() -> None:
+    class Empty:
+        def __len__(self) -> int:
+            return 0
+
+        def __bool__(self) -> bool:
+            return True
+
+    with liferaft.serve(Empty(), Empty, "127.0.0.1:0") as server:
+        stub: Any = liferaft.connect(Empty, server.address)
+        with stub:
+            assert bool(stub)
+
+
 def block(self: object) -> Iterator[None]:
     yield
 
@@ -122,6 +136,9 @@ def manager(self: object) -> contextlib.AbstractContextManager[None]:
 @pytest.mark.parametrize(
     ("name", "member", "reason"),
     [
+        ("__add__", add, "operator"),
+        ("__ior__", add, "operator"),
+        ("__int__", add, "operator"),
         ("__enter__", add, "context manager"),
         ("__aexit__", add_later, "context manager"),
         ("__next__", add, "returns an iterator"),

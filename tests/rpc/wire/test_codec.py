@@ -137,9 +137,9 @@ def test_args_that_cannot_be_encoded_become_text() -> None:
     assert ("<class 'object'>",) == error.args
 
 
-def test_an_exception_with_a_missing_field_becomes_a_remote_error() -> None:
+def test_an_exception_with_an_invalid_field_becomes_a_remote_error() -> None:
     broken = WithFields("milk")
-    del broken.key
+    vars(broken)["key"] = 1
 
     assert RemoteError is type(through(broken, WITH_FIELDS))
 

@@ -10,6 +10,8 @@ import traceback
 from typing import Any, Self
 
 import msgspec
+import pydantic
+import pydantic_core
 import pytest
 
 import liferaft
@@ -152,3 +154,59 @@ def test_a_server_can_replace_neither_the_class_nor_its_methods() -> None:
     received = decode_failure(failure, [ExceptionCodec(KeyError, {})])
 
     assert (KeyError, {"remote_traceback": ""}) == (type(received), vars(received))
+
+
+def test_an_attribute_error_does_not_send_its_object() -> None:
+    received = transfer(AttributeError("missing", name="size", obj={"password": "secret"}))
+
+    assert ("size", None) == (received.name, received.obj)
+
+
+def test_a_server_cannot_raise_an_undeclared_built_in_exception() -> None:
+    failure = Failure(1, "declared", "KeyError", "", "", msgspec.Raw(encode([[]])))
+
+    assert liferaft.RemoteError is type(decode_failure(failure))
+
+
+def test_annotations_may_be_unresolvable_and_attributes_unset() -> None:
+    hints = {"response": "Missing | None", "code": "int", "level": "Level"}
+    cls = type("Partial", (Exception,), {"__annotations__": hints, "__module__": __name__})
+    error = cls("text")
+    error.response, error.level = "gone", Level.LOW
+    received = transfer(error)
+
+    assert (cls, state_of(error)) == (type(received), state_of(received))
+
+
+def test_a_large_group_keeps_its_members() -> None:
+    error = ExceptionGroup("many", [ValueError(number) for number in range(40)])
+
+    assert repr(error) == repr(transfer(error))
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_a_validation_error_keeps_its_errors(is_hidden: bool) -> None:
+    class Form(pydantic.BaseModel, hide_input_in_errors=is_hidden):
+        count: int = pydantic.Field(gt=0)
+        name: str
+        city: str
+
+        @pydantic.field_validator("name", "city")
+        @classmethod
+        def refuse(cls, text: str) -> str:
+            raise ValueError("no") if text else pydantic_core.PydanticCustomError("own", "empty")
+
+    with pytest.raises(pydantic.ValidationError) as raised:
+        Form(count=0, name="secret", city="")
+    received = transfer(raised.value)
+
+    assert isinstance(received, pydantic.ValidationError)
+    assert str(raised.value) == str(received)
+    assert raised.value.json(include_input=False) == received.json(include_input=False)
+    assert is_hidden == ("secret" not in received.json())
+
+
+def test_an_invalid_retry_delay_is_left_out() -> None:
+    delay: Any = "soon"
+
+    assert transfer(liferaft.Overloaded("busy", delay), KeyError).retry_after is None

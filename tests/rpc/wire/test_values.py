@@ -16,6 +16,7 @@ from decimal import Decimal
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
+import attrs
 import msgspec
 import numpy as np
 import pydantic
@@ -331,3 +332,34 @@ def test_optional_libraries_are_not_imported() -> None:
         "assert not {'attr', 'numpy', 'pandas', 'pydantic'} & set(sys.modules)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("has_slots", [False, True])
+def test_an_attrs_class_may_cache_its_hash(has_slots: bool) -> None:
+    @attrs.frozen(cache_hash=True, slots=has_slots)  # type: ignore[literal-required] # a parameter
+    class Key:
+        x: int
+
+    assert {Key(1)} == {transfer(Key, Key(1))}
+
+
+@pytest.mark.parametrize("hint", [Any, dt.datetime, dt.datetime | None])
+def test_a_naive_datetime_keeps_its_fold(hint: Any) -> None:
+    value = NOON.replace(tzinfo=None, fold=1)
+
+    assert repr(value) == repr(transfer(hint, value))
+
+
+@pytest.mark.parametrize(
+    ("hint", "text"),
+    [
+        (pydantic.Base64Bytes, b"aGVsbG8="),
+        (Annotated[list[int], pydantic.Json], "[1]"),
+        (Annotated[list[str], pydantic.BeforeValidator(str.split)], "a b"),
+    ],
+)
+def test_a_field_that_refuses_its_own_value_is_named(hint: Any, text: Any) -> None:
+    cls = pydantic.create_model("Form", first=(int, ...), parsed=(hint, ...))
+
+    with pytest.raises(InvalidArgument, match=r"(?s)Form.parsed.*must accept its own value"):
+        transfer(cls, cls(first=1, parsed=text))

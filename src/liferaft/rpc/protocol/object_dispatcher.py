@@ -56,10 +56,12 @@ from liferaft.rpc.wire.codec import (
     encode_failure,
     encode_raised,
 )
+from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.rpc.wire.frames import Chunk, Credit, Notify, Reply
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
 logger = logging.getLogger("liferaft.rpc")
+logger.addFilter(make_printable)
 
 BLOCKED_THREADS_MAX: Final = 256
 """Threads that may exist in addition to `Memory.streams_max`. A generator that blocks keeps its
@@ -323,7 +325,7 @@ class ObjectDispatcher:
             return
         try:
             values = signature.arguments.decode(notification.arguments)
-        except InvalidArgument as error:
+        except (InvalidArgument, MemoryError) as error:
             logger.warning("a one-way call was dropped: %s", ascii(str(error)))
             return
         function, is_async = target.functions[method]
@@ -431,7 +433,7 @@ class ObjectDispatcher:
                 encoded, table = values, self.references.of(request.session)
                 values = table.arguments_in(signature, encoded)
                 given = table, encoded, values
-        except InvalidArgument as error:
+        except (InvalidArgument, MemoryError) as error:
             session.withdraw(number)
             request.answer(encode_failure(number, error))
             return

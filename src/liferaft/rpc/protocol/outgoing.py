@@ -49,14 +49,13 @@ from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import (
     CallFrame,
-    check_call,
     encode_without_copy,
     mark_large_buffers,
     mark_large_bytes,
     outline_of,
-    too_large,
     with_outline,
 )
+from liferaft.rpc.wire.call_limits import check_call, too_large
 from liferaft.rpc.wire.codec import decode_frame, encode, error_by_name
 from liferaft.transport.base import BYTES_PER_SECOND_MIN, FRAME_BYTES_MAX
 

@@ -713,10 +713,15 @@ def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
         raise InterfaceError(
             f"{where} declares {exception!r}, which is not a subclass of Exception"
         )
-    try:
-        hints = typing.get_type_hints(exception, include_extras=True)
-    except (NameError, TypeError) as error:
-        raise InterfaceError(f"{where} raises {exception.__name__}: {error}") from error
+    hints: dict[str, Any] = {}
+    for owner in reversed(exception.__mro__):
+        for name, hint in getattr(owner, "__annotations__", {}).items():
+            single = type("Single", (), {"__annotations__": {name: hint}})
+            names = {**vars(owner), **getattr(inspect.getmodule(owner), "__dict__", {})}
+            # Libraries import some names only for type checkers. Such an attribute is sent like one
+            # without annotation.
+            with contextlib.suppress(NameError, AttributeError, TypeError):
+                hints |= typing.get_type_hints(single, names, include_extras=True)
     fields = {
         name: hint
         for name, hint in hints.items()

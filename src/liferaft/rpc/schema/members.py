@@ -18,7 +18,17 @@ from liferaft.rpc.wire.generics import Bindings, bindings_by_class, substitute
 
 SPECIAL_METHODS: Final = frozenset(
     f"__{name}__"
-    for name in ("call", "len", "contains", "getitem", "setitem", "delitem", "iter", "aiter")
+    for name in (
+        "call",
+        "bool",
+        "len",
+        "contains",
+        "getitem",
+        "setitem",
+        "delitem",
+        "iter",
+        "aiter",
+    )
 )
 """The special methods that are served like public ones."""
 
@@ -29,7 +39,14 @@ _NO_BLOCKS: Final = (
     "the server could not end the block of a client that has crashed. Do the work of the block in"
     f" one method, {_LEAVE_OUT}"
 )
+_BINARY: Final = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor"
+_UNARY: Final = "neg pos abs invert int float complex index round trunc floor ceil bytes reversed"
 _REFUSED_NAMES: Final = {
+    **dict.fromkeys(
+        [f"__{prefix}{name}__" for name in _BINARY.split() for prefix in ("", "r", "i")]
+        + [f"__{name}__" for name in _UNARY.split()],
+        f"is an operator, which cannot be served: write a method with a name, {_LEAVE_OUT}",
+    ),
     **dict.fromkeys(
         ("__enter__", "__exit__", "__aenter__", "__aexit__"),
         f"makes the class a context manager, which cannot be served: {_NO_BLOCKS}",

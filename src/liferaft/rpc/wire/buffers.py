@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import msgspec
 
-from liferaft.errors import InvalidArgument
 from liferaft.rpc.wire.arrays import (
     array_head,
     contains_array_type,
@@ -26,9 +25,8 @@ from liferaft.rpc.wire.arrays import (
     flat_bytes,
     is_array,
 )
-from liferaft.rpc.wire.codec import encode, mark_as_call_error
+from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Reply
-from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
 from liferaft.transport.frames import Gathered
 
 LARGE_BYTES: Final = 256 * 1024
@@ -79,21 +77,6 @@ def outline_of(frame: CallFrame) -> bytes:
 def with_outline(frame: CallFrame, outline: bytes) -> CallFrame:
     """Return a frame with this outline, and the large buffers of `frame`."""
     return outline if isinstance(frame, bytes) else frame.with_outline(outline)
-
-
-def check_call(method: str, frame: CallFrame, frame_bytes_max: int) -> None:
-    """Raise `InvalidArgument` for a call that the server would reject by closing the connection."""
-    if len(frame) > frame_bytes_max:
-        raise too_large(method, frame, frame_bytes_max)
-    if len(frame) > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
-        text = f"{method}: the arguments are nested more than {NESTING_MAX} deep"
-        raise mark_as_call_error(InvalidArgument(text))
-
-
-def too_large(method: str, frame: CallFrame, frame_bytes_max: int) -> InvalidArgument:
-    """Return the error for a call that exceeds the frame limit."""
-    text = f"the arguments have {len(frame)} bytes; {frame_bytes_max} are allowed"
-    return mark_as_call_error(InvalidArgument(f"{method}: {text}"))
 
 
 def may_be_large(hint: Any) -> bool:

@@ -112,7 +112,7 @@ class ArgumentsCodec:
         except (msgspec.ValidationError, converters.Mismatch) as error:
             raise InvalidArgument(self._with_parameter_name(str(error))) from error
         except Exception as error:  # the constructor of a user's class may raise anything
-            raise InvalidArgument(f"{self._method}: {error}") from error
+            raise InvalidArgument(f"{self._method}: {text_of(error)}") from error
         return arguments
 
     def error(self, arguments: tuple[Any, ...], cause: Exception) -> InvalidArgument:
@@ -235,9 +235,12 @@ def _error_class_name(error: BaseException) -> str:
 
 def _encode_retry_after(error: BaseException) -> msgspec.Raw:
     """Encode the delay before the next attempt, if the error has one."""
-    if not isinstance(error, errors.Overloaded) or error.retry_after is None:
+    if not isinstance(error, errors.Overloaded):
         return NOTHING
-    return msgspec.Raw(encode([float(error.retry_after)]))
+    try:
+        return msgspec.Raw(encode([float(error.retry_after)]))  # type: ignore[arg-type] # None raises
+    except Exception:  # noqa: BLE001 - there is no delay, or user code has set an invalid one
+        return NOTHING
 
 
 def _decode_retry_after(fields: msgspec.Raw) -> float | None:

@@ -53,6 +53,7 @@ STAND_IN: Final = "__liferaft_stand_in__"
 
 encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
+_FOLD: Final = "_fold=1"
 _NONE: Final = type(None)
 _ABSENT: Final = (_NONE, msgspec.UnsetType)
 _BUFFERS: Final = (bytes, bytearray, memoryview)
@@ -203,6 +204,9 @@ class _Scalar(Converter):
 
 def _pack_time(value: dt.datetime | dt.time) -> Any:
     zone, offset = value.tzinfo, value.utcoffset()
+    if zone is None and value.fold and isinstance(value, dt.datetime):
+        # `datetime.now()` gives such values in the hour that repeats when summer time ends.
+        return Ext(ZONED_TIME_EXTENSION, f"{value.isoformat()}[{_FOLD}]".encode())
     if zone is None or zone is dt.UTC:
         return value
     if offset is None:
@@ -221,6 +225,8 @@ def _unpack_time(value: Ext) -> dt.datetime:
     if value.code != ZONED_TIME_EXTENSION:
         raise Mismatch("Expected `datetime`, got `ext`")
     text, _, key = str(value.data, "utf-8").removesuffix("]").partition("[")
+    if key == _FOLD:
+        return dt.datetime.fromisoformat(text).replace(fold=1)
     # `ZoneInfo` looks for a file or a package with this name, so pass it only known names.
     if key not in _zones():
         raise Mismatch(f"the receiver does not know the time zone {key[:64]!r}: install tzdata")

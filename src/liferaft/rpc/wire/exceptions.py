@@ -6,7 +6,9 @@ others become a `RemoteError`.
 
 import builtins
 import functools
+import logging
 import re
+import sys
 import traceback
 import types
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +25,10 @@ TRACEBACK_CHARACTERS_MAX: Final = 16 * 1024
 """Maximum length of a traceback. The traceback of a recursion error is long and repetitive."""
 
 NESTED_MAX: Final = 32
-"""Maximum number of causes and other exceptions inside one exception. Causes can form a cycle."""
+"""Maximum depth of causes and other exceptions inside one exception. Causes can form a cycle."""
+
+NESTED_COUNT_MAX: Final = 1024
+"""Maximum total number of exceptions inside one exception, such as the members of a group."""
 
 _TRACEBACK_TITLE: Final = "\nRemote traceback:\n"
 _TRACEBACK: Final = "remote_traceback"
@@ -45,6 +50,7 @@ class _Details(msgspec.Struct, omit_defaults=True):
     exceptions: dict[str, Failure] = {}
     groups: dict[str, list[Failure]] = {}
     built_in: str = ""
+    unset: list[str] = []
 
 
 class ExceptionCodec:
@@ -59,8 +65,9 @@ class ExceptionCodec:
         self.cls = cls
         self.name = cls.__name__
         self.fields = dict(fields)
-        self.row = ValueCodec(types.GenericAlias(tuple, (list[msgspec.Raw], *fields.values())))
-        self.untyped = ValueCodec(Any, [*known, *self.row.classes])
+        self.annotated = {name: ValueCodec(hint) for name, hint in fields.items()}
+        classes = [each for codec in self.annotated.values() for each in codec.classes]
+        self.untyped = ValueCodec(Any, [*known, *classes])
 
 
 def declared_codec(
@@ -80,9 +87,30 @@ def failure_of(
 ) -> Failure:
     """Return the frame for an exception: of the kind "declared" if possible, otherwise "remote"."""
     failure = _Writer(declared).write(error, declared_codec(error, declared))
-    text = "".join(traceback.format_exception(error)) if has_traceback else ""
+    text = _traceback_of(error) if has_traceback else ""
     text = _sendable(text[-TRACEBACK_CHARACTERS_MAX:])
     return msgspec.structs.replace(failure, number=number, traceback=text)
+
+
+def _traceback_of(error: BaseException) -> str:
+    try:
+        return "".join(traceback.format_exception(error))
+    except BaseException:  # noqa: BLE001 - formatting runs code of the exception and its causes
+        frames = traceback.format_tb(vars(BaseException)["__traceback__"].__get__(error))
+        return f"{''.join(frames)}{type(error).__qualname__}: {text_of(error)}"
+
+
+def make_printable(record: logging.LogRecord) -> bool:
+    """Replace an exception that cannot be formatted by a text; a filter for loggers.
+
+    Otherwise the logging call raises, and the call that has failed gets no reply.
+    """
+    if record.exc_info and (error := record.exc_info[1]) is not None:
+        try:
+            traceback.format_exception(error)
+        except BaseException:  # noqa: BLE001 - as in `_traceback_of`
+            record.exc_info, record.exc_text = None, _traceback_of(error)
+    return True
 
 
 class _Writer:
@@ -90,14 +118,15 @@ class _Writer:
 
     def __init__(self, declared: Sequence[ExceptionCodec]) -> None:
         self._declared = declared
-        self._nested_left = NESTED_MAX
+        self._nested_left = NESTED_COUNT_MAX
+        self._depth = 0
 
     def write(self, error: BaseException, codec: ExceptionCodec | None) -> Failure:
         text, cls = text_of(error), type(error)
         if codec is not None:
             try:
                 return Failure(0, "declared", codec.name, text, "", *self._state(error, codec))
-            except Exception as reason:  # noqa: BLE001 - a user's attribute may raise anything
+            except BaseException as reason:  # noqa: BLE001 - a user's attribute may raise anything
                 text += f" (the attributes of {codec.name} cannot be sent: {text_of(reason)})"
         is_built_in = cls.__module__ == "builtins"
         name = cls.__qualname__ if is_built_in else f"{cls.__module__}.{cls.__qualname__}"
@@ -107,17 +136,20 @@ class _Writer:
         self, error: BaseException, codec: ExceptionCodec
     ) -> tuple[msgspec.Raw, msgspec.Raw]:
         """Return `Failure.fields` and `Failure.details`."""
-        notes = [_sendable(str(note)) for note in getattr(error, "__notes__", ())]
+        notes = [_sendable(str(note)) for note in vars(error).get("__notes__", ())]
         # Drop the note with an earlier server's traceback: the new traceback includes it.
         details = _Details(notes=[note for note in notes if not note.startswith(_TRACEBACK_TITLE)])
         if type(error) is not codec.cls and type(error) in _BUILT_IN.values():
             details.built_in = type(error).__name__
         self._add_nested(_CAUSE, error.__cause__, details)
-        args = [self._value(str(n), each, codec, details) for n, each in enumerate(error.args)]
+        args = [self._value(str(n), each, codec, details) for n, each in enumerate(_args_of(error))]
         for name, value in _attributes_of(error).items():
             if name not in codec.fields:
                 details.attributes[name] = self._value(name, value, codec, details)
-        row = codec.row.pack((args, *(getattr(error, name) for name in codec.fields)))
+        details.unset = [name for name in codec.fields if not hasattr(error, name)]
+        row: list[Any] = [args]
+        for name, field in codec.annotated.items():
+            row.append(None if name in details.unset else field.pack(getattr(error, name)))
         return msgspec.Raw(encode(row)), msgspec.Raw(encode(details))
 
     def _value(self, key: str, value: Any, codec: ExceptionCodec, details: _Details) -> msgspec.Raw:
@@ -144,10 +176,12 @@ class _Writer:
         is_group = type(value) in (list, tuple)
         errors = value if is_group else [value]
         are_errors = all(isinstance(each, BaseException) for each in errors)
-        if not are_errors or not 0 < len(errors) <= self._nested_left:
+        if not are_errors or self._depth == NESTED_MAX or not 0 < len(errors) <= self._nested_left:
             return False
         self._nested_left -= len(errors)
+        self._depth += 1
         failures = [self.write(each, self._nested_codec(each)) for each in errors]
+        self._depth -= 1
         if is_group:
             details.groups[key] = failures
         else:
@@ -158,6 +192,29 @@ class _Writer:
         if type(error) in _BUILT_IN.values():
             return _built_in_codec(type(error).__name__)
         return declared_codec(error, self._declared)
+
+
+def _is_validation_error(cls: type) -> bool:
+    """Return whether `cls` is pydantic's `ValidationError`, whose state is not in attributes."""
+    return issubclass(cls, getattr(sys.modules.get("pydantic_core"), "ValidationError", ()))
+
+
+def _args_of(error: Any) -> tuple[Any, ...]:
+    if _is_validation_error(type(error)):
+        # Only the text shows whether the model has `hide_input_in_errors`.
+        lines = error.errors(include_input="input_value=" in str(error))
+        return error.title, sys.modules["pydantic_core"].to_json(lines, fallback=str).decode()
+    return tuple(error.args)
+
+
+def _create_validation_error(cls: Any, title: str, encoded: str) -> Any:
+    custom = sys.modules["pydantic_core"].PydanticCustomError
+    lines = msgspec.json.decode(encoded)
+    for line in lines:
+        line.setdefault("input", None)
+        if "url" not in line:  # Only pydantic's own kinds of errors have one.
+            line["type"] = custom(line["type"], line["msg"], line.get("ctx"))
+    return cls.from_exception_data(title, lines)
 
 
 def _slots_of(cls: type) -> dict[str, Any]:
@@ -201,7 +258,7 @@ def exception_of(
     if failure.kind == "declared" and codec is not None:
         try:
             return _recreate(failure, codec, declared)
-        except Exception as reason:  # noqa: BLE001 - a user's class may raise anything
+        except BaseException as reason:  # noqa: BLE001 - a user's class may raise anything
             remote.add_note(f"{codec.name} could not be recreated: {text_of(reason)}")
     return remote
 
@@ -209,7 +266,8 @@ def exception_of(
 def _recreate(
     failure: Failure, codec: ExceptionCodec, declared: Sequence[ExceptionCodec]
 ) -> BaseException:
-    encoded_args, *annotated = codec.row.decode(failure.fields)
+    first, *annotated = msgspec.msgpack.decode(failure.fields, type=list[msgspec.Raw])
+    encoded_args = msgspec.msgpack.decode(first, type=list[msgspec.Raw])
     details = msgspec.msgpack.decode(failure.details, type=_Details | None) or _Details()
     read = functools.partial(exception_of, declared=declared, is_nested=True)
     nested: dict[str, Any] = {key: read(each) for key, each in details.exceptions.items()}
@@ -223,7 +281,9 @@ def _recreate(
         for name, value in details.attributes.items()
         if _is_state(cls, name)
     }
-    attributes |= zip(codec.fields, annotated, strict=True)
+    for (name, field), value in zip(codec.annotated.items(), annotated, strict=True):
+        if name not in details.unset:
+            attributes[name] = field.decode(value)
     error = _create(cls, args, attributes)
     if text_of(error) != failure.message:
         # The server's text came from a subclass, or from a value that was replaced.
@@ -244,7 +304,10 @@ def _create(cls: Any, args: tuple[Any, ...], attributes: Mapping[str, Any]) -> B
     base = cls
     while isinstance(base.__new__, types.FunctionType):
         base = base.__base__
-    error: BaseException = base.__new__(cls, *(args if issubclass(cls, BaseExceptionGroup) else ()))
+    if _is_validation_error(cls):
+        error: BaseException = _create_validation_error(cls, *args)
+    else:
+        error = base.__new__(cls, *(args if issubclass(cls, BaseExceptionGroup) else ()))
     vars(BaseException)["args"].__set__(error, args)
     slots = _slots_of(cls)
     for name, value in attributes.items():
@@ -281,7 +344,7 @@ def text_of(error: BaseException) -> str:
     """Return `str(error)` in a form that can be encoded."""
     try:
         return _sendable(str(error))
-    except Exception as reason:  # noqa: BLE001 - a user's `__str__` may raise anything
+    except BaseException as reason:  # noqa: BLE001 - a user's `__str__` may raise anything
         return f"<str() raised {type(reason).__name__}>"
 
 

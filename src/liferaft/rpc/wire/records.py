@@ -21,6 +21,7 @@ from liferaft.rpc.wire.generics import bindings_by_class, substitute
 
 _UNSET_FIELDS: Final = "_unset"
 _EXTRA_FIELDS: Final = "model_extra"
+_CACHED_HASH: Final = "_attrs_cached_hash"
 
 
 class Field(NamedTuple):
@@ -79,7 +80,7 @@ def attributes_of(value: Any) -> dict[str, Any]:
     found = {name: getattr(value, name, UNSET) for name in field_names(cls)}
     for name, attribute in getattr(value, "__dict__", {}).items():
         is_cached = isinstance(getattr(cls, name, None), functools.cached_property)
-        if not is_cached and not name.startswith("__"):
+        if not is_cached and name != _CACHED_HASH and not name.startswith("__"):
             found[name] = attribute
     if is_model(cls):
         found |= (value.model_extra or {}) | (value.__pydantic_private__ or {})
@@ -169,10 +170,14 @@ def _dataclass_layout(cls: Any, hint: Any) -> Layout:
 
 def _attrs_layout(cls: Any, hint: Any) -> Layout:
     attr, hints, fields = sys.modules["attr"], _field_hints(cls, hint), cls.__attrs_attrs__
+    hash_code = getattr(cls.__hash__, "__code__", None)
+    caches_hash = hash_code is not None and _CACHED_HASH in hash_code.co_names
 
     def create(values: dict[str, Any]) -> Any:
         # `__init__` would apply the converters of the fields a second time.
         record = object.__new__(cls)
+        if caches_hash:
+            object.__setattr__(record, _CACHED_HASH, None)
         if hasattr(cls, "__attrs_pre_init__"):
             record.__attrs_pre_init__()
         for field in fields:
@@ -198,8 +203,9 @@ def _attrs_layout(cls: Any, hint: Any) -> Layout:
         ],
         create,
         # msgspec omits private fields, and supports neither unannotated fields nor defaults that
-        # take `self`.
-        is_native=not any(
+        # take `self`. It does not initialize a cached hash either.
+        is_native=not caches_hash
+        and not any(
             f.name.startswith("_") or f.name not in hints or getattr(f.default, "takes_self", False)
             for f in fields
         ),
@@ -280,12 +286,27 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
             if (values[name] == declared[name].default) is True:
                 del values[name]
         values = values.pop(_EXTRA_FIELDS, {}) | values
-        model = cls.model_validate(values, by_name=True, by_alias=False)
+        model = _validate(cls, values)
         model.model_fields_set.difference_update(unset)
         return model
 
     options = {"forbid_unknown_fields": extra in ("allow", "forbid")}
     return Layout(cls, fields, create, read, options, is_native=False, runs_user_code=True)
+
+
+def _validate(cls: Any, values: dict[str, Any]) -> Any:
+    """Create a model. An error names the field, which pydantic does only for a `ValueError`."""
+    try:
+        return cls.model_validate(values, by_name=True, by_alias=False)
+    except (AttributeError, TypeError) as error:
+        for name in filter(values.__contains__, cls.model_fields):
+            try:
+                cls.model_validate({name: values[name]}, by_name=True, by_alias=False)
+            except Exception as again:  # noqa: BLE001 - the other fields are missing
+                if repr(again) == repr(error):
+                    text = f"validating {cls.__name__}.{name} raised {error!r}"
+                    raise ValueError(text) from error
+        raise
 
 
 def is_model_datetime(cls: object) -> bool:

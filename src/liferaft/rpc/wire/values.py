@@ -35,6 +35,12 @@ CONVERTED_NESTING_MAX: Final = 128
 """Maximum depth of data that needs `unpack`, which makes up to four nested calls for each level.
 With Python's recursion limit as the only limit, replicas could disagree about a command."""
 
+_VALIDATED_AGAIN: Final = (
+    "\nThe receiver validates a model again, so each field must accept its own value: correct the"
+    " value or the validator, use a plain type instead of `Json` or `Base64Bytes`, or register the"
+    " model with liferaft.codec"
+)
+
 
 class ValueCodec:
     """The MessagePack codec of an annotation; raises `UnsupportedType` for an unsupported type.
@@ -68,6 +74,15 @@ class ValueCodec:
 
     def decode(self, data: msgspec.Raw | bytes) -> Any:
         """Decode a value. Raises `msgspec.DecodeError`, `Mismatch`, or an error of user code."""
+        try:
+            return self._decode(data)
+        except Exception:
+            raise
+        except BaseException as error:
+            # A `SystemExit` of a validator would end the event loop that has received the value.
+            raise Mismatch(f"decoding the value raised {type(error).__name__}") from error
+
+    def _decode(self, data: msgspec.Raw | bytes) -> Any:
         if self._decode_directly is not None:
             try:
                 return self._decode_directly(data)
@@ -87,7 +102,13 @@ class ValueCodec:
         data = encode(packed)
         try:
             received = self.decode(data)
-        except (Mismatch, MemoryError):
+        except MemoryError:
+            raise
+        except Mismatch as error:
+            if isinstance(error.__cause__, KeyboardInterrupt):
+                raise error.__cause__ from None  # This is the sender's thread, so it may be Ctrl-C.
+            if any(map(is_model, self.classes)):
+                error.reason += _VALIDATED_AGAIN
             raise
         except Exception as error:  # a user's class may raise anything
             raise Mismatch(str(error)) from error
