@@ -390,3 +390,39 @@ def test_a_constructor_that_changes_before_the_first_command_counts_on_all_nodes
 
         assert 51 == cluster.run(cluster.stub(Till).sell(1))
         cluster.run(cluster.wait_equal)
+
+
+def test_a_node_that_ran_the_old_code_briefly_stops_only_after_its_state_was_copied(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.kill(*cluster.nodes)
+    deploy(cluster, NewTill)
+    for node_id in ("n1", "n3"):
+        cluster.run(cluster.restart(node_id))
+    cluster.sleep(5.0)
+    deploy(cluster, OldTill)
+    cluster.run(cluster.restart("n2"))
+    driver = cluster.world.nodes["n2"].driver
+    cluster.run(driver.wait_applied(driver.core.last_index))
+    cluster.run(stop_in_order(cluster, "n2"))
+
+    assert 300 == cluster.run(cluster.stub(Till, "Till", timeout=30.0).total())
+
+
+def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The other nodes may have executed it."""
+    with SimulatedCluster(Greedy, settings=Settings()) as cluster:
+        make_poor(cluster, monkeypatch, *cluster.nodes)
+        with pytest.raises(LiferaftError):
+            cluster.run(cluster.stub(Greedy).add("large"))
+        halt = cluster.world.nodes["n1"].driver.halt
+        assert halt is not None
+        cluster.run(cluster.restart("n1"))
+        machine(cluster, "n1")._skipped_entry = halt.index
+        cluster.sleep(2.0)
+        cluster.kill("n2", "n3")
+        cluster.sleep(10.0)
+
+        assert cluster.world.nodes["n1"].driver.halt is not None
