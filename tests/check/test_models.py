@@ -10,7 +10,7 @@ import pytest
 from liferaft.check.history import UNKNOWN, HistoryError, Operation
 from liferaft.check.linearizability import Outcome, check
 from liferaft.check.model import Model, ModelError, Trait
-from liferaft.check.models import MODELS, model_named
+from liferaft.check.models import MODELS, KeyValue, Queue, model_named
 from liferaft.recipes.todo import Item, NoSuchItem, TodoList
 from tests.check.objects import CALLS, OBJECTS, simulate
 
@@ -294,3 +294,11 @@ def test_a_return_before_the_invocation_is_refused() -> None:
 def test_an_unknown_model_is_refused() -> None:
     with pytest.raises(HistoryError, match="there is no model 'stack': the models are register"):
         model_named("stack")
+
+
+def test_a_violation_is_reported_while_the_queue_has_an_initial_value() -> None:
+    assert outcome(Queue([1]), ("dequeue", None, 5)) is outcome(Queue(), ("dequeue", None, 5))
+
+
+def test_an_empty_value_may_be_read_as_missing() -> None:
+    assert Outcome.LINEARIZABLE is outcome(KeyValue(), ("put", "", None), ("get", None, None))

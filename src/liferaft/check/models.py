@@ -248,7 +248,8 @@ class KeyValue(Model):
         return msgspec.structs.replace(operation, argument=self._merge_unseen(operation.argument))
 
     def _merge_unseen(self, value: object) -> Hashable:
-        if value is None or self._answers is None or value in self._answers:
+        # A get that returns None may have observed "".
+        if value in (None, "") or self._answers is None or value in self._answers:
             return value
         text = str(value)
         place = bisect.bisect_left(self._texts, text)
@@ -516,7 +517,10 @@ class _Unordered(Model):
                 last_empty = (now, place + 0.5)
             moments.append((now, float(place), 0))
             state = after
-        remaining = sorted(cast(frozenset[Hashable], state), key=enqueue_places.__getitem__)
+        # Initial values have no enqueue, and come first.
+        remaining = sorted(
+            cast(frozenset[Hashable], state), key=lambda value: enqueue_places.get(value, -1)
+        )
         latest = (float(_EARLIEST), 0.0)
         for rank, value in enumerate([*dequeued, *remaining]):
             latest = max(latest, (self._invoked[value], -1.0), empty_before.get(value, latest))
