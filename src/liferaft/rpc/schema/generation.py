@@ -4,6 +4,7 @@ This lets a client call an object without having its class: `interface_class` re
 `python_source` the text of a module. Names from the network are checked and never evaluated.
 """
 
+import builtins
 import copy
 import dataclasses
 import enum
@@ -13,6 +14,7 @@ import re
 import textwrap
 import types as python_types
 import typing
+import unicodedata
 from collections import abc
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
@@ -467,7 +469,14 @@ class _Writer:
 
     def __init__(self, description: Description) -> None:
         self._description = description
-        self._classes = Classes(description.classes)
+        # Defaults are written with the names of these classes, which must be the names that the
+        # module defines. Otherwise a server could make the module call any function.
+        self._classes = Classes(
+            {
+                key: msgspec.structs.replace(each, name=_python_name(key))
+                for key, each in description.classes.items()
+            }
+        )
         self._imported: dict[str, None] = {}
         self._modules: dict[str, None] = {}
 
@@ -630,7 +639,10 @@ class _Writer:
         """Return an annotation, quoted if it may name a class that is defined later."""
         text = self._unquoted(described)
         is_forward = any(is_reference or is_quoted for _, is_reference in _names_in(described))
-        return f'"{text}"' if is_forward else text
+        if not is_forward:
+            return text
+        # The text of a `Literal` comes from the server, and must not end the string.
+        return repr(text) if '"' in text or "\\" in text else f'"{text}"'
 
     def _unquoted(self, described: Type) -> str:
         match described:
@@ -736,12 +748,11 @@ def _parts_of(described: Type) -> Iterable[Type]:
 
 def _docstring(text: str) -> str:
     """Return the text as a string literal with triple quotes, with special characters escaped."""
-    escaped = text.replace("\\", "\\\\").replace('"""', '\\"\\"\\"')
+    # A quote before another quote, or at the end, could close the literal.
+    escaped = re.sub(r'"(?=""|"?\Z)', r'\\"', text.replace("\\", "\\\\"))
     # Unprintable characters are escaped, because some of them end a line or a file.
     pieces = (each if each == "\n" or each.isprintable() else _escaped(each) for each in escaped)
     escaped = "".join(pieces)
-    if escaped.endswith('"') and not escaped.endswith('\\"'):
-        escaped = f'{escaped[:-1]}\\"'
     return f'"""{escaped}\n"""' if "\n" in escaped else f'"""{escaped}"""'
 
 
@@ -751,8 +762,10 @@ def _escaped(character: str) -> str:
 
 def _python_name(key: str) -> str:
     """Return a key as an identifier: `Page[int]` as `Page_int`."""
-    name = re.sub(r"\W+", "_", key).strip("_")
-    return f"{name}_" if keyword.iskeyword(name) else name
+    name = re.sub(r"\W+", "_", unicodedata.normalize("NFKC", key)).strip("_")
+    # A default that precedes its class would otherwise call the built-in, such as `open`.
+    is_builtin = name.islower() and hasattr(builtins, name)
+    return f"{name}_" if keyword.iskeyword(name) or is_builtin else name
 
 
 def _has_tag_field(described: FieldsDescription) -> bool:
