@@ -183,6 +183,20 @@ async def test_system_exit_passes_an_interceptor_that_starts_a_task() -> None:
         await liferaft.aclose(stub)
 
 
+@pytest.mark.parametrize("last", [2, "an item of the wrong type"])
+def test_an_interceptor_can_raise_at_the_end_of_a_stream(last: object) -> None:
+    async def failing(invocation: Invocation, proceed: Proceed) -> Any:
+        with contextlib.suppress(liferaft.RemoteError):
+            await proceed(invocation)
+        raise KeyError("translated")
+
+    with serving(rows=lambda: iter([1, last])) as stub:
+        other = liferaft.connect(Service, repr(stub).split()[-1][:-1], interceptors=[failing])
+        with pytest.raises(KeyError, match="translated"):
+            list(other.rows())
+        liferaft.close(other)
+
+
 class Empty(Exception):
     def __len__(self) -> int:
         return 0

@@ -24,9 +24,10 @@ def retry(
 ) -> Interceptor:
     """Return an interceptor for clients that makes up to `attempts` attempts.
 
-    It repeats calls that were refused (`Overloaded`, `NoLeader`), and idempotent calls with an
-    unknown outcome. The deadline applies to all attempts together: if the next pause would exceed
-    it, the last error is raised. Raises `ConfigurationError` for fewer than one attempt.
+    It repeats calls that were not executed (`Unreachable`, or a `Refused` other than
+    `NoSuchObject`), and idempotent calls with an unknown outcome. The deadline applies to all
+    attempts together: if the next pause would exceed it, the last error is raised. Raises
+    `ConfigurationError` for fewer than one attempt.
 
     Pauses double from `first_pause` to `pause_max` seconds, and each is reduced by up to half at
     random. If the server's `retry_after` is longer, the pause is 1 to 1.5 times `retry_after`.

@@ -297,3 +297,11 @@ async def test_streams_arrive_intact_and_are_closed_under_random_faults(seed: in
 
         assert scene.done > 0
         assert not +scene.is_open.count
+
+
+async def test_the_connection_of_a_forgotten_session_is_dropped() -> None:
+    references = SessionReferences(Interface("Empty", object, {}), received_at=lambda _: None)
+    references.attach(b"s" * 16, lambda _: None)
+    await asyncio.sleep(60)
+
+    assert not references._sends

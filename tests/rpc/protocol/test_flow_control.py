@@ -295,3 +295,13 @@ def test_the_arrival_of_a_large_item_is_estimated_from_its_size_and_the_minimum_
     assert [15, 17] == [round(streams.arrives_at(since)) for since in (3.0, 7.0)]
     sender.take_credit(Credit(1, CHANNEL, 2, WINDOW, is_closed=False))
     assert 0.0 == streams.arrives_at(3.0)
+
+
+def test_an_item_that_waited_for_room_is_dropped_when_the_reader_closes() -> None:
+    sender, receiver = Sender(), Receiver()
+    sender.offer(msgspec.Raw(bytes(2_000_000)))
+    receiver.close()
+    sender.take_credit(receiver.credit(1, 1))
+    sender.offer(msgspec.Raw(b"1"))
+
+    assert sender.is_drained

@@ -297,9 +297,9 @@ async def test_a_stream_cannot_be_begun_twice() -> None:
     async with sums_at(MemoryNetwork(), at_server=[], at_client=[twice]) as (stub, _):
         assert [1, 2] == [await stub.add(1), await stub.add(2)]
         numbers = stub.upwards(0)
-        assert 1000 == len([number async for number in numbers])
+        assert list(range(1000)) == [await anext(numbers) for _ in range(1000)]
         with pytest.raises(ConfigurationError, match="cannot be made again"):
-            await numbers.ended()  # type: ignore[attr-defined]
+            await anext(numbers)
 
 
 @pytest.mark.parametrize("side", ["client", "server"])

@@ -103,6 +103,7 @@ class SessionReferences:
     def attach(self, session: bytes, send: Callable[[CallFrame], None]) -> None:
         """Set the connection over which a session's client is called from now on."""
         self._sends[session] = send
+        self._watch()
         connection = self._connections.get(session)
         if connection is not None:
             connection.attach(send)
@@ -159,7 +160,10 @@ class SessionReferences:
             received_at = self._received_at(session)
             if received_at is None or loop.time() - received_at > SERVER_LEASE:
                 self.leave(session, "nothing was received from the client for too long")
-        if self._connections:
+        # A client may disappear without a `Goodbye`, before it has passed any reference.
+        for session in [each for each in self._sends if self._received_at(each) is None]:
+            self.leave(session)
+        if self._connections or self._sends:
             self._watch()
 
 

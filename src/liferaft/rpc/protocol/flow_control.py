@@ -87,7 +87,7 @@ class Sender:
 
     def offer(self, item: msgspec.Raw) -> None:
         """Add an encoded item; `has_room` must be True."""
-        assert self.has_room, "the writer must wait until there is room"
+        assert self.has_room or self.is_closed, "the writer must wait until there is room"
         assert not self.is_ended, "the stream has ended"
         if not self.is_closed:
             self._offered.append(item)

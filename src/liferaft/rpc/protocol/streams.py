@@ -99,9 +99,13 @@ class StreamReader(AsyncIterator[Any]):
     async def some(self, count_max: int) -> list[Any]:
         """Return the items that have arrived, at least one; an empty list at the end."""
         try:
-            items = [await self.__anext__()]
+            return [await self.__anext__(), *self.ready(count_max - 1)]
         except StopAsyncIteration:
             return []
+
+    def ready(self, count_max: int) -> list[Any]:
+        """Return the items that have arrived, without waiting."""
+        items: list[Any] = []
         while len(items) < count_max and self._receiver.is_ready:
             items.append(self._take())
         return items
@@ -313,6 +317,10 @@ class ResultStream(AsyncIterator[Any]):
     async def some(self) -> list[Any]:
         """Return the items that have arrived, at least one; an empty list at the end."""
         return await self._reader.some(ITEMS_AT_ONCE_MAX)
+
+    def ready(self) -> list[Any]:
+        """Return the items that have arrived, without waiting."""
+        return self._reader.ready(ITEMS_AT_ONCE_MAX)
 
     async def aclose(self) -> None:
         """End the stream, and notify the server. May be called again."""
@@ -738,23 +746,35 @@ class DeferredStream(AsyncIterator[Any]):
         """Return the next item, or raise the exception of the call."""
         check_running_loop(self._call.get_loop(), "the stream")
         items = await asyncio.shield(self._items)
-        try:
-            if items is not None:
+        if items is not None:
+            try:
                 return await anext(items)
-        except StopAsyncIteration:
-            pass
-        await asyncio.wait(
-            [self._call]
-        )  # so that deleting this object does not cancel the interceptors
+            except StopAsyncIteration:
+                pass
+            except Exception:
+                await self._finish()
+                raise
+        await self._finish()
         raise StopAsyncIteration
 
     async def some(self) -> list[Any]:
         """Return the items that have arrived, at least one; an empty list at the end."""
-        items = await asyncio.shield(self._items)
-        found: list[Any] = [] if items is None else await items.some()
-        if not found:
-            await asyncio.wait([self._call])  # as above
+        try:
+            first = await anext(self)
+        except StopAsyncIteration:
+            return []
+        return [first, *self.ready()]
+
+    def ready(self) -> list[Any]:
+        """Return the items that have arrived, without waiting."""
+        found: list[Any] = self._items.result().ready()
         return found
+
+    async def _finish(self) -> None:
+        """Wait for the interceptors, and raise their exception, which replaces that of the call."""
+        await asyncio.wait([self._call])
+        if not self._call.cancelled():
+            self._call.result()
 
     async def aclose(self) -> None:
         """End the stream. May be called again."""
