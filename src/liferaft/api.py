@@ -20,7 +20,7 @@ from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.bridge import Bridge
 from liferaft.rpc.protocol.incoming import Memory
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.protocol.reads import Reads, view_metadata, view_suffix
+from liferaft.rpc.protocol.reads import Reads, read_mode_metadata, read_mode_suffix
 from liferaft.rpc.protocol.stub import CallerStubCreator, StubCore, core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
@@ -179,12 +179,12 @@ def connect(
     new_connection = _connector(
         reflected,
         address,
-        name=name + view_suffix(reads),
+        name=name + read_mode_suffix(reads),
         timeout=timeout,
         balance=balance,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
-        metadata=view_metadata(reads),
+        metadata=read_mode_metadata(reads),
         token=token,
         is_insecure=is_insecure or tls is not None,
         network=_network(network, tls, is_insecure=is_insecure),
@@ -219,12 +219,12 @@ async def aconnect(
     new_connection = _connector(
         reflected,
         address,
-        name=name + view_suffix(reads),
+        name=name + read_mode_suffix(reads),
         timeout=timeout,
         balance=balance,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
-        metadata=view_metadata(reads),
+        metadata=read_mode_metadata(reads),
         token=token,
         is_insecure=is_insecure or tls is not None,
         network=_network(network, tls, is_insecure=is_insecure),

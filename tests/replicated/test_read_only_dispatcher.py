@@ -21,10 +21,10 @@ from liferaft.errors import (
     Refused,
 )
 from liferaft.recipes.kv import KeyValue
-from liferaft.replicated.dispatcher import READ_ONLY_VIEWS, ReadOnlyDispatcher
+from liferaft.replicated.dispatcher import READ_ONLY_MODES, ReadOnlyDispatcher
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.rpc.protocol.dispatch import Roles
-from liferaft.rpc.protocol.reads import BOUND_KEY, Reads, View, Within
+from liferaft.rpc.protocol.reads import BOUND_KEY, ReadMode, Reads, Within
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_frame
@@ -318,7 +318,7 @@ class Arrived:
         self.outcome = frames.Redirect(self.call.number, address)
 
 
-def dispatched(view: View, driver: Asked, request: Arrived) -> object:
+def dispatched(view: ReadMode, driver: Asked, request: Arrived) -> object:
     """Return the immediate answer to a request."""
     machine = ReplicatedMachine({"Guarded": Guarded()})
     dispatcher: Any = ReadOnlyDispatcher("Guarded", view, machine, driver)  # type: ignore[arg-type] # a part
@@ -326,32 +326,32 @@ def dispatched(view: View, driver: Asked, request: Arrived) -> object:
     return request.outcome
 
 
-@pytest.mark.parametrize("view", READ_ONLY_VIEWS)
-def test_a_read_beyond_its_connections_limit_is_refused(view: View) -> None:
+@pytest.mark.parametrize("view", READ_ONLY_MODES)
+def test_a_read_beyond_its_connections_limit_is_refused(view: ReadMode) -> None:
     request = Arrived("look")
     request.is_beyond_limit = True
 
     assert Overloaded is dispatched(view, Asked(age=0.0), request)
 
 
-@pytest.mark.parametrize("view", READ_ONLY_VIEWS)
-async def test_only_follower_reads_wait_for_a_leader(view: View) -> None:
+@pytest.mark.parametrize("view", READ_ONLY_MODES)
+async def test_only_follower_reads_wait_for_a_leader(view: ReadMode) -> None:
     machine = ReplicatedMachine({"Guarded": Guarded()})
     driver = Asked(age=0.0)
     dispatcher = ReadOnlyDispatcher("Guarded", view, machine, driver)  # type: ignore[arg-type] # a part
     await dispatcher.admit(b"s" * 16, is_resumed=False, send=list[CallFrame]().append)
 
-    assert (view is View.FOLLOWER) == driver.has_waited
+    assert (view is ReadMode.FOLLOWER) == driver.has_waited
 
 
 def test_a_view_requires_the_same_roles_as_its_object() -> None:
-    outcome = dispatched(View.STALE, Asked(age=0.0), Arrived("look", roles=frozenset()))
+    outcome = dispatched(ReadMode.STALE, Asked(age=0.0), Arrived("look", roles=frozenset()))
 
     assert PermissionDenied is outcome
 
 
 def test_a_view_has_no_other_methods() -> None:
-    assert NoSuchObject is dispatched(View.STALE, Asked(age=0.0), Arrived("restore"))
+    assert NoSuchObject is dispatched(ReadMode.STALE, Asked(age=0.0), Arrived("restore"))
 
 
 @pytest.mark.parametrize("bound", ["", "soon", "nan", "inf", "-1", "0.4"])
@@ -359,21 +359,21 @@ def test_without_a_valid_maximum_age_the_leader_is_asked(bound: str) -> None:
     driver = Asked(age=0.5)
     metadata = {BOUND_KEY: bound} if bound else {}
 
-    assert dispatched(View.WITHIN, driver, Arrived("look", metadata)) is None
+    assert dispatched(ReadMode.WITHIN, driver, Arrived("look", metadata)) is None
     assert [ReadKind.FOLLOW] == driver.kinds
 
 
 def test_a_query_within_the_maximum_age_is_answered_at_once() -> None:
     driver = Asked(age=0.5)
 
-    outcome = dispatched(View.WITHIN, driver, Arrived("look", {BOUND_KEY: "0.6"}))
+    outcome = dispatched(ReadMode.WITHIN, driver, Arrived("look", {BOUND_KEY: "0.6"}))
 
     assert isinstance(outcome, frames.Reply)
     assert [] == driver.kinds
 
 
-@pytest.mark.parametrize("view", [View.STALE, View.WITHIN])
-def test_a_stopped_node_answers_no_queries(view: View) -> None:
+@pytest.mark.parametrize("view", [ReadMode.STALE, ReadMode.WITHIN])
+def test_a_stopped_node_answers_no_queries(view: ReadMode) -> None:
     """It may have failed in the middle of a command."""
     driver = Asked(age=0.0, is_stopped=True)
 
@@ -383,7 +383,7 @@ def test_a_stopped_node_answers_no_queries(view: View) -> None:
 def test_a_read_is_repeated_at_the_new_leader() -> None:
     """The client is not redirected, and the leader has no additional work."""
     driver, request = Asked(age=9.0), Arrived("look")
-    dispatched(View.FOLLOWER, driver, request)
+    dispatched(ReadMode.FOLLOWER, driver, request)
     driver.reads[0].rejected("n2")
 
     assert [ReadKind.FOLLOW] * 2 == driver.kinds
@@ -392,7 +392,7 @@ def test_a_read_is_repeated_at_the_new_leader() -> None:
 
 def test_a_read_at_a_node_without_a_leader_is_redirected() -> None:
     driver, request = Asked(age=9.0), Arrived("look")
-    dispatched(View.FOLLOWER, driver, request)
+    dispatched(ReadMode.FOLLOWER, driver, request)
     driver.reads[0].rejected(None)
 
     assert frames.Redirect(1, None) == request.outcome

@@ -4,7 +4,7 @@ import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.recipes.kv import AsyncKeyValue
-from liferaft.rpc.protocol.reads import View
+from liferaft.rpc.protocol.reads import ReadMode
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed, simulate
 from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, Client, _key
@@ -122,7 +122,7 @@ def test_a_workload_without_its_class_is_refused() -> None:
         run_seed(1, SimulationOptions(workload=f"{BANK}:workload"))
 
 
-VIEWS = ("", View.LEASE.value, View.FOLLOWER.value, View.WITHIN.value)
+VIEWS = ("", ReadMode.LEASE.value, ReadMode.FOLLOWER.value, ReadMode.WITHIN.value)
 """Leases are off, and without a bound `WITHIN` is as new as `FOLLOWER`."""
 
 

@@ -43,7 +43,7 @@ from liferaft.rpc.protocol.dispatch import (
     is_allowed,
     too_many_in_flight,
 )
-from liferaft.rpc.protocol.reads import VIEW_MARK, View, bound_of
+from liferaft.rpc.protocol.reads import READ_MODE_MARK, ReadMode, bound_of
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode, encode_failure
@@ -52,7 +52,7 @@ from liferaft.rpc.wire.frames import Call, Failure
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
 
-READ_ONLY_VIEWS: Final = (View.FOLLOWER, View.WITHIN, View.STALE)
+READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
 
 _OVERLOADED: Final = "the leader's queue of commands is full: try again after a while"
 
@@ -189,7 +189,7 @@ class ReplicatedDispatcher:
 
     def _of_object(self, call: Call) -> Call:
         """Return a call to a view as a call to the object itself."""
-        return replace(call, object=self._hosted.name) if VIEW_MARK in call.object else call
+        return replace(call, object=self._hosted.name) if READ_MODE_MARK in call.object else call
 
 
 class _Command:
@@ -273,7 +273,7 @@ class _Opening:
 
 
 class ReadOnlyDispatcher:
-    """Answers queries for one of `READ_ONLY_VIEWS` on any node, without sessions.
+    """Answers queries for one of `READ_ONLY_MODES` on any node, without sessions.
 
     A query may be repeated on any node, and nothing else is executed. So the log contains nothing
     about these clients, and they can connect when there is no leader.
@@ -282,13 +282,15 @@ class ReadOnlyDispatcher:
     arrived. With `WITHIN` the state may be older by the client's limit, with `STALE` by any time.
     """
 
-    def __init__(self, name: str, view: View, machine: ReplicatedMachine, driver: Driver) -> None:
+    def __init__(
+        self, name: str, mode: ReadMode, machine: ReplicatedMachine, driver: Driver
+    ) -> None:
         self._hosted = machine.objects[name]
         self._machine = machine
         self.interface: Final[Interface] = self._hosted.interface
         self.is_durable: Final = True
-        self._view = view
-        self._kind = view.value.removeprefix(VIEW_MARK)
+        self._mode = mode
+        self._kind = mode.value.removeprefix(READ_MODE_MARK)
         self._driver = driver
 
     async def admit(
@@ -296,7 +298,7 @@ class ReadOnlyDispatcher:
     ) -> None:
         """Accept each client; if queries need a leader, wait for the end of an election."""
         del session, is_resumed, send
-        if self._view is View.FOLLOWER:
+        if self._mode is ReadMode.FOLLOWER:
             await self._driver.wait_leader(LEADER_WITHIN)
 
     def dispatch(self, request: Request) -> None:
@@ -325,10 +327,10 @@ class ReadOnlyDispatcher:
     def _may_answer_at_once(self, request: Request) -> bool:
         if self._driver.is_stopped:
             return False  # It may have failed in the middle of a command.
-        if self._view is View.WITHIN:
+        if self._mode is ReadMode.WITHIN:
             # Check the age now, because the process may have been paused since the call arrived.
             return self._driver.age <= bound_of(request.call.metadata)
-        return self._view is View.STALE
+        return self._mode is ReadMode.STALE
 
 
 class _FollowerQuery:

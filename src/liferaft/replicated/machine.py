@@ -48,7 +48,7 @@ from liferaft.replicated.state.digest import (
 )
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
-from liferaft.rpc.protocol.reads import VIEW_MARK
+from liferaft.rpc.protocol.reads import READ_MODE_MARK
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
@@ -101,13 +101,13 @@ class ReplicatedObject:
     """One hosted object and its interface.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
-    if the state cannot be encoded or restored, or if the name is reserved for views.
+    if the state cannot be encoded or restored, or if the name is reserved for read modes.
     """
 
     def __init__(self, name: str, instance: object) -> None:
-        if VIEW_MARK in name:
+        if READ_MODE_MARK in name:
             raise ConfigurationError(
-                f"{name!r} cannot be an object's name: {VIEW_MARK} selects a read mode"
+                f"{name!r} cannot be an object's name: {READ_MODE_MARK} selects a read mode"
                 " (docs/explanation/reads.md)"
             )
         self.name: Final = name
@@ -421,7 +421,7 @@ class ReplicatedMachine:
 
     def execute_query(self, call: Call) -> CallFrame:
         """Execute a query on the present state and return the encoded reply."""
-        hosted = self.objects.get(call.object.partition(VIEW_MARK)[0])
+        hosted = self.objects.get(call.object.partition(READ_MODE_MARK)[0])
         if hosted is None:
             return _missing(call)
         if self._is_state_incomplete:

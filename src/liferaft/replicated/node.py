@@ -13,11 +13,11 @@ from liferaft.cluster.node import Node
 from liferaft.cluster.pending import ReadKind
 from liferaft.raft.types import NodeId
 from liferaft.replicated.admission import WAIT_MIN, Admission
-from liferaft.replicated.dispatcher import READ_ONLY_VIEWS, ReadOnlyDispatcher, ReplicatedDispatcher
+from liferaft.replicated.dispatcher import READ_ONLY_MODES, ReadOnlyDispatcher, ReplicatedDispatcher
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.proposer import Proposer, RunInThread
 from liferaft.rpc.protocol.dispatch import Dispatcher
-from liferaft.rpc.protocol.reads import View
+from liferaft.rpc.protocol.reads import ReadMode
 from liferaft.storage.disk import Disk
 from liferaft.transport.base import Network
 
@@ -99,7 +99,7 @@ def _dispatchers(
     )
     dispatchers: dict[str, Dispatcher] = {}
     for name in machine.objects:
-        for suffix, reads in (("", ReadKind.QUORUM), (View.LEASE.value, ReadKind.LEASE)):
+        for suffix, reads in (("", ReadKind.QUORUM), (ReadMode.LEASE.value, ReadKind.LEASE)):
             dispatchers[name + suffix] = ReplicatedDispatcher(
                 name,
                 machine=machine,
@@ -110,6 +110,6 @@ def _dispatchers(
                 command_bytes_max=command_bytes_max,
                 reads=reads,
             )
-        for view in READ_ONLY_VIEWS:
-            dispatchers[name + view.value] = ReadOnlyDispatcher(name, view, machine, driver)
+        for mode in READ_ONLY_MODES:
+            dispatchers[name + mode.value] = ReadOnlyDispatcher(name, mode, machine, driver)
     return dispatchers

@@ -16,7 +16,7 @@ from typing_extensions import TypeForm
 from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, NoLeader
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.reads import Reads, view_metadata, view_suffix
+from liferaft.rpc.protocol.reads import Reads, read_mode_metadata, read_mode_suffix
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.replicas import compare_replicas
@@ -309,10 +309,10 @@ class SimulatedCluster:
         connection = self.world.connection(
             f"client-{len(self._connections) + 1}",
             creator,
-            object_name=name + view_suffix(reads),
+            object_name=name + read_mode_suffix(reads),
             timeout=timeout,
             nodes=nodes,
-            metadata=view_metadata(reads),
+            metadata=read_mode_metadata(reads),
         )
         connection.open()
         self._connections.append(connection)

@@ -10,13 +10,13 @@ from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.reads import (
     BOUND_KEY,
     ReadKind,
+    ReadMode,
     Reads,
-    View,
     Within,
     bound_of,
     parse_reads,
-    view_metadata,
-    view_suffix,
+    read_mode_metadata,
+    read_mode_suffix,
 )
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Server
@@ -38,27 +38,27 @@ def server_with(*names: str) -> Server:
 
 def test_every_read_consistency_except_the_default_has_a_view() -> None:
     kinds: list[Reads] = [*get_args(ReadKind), Within(1.0)]
-    suffixes = [view_suffix(kind) for kind in kinds]
+    suffixes = [read_mode_suffix(kind) for kind in kinds]
 
-    assert ["", *(view.value for view in View)] == sorted(
-        suffixes, key=["", *(view.value for view in View)].index
+    assert ["", *(view.value for view in ReadMode)] == sorted(
+        suffixes, key=["", *(view.value for view in ReadMode)].index
     )
 
 
 def test_the_error_for_an_unknown_read_consistency_lists_the_valid_ones() -> None:
     with pytest.raises(ConfigurationError, match="'linearizable', 'lease', 'follower', 'stale'"):
-        view_suffix("quorum")  # type: ignore[arg-type] # invalid on purpose
+        read_mode_suffix("quorum")  # type: ignore[arg-type] # invalid on purpose
 
 
 def test_the_staleness_bound_is_sent_with_every_call() -> None:
-    metadata = view_metadata(Within(0.25))
+    metadata = read_mode_metadata(Within(0.25))
 
     assert {BOUND_KEY: "0.25"} == metadata
     assert 0.25 == bound_of(metadata)
 
 
 def test_other_reads_send_no_metadata() -> None:
-    assert [None] * 4 == [view_metadata(kind) for kind in get_args(ReadKind)]
+    assert [None] * 4 == [read_mode_metadata(kind) for kind in get_args(ReadKind)]
 
 
 @pytest.mark.parametrize("text", get_args(ReadKind))

@@ -14,14 +14,14 @@ import msgspec
 
 from liferaft.errors import ConfigurationError
 
-VIEW_MARK: Final = "@"
+READ_MODE_MARK: Final = "@"
 """Separates the name of an object from the read mode."""
 
 BOUND_KEY: Final = "liferaft.within"
 """Metadata key for the maximum age of a result, in seconds."""
 
 
-class View(Enum):
+class ReadMode(Enum):
     """Suffixes of an object's name that select a read mode; only `LEASE` also allows commands."""
 
     LEASE = "@lease"
@@ -54,19 +54,19 @@ docs/explanation/reads.md describes the cost and the guarantees of each mode.
 
 _SUFFIXES: Final[Mapping[str, str]] = {
     "linearizable": "",
-    "lease": View.LEASE.value,
-    "follower": View.FOLLOWER.value,
-    "stale": View.STALE.value,
+    "lease": ReadMode.LEASE.value,
+    "follower": ReadMode.FOLLOWER.value,
+    "stale": ReadMode.STALE.value,
 }
 
 
-def view_suffix(reads: Reads) -> str:
+def read_mode_suffix(reads: Reads) -> str:
     """Return the suffix of the object's name for this read mode.
 
     Raises `ConfigurationError` for an unknown mode.
     """
     if isinstance(reads, Within):
-        return View.WITHIN.value
+        return ReadMode.WITHIN.value
     if reads not in _SUFFIXES:
         known = ", ".join(map(repr, get_args(ReadKind)))
         raise ConfigurationError(
@@ -75,7 +75,7 @@ def view_suffix(reads: Reads) -> str:
     return _SUFFIXES[reads]
 
 
-def view_metadata(reads: Reads) -> dict[str, str] | None:
+def read_mode_metadata(reads: Reads) -> dict[str, str] | None:
     """Return the metadata that every call of the stub needs for this read mode."""
     return {BOUND_KEY: repr(reads.seconds)} if isinstance(reads, Within) else None
 

@@ -36,7 +36,7 @@ from liferaft.rpc.protocol.dispatch import (
     Roles,
     SessionDispatcher,
 )
-from liferaft.rpc.protocol.reads import VIEW_MARK
+from liferaft.rpc.protocol.reads import READ_MODE_MARK
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
@@ -150,7 +150,9 @@ class Server:
     def object_names(self) -> list[str]:
         """The object names that the directory lists: all but internal objects and read modes."""
         return [
-            each for each in self.dispatchers if not each.startswith("_") and VIEW_MARK not in each
+            each
+            for each in self.dispatchers
+            if not each.startswith("_") and READ_MODE_MARK not in each
         ]
 
     def host(self, name: str, dispatcher: Dispatcher, *, is_reserved: bool = False) -> None:
@@ -254,7 +256,7 @@ class Server:
         read mode.
         """
         candidates = public = self.object_names
-        if name[:1] in ("", VIEW_MARK):
+        if name[:1] in ("", READ_MODE_MARK):
             if bind is not None and len(public) > 1:
                 candidates = [each for each in public if each == bind.interface] or [
                     each
@@ -266,7 +268,7 @@ class Server:
         if name in self.dispatchers:
             return name, self.dispatchers[name]
         known = ", ".join(public) or "no object"
-        if name.partition(VIEW_MARK)[0]:
+        if name.partition(READ_MODE_MARK)[0]:
             raise NoSuchObject(f"there is no object {name!r} at {self.address}; it has {known}")
         example = next(iter(candidates or public), "...")
         raise NoSuchObject(
