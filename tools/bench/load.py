@@ -48,8 +48,8 @@ async def measure(
 ) -> Measurement:
     """Keep `in_flight` calls in flight for `seconds` after a warm-up, and return the result.
 
-    `call` gets a number that increases with every call. Only calls that begin and end within the
-    measured time count.
+    `call` gets a number that increases with every call. The throughput and latencies include only
+    calls that begin and end within the measured time.
     """
     clock = time.perf_counter  # uvloop's clock has a resolution of a millisecond
     start = clock() + min(WARM_UP_MAX, seconds)
@@ -101,7 +101,7 @@ def summary(
 
 
 def percentile(ascending: list[float], share: float) -> float | None:
-    """Return the value at this share of a sorted list, or None if the list is empty."""
+    """Return the value at the quantile `share` of a sorted list, or None if the list is empty."""
     if not ascending:
         return None
     return ascending[min(int(len(ascending) * share), len(ascending) - 1)]

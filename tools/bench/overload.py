@@ -1,13 +1,13 @@
 """Measures the throughput of a cluster at twice its peak load.
 
 Three nodes in separate processes receive durable writes over several connections. The calls arrive
-in an open loop, and each has a deadline. The load rises until the throughput no longer does. Then
-this load and twice this load are measured in turns.
+in an open loop, and each has a deadline. The load rises until the throughput stops increasing. Then
+this load and twice this load are measured alternately.
 
 On a machine with two or more cores, the nodes share one core and the load generator has the others.
 Otherwise a higher load would take CPU time from the nodes.
 
-The commands of `Work` use CPU time.
+The commands of `Work` deliberately use CPU time.
 With trivial commands, the load generator would be as busy as the cluster.
 """
 

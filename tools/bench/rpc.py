@@ -34,7 +34,7 @@ ROUNDS = 5
 """The number of rounds is odd, so that the median is one of the measured rounds."""
 IDLE_CONNECTIONS: Final = 1_000
 RPYC_THREADS_MAX: Final = 64
-"""With more threads, a call by reference takes longer than a round."""
+"""The thread limit for RPyC. With more threads, one call by reference outlasts a round."""
 
 
 class Library(msgspec.Struct, frozen=True):

@@ -117,7 +117,7 @@ def chaos(
         seed=seed,
         faults=_names(faults),
     )
-    orders = _Arguments(
+    arguments = _Arguments(
         options=checked(options),
         has_seconds=seconds is not None,
         sweep=_names(sweep),
@@ -129,9 +129,9 @@ def chaos(
         is_soak=soak,
     )
     enter_private_mounts()
-    _check(orders)
+    _check(arguments)
     try:
-        return asyncio.run(_run(orders, directory, is_json=json))
+        return asyncio.run(_run(arguments, directory, is_json=json))
     except asyncio.CancelledError:  # by SIGTERM, see _run
         return ExitStatus.INTERRUPTED
 
@@ -140,32 +140,36 @@ def _names(text: str) -> tuple[str, ...]:
     return tuple(filter(None, (part.strip() for part in text.split(","))))
 
 
-def _check(orders: _Arguments) -> None:
+def _check(arguments: _Arguments) -> None:
     """Raise `ConfigurationError` if options conflict or this machine lacks something."""
-    faults = chosen(orders.options.faults)
-    calls_of(orders.sweep)
-    modes = {"--sweep": orders.sweep, "--power-cuts": orders.cuts, "--soak": orders.is_soak}
+    faults = chosen(arguments.options.faults)
+    calls_of(arguments.sweep)
+    modes = {
+        "--sweep": arguments.sweep,
+        "--power-cuts": arguments.cuts,
+        "--soak": arguments.is_soak,
+    }
     given = [name for name, value in modes.items() if value]
     if len(given) > 1:
         raise ConfigurationError(f"{' and '.join(given)} exclude each other: give only one of them")
-    if orders.has_power_cuts and not orders.sweep:
+    if arguments.has_power_cuts and not arguments.sweep:
         raise ConfigurationError("--with-power-cuts needs --sweep")
-    if orders.all_nodes and not orders.cuts:
+    if arguments.all_nodes and not arguments.cuts:
         raise ConfigurationError("--all-nodes needs --power-cuts")
-    if orders.cuts < 0 or orders.points < 1 or orders.operations < 1:
+    if arguments.cuts < 0 or arguments.points < 1 or arguments.operations < 1:
         raise ConfigurationError("--power-cuts, --points and --operations must be at least 1")
     reasons = skipped(faults)
     if len(reasons) == len(faults):
         raise ConfigurationError(
             f"this machine can inject none of these faults: {'; '.join(reasons.values())}"
         )
-    needs = [Requirement.STRACE] if orders.sweep else []
-    needs += [Requirement.LOOP] if orders.cuts or orders.has_power_cuts else []
+    needs = [Requirement.STRACE] if arguments.sweep else []
+    needs += [Requirement.LOOP] if arguments.cuts or arguments.has_power_cuts else []
     if reason := missing_requirements(needs):
         raise ConfigurationError(f"{given[0]} does not work on this machine: {reason}")
 
 
-async def _run(orders: _Arguments, directory: Path | None, *, is_json: bool) -> int:
+async def _run(arguments: _Arguments, directory: Path | None, *, is_json: bool) -> int:
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -173,7 +177,7 @@ async def _run(orders: _Arguments, directory: Path | None, *, is_json: bool) -> 
     is_kept = directory is not None
     try:
         with contextlib.closing(_progress(is_json=is_json)) as progress:
-            report = await _execute(orders, place, progress, is_kept=is_kept)
+            report = await _execute(arguments, place, progress, is_kept=is_kept)
         _print(report, is_json=is_json)
         if not report.is_ok or doubts_of(report):
             is_kept = True
@@ -190,25 +194,25 @@ async def _run(orders: _Arguments, directory: Path | None, *, is_json: bool) -> 
 
 
 def _execute(
-    orders: _Arguments, place: Path, progress: Progress, *, is_kept: bool
+    arguments: _Arguments, place: Path, progress: Progress, *, is_kept: bool
 ) -> Awaitable[Report]:
-    options = orders.options
-    seconds = options.seconds if orders.has_seconds else 0.0
-    if orders.is_soak:
+    options = arguments.options
+    seconds = options.seconds if arguments.has_seconds else 0.0
+    if arguments.is_soak:
         return Soak(options, place, progress).run()
-    if orders.sweep:
+    if arguments.sweep:
         swept = SweepOptions(
-            calls=calls_of(orders.sweep),
-            operations=orders.operations,
-            points_max=orders.points,
-            has_power_cuts=orders.has_power_cuts,
+            calls=calls_of(arguments.sweep),
+            operations=arguments.operations,
+            points_max=arguments.points,
+            has_power_cuts=arguments.has_power_cuts,
             seed=options.seed,
             seconds=seconds,
         )
         return Sweep(swept, place, progress.log).run()
-    if orders.cuts:
+    if arguments.cuts:
         cuts = PowerOptions(
-            cuts=orders.cuts, all_nodes=orders.all_nodes, seed=options.seed, seconds=seconds
+            cuts=arguments.cuts, all_nodes=arguments.all_nodes, seed=options.seed, seconds=seconds
         )
         return PowerCuts(cuts, place, progress.log).run()
     return run_rounds(options, place, progress, is_kept=is_kept)

@@ -168,7 +168,7 @@ def main() -> None:
 def _connect_with_retries(
     address: str, network: Network, stop: threading.Event
 ) -> tuple[KeyValueStore, Todo] | None:
-    """Connect, and retry until it succeeds. Returns None if `stop` is set before."""
+    """Connect, and retry until it succeeds. Returns None if `stop` is set first."""
     while not stop.is_set():
         try:
             store = liferaft.connect(

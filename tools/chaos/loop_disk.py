@@ -2,8 +2,8 @@
 
 A power cut is a shutdown of ext4 without writing its journal. After the next mount, everything that
 was not synced is lost, including the names of files. Until then every write fails. `close` always
-removes the mount, the loop device and the file. All functions block for some tens of milliseconds,
-because a cancelled task could leave a half-finished mount.
+removes the mount, the loop device and the file. All functions block for some tens of milliseconds.
+They are synchronous on purpose: a cancelled task could leave a half-finished mount.
 """
 
 import asyncio
@@ -64,7 +64,7 @@ class ToolFailed(LiferaftError):
 class LoopDisk:
     """An ext4 file system at `mount_point`, which is created.
 
-    Its image file is in the same directory.
+    Its image file is next to `mount_point`.
     """
 
     def __init__(self, mount_point: Path, *, size_bytes: int = SIZE_BYTES) -> None:
@@ -87,8 +87,8 @@ class LoopDisk:
     def mount(self) -> None:
         """Mount the file system. After a power cut, this replays the journal.
 
-        Raises `ToolFailed`, also if another mount namespace still holds the file system after a
-        power cut.
+        Raises `ToolFailed` if mounting fails, or if another mount namespace still holds the file
+        system after a power cut.
         """
         options = f"loop,noatime,commit={_COMMIT_SECONDS}"
         _run("mount", "-o", options, str(self._image), str(self.mount_point))

@@ -1,7 +1,7 @@
 """Power cuts: the file systems of one node or of all nodes lose unsynced data.
 
-If all nodes lose their power, everything that remains was on the disks. For a single node, the
-other two could hide a loss. So one node is stopped first, and acknowledged writes are on both
+If all nodes lose power, any data that survives must have been synced. If only one node does, the
+other two could hide its losses. So one node is stopped first, and acknowledged writes are on both
 others. One of these loses its power, the other is killed and stays down, and the stopped node
 starts again. Then only the disk that lost its power has the latest acknowledged writes.
 

@@ -36,7 +36,7 @@ SEGMENT_BYTES: Final = 16 * 1024
 """A segment holds one or two seconds of writes, so that a full disk is noticed soon."""
 
 SNAPSHOTS: Final = ("--snapshot-entries=60", "--keep-entries=20")
-"""A snapshot every few seconds, so that a node that was down for that long needs one."""
+"""Take a snapshot every few seconds, so that a node must fetch one after a short downtime."""
 
 TRIES_MAX: Final = 10
 """The number of attempts for a fault that has no effect, for example because its node is down.
@@ -127,7 +127,7 @@ class ChaosRound:
         await self._restart_crashed_nodes(self._contexts[Lane.NODES])
 
     async def _run_lane(self, lane: Lane) -> None:
-        """Inject the lane's faults in turn, until the time is over and each had its turn."""
+        """Inject the lane's faults one by one, until the time is up and each kind was tried."""
         context = self._contexts[lane]
         faults = [fault for fault in self._faults if fault.lane == lane]
         for fault in shuffled_rounds(faults, context.random):

@@ -75,8 +75,8 @@ def plan(
 ) -> tuple[CrashPoint, ...]:
     """Return all points of a script, or `points_max` evenly spread ones.
 
-    If not all points are returned, another `offset` selects other points. `counts` has the number
-    of system calls of each kind in the script, and `recovery_counts` those in a recovery.
+    If not all points are returned, a different `offset` selects different points. `counts` has the
+    number of system calls of each kind in the script, and `recovery_counts` those in a recovery.
     """
     every = [(call, number) for call in sorted(counts) for number in range(1, counts[call] + 1)]
     count = min(len(every), points_max)
@@ -208,7 +208,7 @@ class Sweep:
         )
 
     async def _survey(self) -> tuple[Mapping[str, int], Mapping[str, int]]:
-        """Return the numbers of system calls of the whole script, and of a start only."""
+        """Count the system calls of the whole script, and those of a restart without writes."""
         injection = Injection(self._options.calls)
         self._clear()
         _, _, counts = await self._run_script(injection, operations=self._options.operations)
@@ -299,7 +299,7 @@ class Sweep:
 
 
 def check_items(items: Sequence[Item], *, least: int, most: int) -> list[str]:
-    """Return the problems of a list of items 1 to n, where `least` <= n <= `most`."""
+    """Check that the list has items 1 to n, with `least` <= n <= `most`; return the problems."""
     found = [(item.id, item.text) for item in items]
     wanted = [(number, text_of(number)) for number in range(1, len(items) + 1)]
     problems: list[str] = []

@@ -1,7 +1,8 @@
 """The clients, and the history of their calls.
 
-A client has a session. It writes bursts of numbered commands and repeats each, also to other nodes,
-until it is answered. Between bursts it reads. `History` checks the results immediately.
+A client has a session. It writes bursts of numbered commands and resends each one, to other nodes
+if necessary, until it is answered. Between bursts it reads. `History` checks the results
+immediately.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,7 +34,7 @@ class Load(msgspec.Struct, frozen=True):
     commands_per_second: float = 100.0
     burst: int = 20
     large: float = 0.0
-    """The probability that a command is of `LARGE_BYTES`."""
+    """The probability that a command is padded with `LARGE_BYTES` bytes."""
 
 
 class History:

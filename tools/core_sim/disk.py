@@ -85,7 +85,7 @@ class SnapshotFiles:
         return next((held.state for held in self._held if held.snapshot == snapshot), None)
 
     def write(self, stored: StoredSnapshot, done: Callable[[bool], None]) -> None:
-        """Store a snapshot, and call `done` with the success; a crash cancels the call."""
+        """Store a snapshot, then call `done(is_stored)`. After a crash, `done` is not called."""
         self._writing.append((stored, done))
         seconds = WRITE_LATENCY + self.delay + len(stored.state) / self.pace.bytes_per_second
         seconds += self._disk.latency_max * self._random.random()
@@ -132,8 +132,8 @@ class SnapshotFiles:
         self._held = [held for held in self._held if held.snapshot.index != index]
         self._held.append(stored)
         self._held.sort(key=lambda held: held.snapshot.index)
-        # The disk may hold newer snapshots whose fetch was replaced. So this one is kept in any
-        # case.
+        # Always keep the snapshot that was just written. It may not be among the newest, because
+        # superseded fetches can leave newer snapshots on the disk.
         self._held = [held for held in self._held[:-KEPT] if held is stored] + self._held[-KEPT:]
 
 
@@ -214,7 +214,7 @@ class CoreDisk:
         return self._stuck > 0
 
     def open(self, user: DiskUser) -> Contents:
-        """Return the contents for a starting node, with a random number of the last entries."""
+        """Return the disk's contents for a starting node. The cached tail has a random length."""
         assert not self._queue, "a crash empties the queue"
         self._user = user
         self._last_mark = 0
@@ -290,7 +290,7 @@ class CoreDisk:
             self._store(write)
 
     def block(self) -> None:
-        """Block all writes until `release` has been called equally often."""
+        """Block all writes. Each call must be undone by one call of `release`."""
         self._stuck += 1
 
     def reset_latency(self) -> None:

@@ -482,7 +482,7 @@ NEVER: Final = 2**62
 class _Fetch:
     """A fetch in progress.
 
-    `attempt` is that of the last requested chunk, 0 when all have arrived.
+    `attempt` identifies the latest chunk request. It is 0 when all chunks have arrived.
     """
 
     effect: FetchSnapshot

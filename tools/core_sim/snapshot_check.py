@@ -10,10 +10,10 @@ from tools.core_sim.state_machine import RegisterMachine
 
 
 class SnapshotCheck:
-    """Applies the applied entries again to compute the expected states, and caches these states.
+    """Replays the applied entries to compute the expected states, and caches these states.
 
-    `applied` is append-only. `waiting` has the snapshots that were taken before the entries applied
-    in the same turn were known.
+    `applied` is append-only. `waiting` has the snapshots of the current turn. They are checked
+    after the turn, when `applied` includes the entries that they cover.
     """
 
     def __init__(self, applied: Sequence[Entry], first: Configuration) -> None:

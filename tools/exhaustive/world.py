@@ -1,7 +1,8 @@
 """The states of a small cluster, the events that are possible in each, and the safety checks.
 
 States share their servers and messages: each distinct one exists once. The effect of an event on a
-server depends on these two only, so it is computed once and stored in `Server.moves`.
+server depends only on that event and that server, so it is computed once and stored in
+`Server.moves`.
 
 A state's identity is its canonical form: the smallest encoding over all permutations of the node
 names. States that differ only in the names are therefore equal.
@@ -314,7 +315,7 @@ def _check_applied(
 ) -> tuple[Entry, ...]:
     """Return the committed entries after a node has applied `entries`.
 
-    Raises `InvariantViolated` if another node has applied other entries: State Machine Safety.
+    Raises `InvariantViolated` if another node has applied different entries: State Machine Safety.
     """
     for entry in entries:
         if entry.index <= len(committed):

@@ -222,7 +222,10 @@ async def serve(ended: asyncio.Event, tell: "asyncio.Future[str]") -> None:
 async def attack(
     name: str, target: Target, ended: asyncio.Event, on_started: Callable[[], None]
 ) -> int:
-    """Attack until `ended`, and return the number of actions; `on_started` is called after one."""
+    """Attack until `ended`, and return the number of actions.
+
+    `on_started` is called after the first action.
+    """
     attacker = Attacker(target)
 
     async def watch_beginning() -> None:

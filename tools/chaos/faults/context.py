@@ -93,7 +93,7 @@ class FaultContext:
         return new
 
     async def start(self, *nodes: NodeId) -> None:
-        """Restart nodes, and report each that rejects its data as a violation."""
+        """Restart nodes, and report a violation for each node that fails to start."""
         await asyncio.gather(*map(self._start_one, nodes))
 
     async def _start_one(self, node: NodeId) -> None:

@@ -37,8 +37,8 @@ async def _fill(context: FaultContext) -> bool:
     with context.marked("disk full", node):
         disk.fill()
         try:
-            is_made = await _waits_for_space(context.cluster.data(node))
-            if is_made:
+            is_injected = await _waits_for_space(context.cluster.data(node))
+            if is_injected:
                 context.log(f"the disk of {node} is full, and its log waits for space")
                 await context.hold(0.2, 1.5)
         finally:
@@ -48,7 +48,7 @@ async def _fill(context: FaultContext) -> bool:
                 f"{node} ended on a full disk: {context.cluster.last_log_line(node)}"
             )
             await context.start(node)
-    return is_made
+    return is_injected
 
 
 async def _waits_for_space(data: Path) -> bool:
@@ -135,9 +135,9 @@ async def _slow_down(context: FaultContext) -> bool:
             await context.hold(1.0, 3.0)
         finally:
             await trace.detach()
-    if is_made := trace.has_injected():
+    if is_injected := trace.has_injected():
         context.log(f"each sync of {node} took {seconds:.2f} s longer for a while")
-    return is_made
+    return is_injected
 
 
 async def _cut_power(context: FaultContext) -> bool:

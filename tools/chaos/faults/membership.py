@@ -70,7 +70,7 @@ def _flip(file: Path, bit: int) -> None:
 async def _starts_on_damage(context: FaultContext, node: NodeId) -> bool:
     """Return whether a node starts.
 
-    If it does not, it must report the damage and exit accordingly.
+    If it does not, it must report the damage and exit with `DAMAGED_STATUS`.
     """
     try:
         await context.cluster.start(node)

@@ -59,11 +59,11 @@ async def _hold_and_heal(context: FaultContext, nodes: Sequence[NodeId], mark: s
 async def _isolate(context: FaultContext) -> bool:
     """Isolate a node from all other nodes and all clients."""
     node = await context.pick()
-    is_made = await _send_to_nodes(context, [node], context.cluster.cut)
-    if is_made:
+    is_injected = await _send_to_nodes(context, [node], context.cluster.cut)
+    if is_injected:
         context.log(f"{node} is isolated from all nodes and clients")
         await _hold_and_heal(context, [node], "cut off")
-    return is_made
+    return is_injected
 
 
 async def _one_way(context: FaultContext) -> bool:
@@ -74,21 +74,21 @@ async def _one_way(context: FaultContext) -> bool:
     async def cut(node: NodeId) -> None:
         await context.cluster.cut(node, outgoing=not is_deaf, incoming=is_deaf)
 
-    is_made = await _send_to_nodes(context, [node], cut)
-    if is_made:
+    is_injected = await _send_to_nodes(context, [node], cut)
+    if is_injected:
         mark = "cannot receive" if is_deaf else "cannot send"
         context.log(f"{node} {mark}")
         await _hold_and_heal(context, [node], mark)
-    return is_made
+    return is_injected
 
 
-async def _cut_pairs(context: FaultContext, strangers: Mapping[NodeId, Sequence[NodeId]]) -> bool:
+async def _cut_pairs(context: FaultContext, unreachable: Mapping[NodeId, Sequence[NodeId]]) -> bool:
     """Cut each node's connections to the nodes listed for it."""
 
     async def cut(node: NodeId) -> None:
-        await context.cluster.cut(node, peers=strangers[node])
+        await context.cluster.cut(node, peers=unreachable[node])
 
-    return await _send_to_nodes(context, strangers, cut)
+    return await _send_to_nodes(context, unreachable, cut)
 
 
 async def _split(context: FaultContext) -> bool:
@@ -97,12 +97,12 @@ async def _split(context: FaultContext) -> bool:
     context.random.shuffle(nodes)
     border = context.random.randint(1, len(nodes) - 1)
     left, right = nodes[:border], nodes[border:]
-    strangers = dict.fromkeys(left, right) | dict.fromkeys(right, left)
-    is_made = await _cut_pairs(context, strangers)
-    if is_made:
+    unreachable = dict.fromkeys(left, right) | dict.fromkeys(right, left)
+    is_injected = await _cut_pairs(context, unreachable)
+    if is_injected:
         context.log(f"{', '.join(left)} and {', '.join(right)} are partitioned; clients reach both")
         await _hold_and_heal(context, nodes, "parted")
-    return is_made
+    return is_injected
 
 
 async def _bridge(context: FaultContext) -> bool:
@@ -111,12 +111,12 @@ async def _bridge(context: FaultContext) -> bool:
     context.random.shuffle(nodes)
     bridge, others = nodes[0], nodes[1:]
     left, right = others[: len(others) // 2], others[len(others) // 2 :]
-    strangers = dict.fromkeys(left, right) | dict.fromkeys(right, left)
-    is_made = await _cut_pairs(context, strangers)
-    if is_made:
+    unreachable = dict.fromkeys(left, right) | dict.fromkeys(right, left)
+    is_injected = await _cut_pairs(context, unreachable)
+    if is_injected:
         context.log(f"{', '.join(left)} and {', '.join(right)} reach only {bridge}")
         await _hold_and_heal(context, others, "parted")
-    return is_made
+    return is_injected
 
 
 async def _leak(context: FaultContext) -> bool:
@@ -146,10 +146,10 @@ async def _slow_connections(context: FaultContext) -> bool:
 
 async def _leak_for_a_while(context: FaultContext, leak: Leak, sentence: str) -> bool:
     nodes = context.cluster.nodes
-    is_made = await _send_to_nodes(
+    is_injected = await _send_to_nodes(
         context, nodes, lambda node: context.cluster.set_leak(node, leak)
     )
-    if is_made:
+    if is_injected:
         context.log(sentence)
         try:
             await context.hold(0.5, LONGEST)
@@ -157,7 +157,7 @@ async def _leak_for_a_while(context: FaultContext, leak: Leak, sentence: str) ->
             await _send_to_nodes(
                 context, nodes, lambda node: context.cluster.set_leak(node, Leak())
             )
-    return is_made
+    return is_injected
 
 
 async def _reset(context: FaultContext) -> bool:
@@ -165,25 +165,25 @@ async def _reset(context: FaultContext) -> bool:
     nodes = context.random.sample(
         context.cluster.nodes, context.random.randint(1, len(context.cluster.nodes))
     )
-    is_made = False
+    is_injected = False
     for _ in range(3):
-        is_made |= await _send_to_nodes(context, nodes, context.cluster.reset)
+        is_injected |= await _send_to_nodes(context, nodes, context.cluster.reset)
         await context.hold(0.0, 0.5)
     context.log(f"all connections of {', '.join(nodes)} were reset three times")
-    return is_made
+    return is_injected
 
 
 async def _flap(context: FaultContext) -> bool:
     """Isolate and reconnect a node repeatedly, to cause new terms and new connections."""
     node = await context.pick()
-    is_made = False
+    is_injected = False
     for _ in range(4):
-        is_made |= await _send_to_nodes(context, [node], context.cluster.cut)
+        is_injected |= await _send_to_nodes(context, [node], context.cluster.cut)
         await context.hold(0.1, 0.5)
         await _send_to_nodes(context, [node], context.cluster.heal)
         await context.hold(0.1, 0.5)
     context.log(f"{node} was cut off and healed four times")
-    return is_made
+    return is_injected
 
 
 FAULTS: Final = (

@@ -21,7 +21,7 @@ FAULTS: Final[Mapping[str, Fault]] = {
 
 
 def chosen(names: Sequence[str]) -> tuple[Fault, ...]:
-    """Return the faults with these names, or all without names; raises `ConfigurationError`."""
+    """Return the named faults, or all if `names` is empty; raises `ConfigurationError`."""
     for name in names:
         if name not in FAULTS:
             raise ConfigurationError(f"there is no fault {name!r}: give any of {', '.join(FAULTS)}")

@@ -350,7 +350,7 @@ def between(group: Sequence[Machine], others: Sequence[Machine]) -> Pairs:
 
 
 def apart(order: Sequence[Machine], are_joined: Callable[[int, int], bool]) -> Pairs:
-    """Return the connections between all machines whose positions in `order` are not joined."""
+    """Return the connections to cut: all pairs of positions for which `are_joined` is False."""
     return [
         (order[i].number, order[j].number)
         for i in range(len(order))

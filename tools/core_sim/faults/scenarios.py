@@ -139,9 +139,10 @@ def end_of_a_lease(injector: FaultInjector, step: Step, random: Random) -> None:
 
     The leader's clock is as slow, and the other clocks are as fast, as the settings allow, and
     clients read from the leader continuously. Its lease must expire before the other nodes can
-    elect a new leader. The last follower restarts and forgets its contact with the leader, receives
-    a leadership transfer, or is cut off. In half of the cases no client writes meanwhile, so that
-    all logs are equal and any other node can win.
+    elect a new leader. The last follower then does one of three things: it restarts and forgets its
+    contact with the leader, it receives a leadership transfer, or it simply loses its connection.
+    In half of the cases no client writes meanwhile, so that all logs are equal and any other node
+    can win.
     """
     leader = injector.cluster.leader()
     others = [] if leader is None else injector.others([leader])

@@ -1,7 +1,7 @@
 """The kinds of faults, and the random schedule of a run.
 
-Each step of the schedule has its own random source. So a run can be repeated with some of its steps
-only, and these still do the same, unless the cluster is in another state.
+Each step of the schedule has its own random source. So a run can be repeated with a subset of its
+steps. Each remaining step makes the same choices, unless the cluster's state differs.
 """
 
 from collections import Counter
@@ -150,7 +150,7 @@ NO_PLAN: Final = Plan((), RaftConfig().keep_entries, SnapshotSettings(), may_fol
 def plan_of(options: SimulationOptions, random: Random) -> Plan:
     """Return the plan of a run.
 
-    With "some", about half of the runs that are not calm have changes.
+    With `changes="some"`, about half of the runs get changes, except in the profile "calm".
     """
     is_calm = options.profile == "calm"
     is_drawn = options.changes == "some" and not is_calm and random.random() < 0.5
