@@ -1,5 +1,6 @@
 """A cluster whose nodes and clients use TLS certificates and tokens."""
 
+from liferaft.recipes.todo import AsyncTodo
 import asyncio
 import contextlib
 import json
@@ -86,16 +87,16 @@ async def test_a_cluster_uses_tls_and_tokens(tmp_path: Path) -> None:
     async with cluster(secrets) as addresses:
         mine = secrets.tls("client")
         with liferaft.deadline(60):
-            todo = await liferaft.aconnect(TodoList, addresses, tls=mine, token=secrets.client)
-        item = await asyncio.to_thread(todo.add, "milk")
+            todo = await liferaft.aconnect(AsyncTodo, addresses, tls=mine, token=secrets.client)
+        item = await todo.add("milk")
         assert "milk" == item.text
         await liferaft.aclose(todo)
 
         first = addresses.partition(",")[0]
         with pytest.raises(Unreachable):
-            await liferaft.aconnect(TodoList, first, token=secrets.client, timeout=1)
+            await liferaft.aconnect(AsyncTodo, first, token=secrets.client, timeout=1)
         with pytest.raises(Unauthenticated):
-            await liferaft.aconnect(TodoList, first, tls=mine, timeout=5)
+            await liferaft.aconnect(AsyncTodo, first, tls=mine, timeout=5)
         allowed = await liferaft.aconnect(
             NodeAdmin, first, name=ADMIN_OBJECT, tls=mine, token=secrets.admin
         )

@@ -1,5 +1,6 @@
 """`local_cluster`: clusters of real processes in a user's test."""
 
+from liferaft.recipes.todo import AsyncTodo
 import os
 import signal
 
@@ -48,7 +49,7 @@ def test_no_process_remains_after_the_context_manager(local_cluster: LocalCluste
 @pytest.mark.processes
 async def test_an_async_test_uses_on_loop(local_cluster: LocalClusterFactory) -> None:
     async with local_cluster.on_loop({"Todo": TodoList}, size=1) as cluster:
-        todo = await liferaft.aconnect(Todo, cluster.address)
+        todo = await liferaft.aconnect(AsyncTodo, cluster.address)
         with pytest.raises(ConfigurationError, match="async with local_cluster"):
             local_cluster(Bank)
         await liferaft.aclose(todo)

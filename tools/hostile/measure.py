@@ -3,6 +3,8 @@
 The server and the attackers run in separate processes, the normal clients in this one.
 """
 
+from liferaft.transport.base import FRAME_BYTES_MAX
+from liferaft.transport.stream import LARGE_FRAMES_MAX
 import asyncio
 import contextlib
 import os
@@ -61,13 +63,19 @@ class Outcome(msgspec.Struct, frozen=True):
         return self.memory_peak - self.memory_before
 
     @property
+    def growth_bytes_max(self) -> int:
+        """The allowed growth. A server buffers incomplete frames up to its documented limit."""
+        buffered = (LARGE_FRAMES_MAX - 1) * FRAME_BYTES_MAX if self.attack == "length-bombs" else 0
+        return GROWTH_BYTES_MAX + buffered
+
+    @property
     def is_withstood(self) -> bool:
         """Whether the server withstood the attack."""
         return (
             self.is_alive
             and self.failures == 0
             and self.kept >= THROUGHPUT_MIN
-            and self.growth_bytes < GROWTH_BYTES_MAX
+            and self.growth_bytes < self.growth_bytes_max
         )
 
 

@@ -34,7 +34,7 @@ from liferaft.storage.repair import repair as repair_directory
 DATA_SHOWN_MAX: Final = 80
 """Number of bytes printed of an entry's data: enough for a command's session and method name."""
 
-wal = App(name="wal", help="Inspect, verify or repair the log in a node's data directory.")
+wal = App(name="wal", help="Inspect, verify and repair the log of a node.")
 
 
 @wal.command

@@ -45,14 +45,14 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         assert (await cluster.wait_leader()).current_term < 10**9
 
 
-async def test_a_server_withstands_length_bombs_without_growing() -> None:
+async def test_a_server_withstands_length_bombs_within_its_memory_limit() -> None:
     outcome = await measure("length-bombs", 1.0)
 
     assert (True, 0) == (outcome.is_alive, outcome.failures)
     assert outcome.attacks > 0
     assert outcome.calls_under > 0
     assert 0 < outcome.memory_before
-    assert outcome.growth_bytes < GROWTH_BYTES_MAX
+    assert outcome.growth_bytes < outcome.growth_bytes_max
 
 
 def test_the_command_prints_json_and_returns_the_result_as_its_status() -> None:
