@@ -1,6 +1,5 @@
 """A cluster whose nodes and clients use TLS certificates and tokens."""
 
-from liferaft.recipes.todo import AsyncTodo
 import asyncio
 import contextlib
 import json
@@ -16,7 +15,7 @@ from liferaft.cluster.config import NodeConfig
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.ops.node import NodeOptions, serve_node
-from liferaft.recipes.todo import TodoList
+from liferaft.recipes.todo import AsyncTodo, TodoList
 from liferaft.rpc.server.access import new_token
 from liferaft.transport.tls import Tls
 

@@ -1,6 +1,5 @@
 """`local_cluster`: clusters of real processes in a user's test."""
 
-from liferaft.recipes.todo import AsyncTodo
 import os
 import signal
 
@@ -9,7 +8,7 @@ import pytest
 import liferaft
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
-from liferaft.recipes.todo import Todo, TodoList
+from liferaft.recipes.todo import AsyncTodo, TodoList
 from liferaft.testing.local import LocalClusterFactory, object_options
 
 

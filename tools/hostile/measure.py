@@ -3,8 +3,6 @@
 The server and the attackers run in separate processes, the normal clients in this one.
 """
 
-from liferaft.transport.base import FRAME_BYTES_MAX
-from liferaft.transport.stream import LARGE_FRAMES_MAX
 import asyncio
 import contextlib
 import os
@@ -22,6 +20,8 @@ from liferaft.ops.child import ChildProcess
 from liferaft.ops.processes import LocalCluster
 from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.rpc.wire.codec import encode
+from liferaft.transport.base import FRAME_BYTES_MAX
+from liferaft.transport.stream import LARGE_FRAMES_MAX
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 from tools.memory import resident_bytes
 
