@@ -56,7 +56,7 @@ class StoredPeers(msgspec.Struct, frozen=True):
     replaces: dict[NodeId, str] = {}
 
     def changed(self, peers: Mapping[NodeId, str], log: Mapping[NodeId, str]) -> "StoredPeers":
-        """Return the record for a start with these `peers`."""
+        """Return the `StoredPeers` to write when the node starts with `peers` as `--peers`."""
         replaces = {node: self.replaces[node] for node in peers if node in self.replaces}
         for node, address in peers.items():
             if self.peers.get(node) != address:
@@ -65,7 +65,7 @@ class StoredPeers(msgspec.Struct, frozen=True):
 
 
 def read_stored_peers(disk: Disk, directory: str) -> StoredPeers:
-    """Return the record of the last start, an empty one if it is missing or damaged; blocking.
+    """Read the stored `--peers`; return an empty record if it is missing or damaged. Blocking.
 
     With an empty record, all of `--peers` counts as changed, which is right for a first start.
     Raises `OSError`.
@@ -79,12 +79,15 @@ def read_stored_peers(disk: Disk, directory: str) -> StoredPeers:
 
 
 def write_stored_peers(disk: Disk, directory: str, given: StoredPeers) -> None:
-    """Store the record of this start; blocking. Raises `OSError`."""
+    """Store the current `--peers` in the data directory; blocking. Raises `OSError`."""
     write_line(disk, directory, _FILE, msgspec.json.encode(given) + b"\n")
 
 
 class _Override(msgspec.Struct, frozen=True):
-    """An address that overrides the one in the log, for as long as the log still has `log`."""
+    """An address to use instead of the node's address in the Raft log.
+
+    The field `log` is the overridden address. The override ends when the Raft log changes it.
+    """
 
     address: str
     log: str
@@ -131,7 +134,7 @@ class Addresses:
         return True
 
     def note_forwarded(self, node: NodeId, address: str) -> None:
-        """Record an address that a node announced to another node."""
+        """Record an address of `node` that a third node has passed on."""
         override = self._overrides.get(node)
         if override is None or not override.is_announced:
             self._set_override(node, address, is_announced=False)

@@ -17,10 +17,10 @@ from liferaft.transport.tls import Tls
 CLUSTER_ID_DEFAULT = "liferaft"
 
 SEGMENT_BYTES_MIN = 4 * 1024
-"""One block of most file systems."""
+"""The smallest allowed log segment: the size of one block on most file systems."""
 
 SEGMENT_BYTES_MAX = 1024 * 1024 * 1024
-"""A segment is preallocated, and the node reads it as a whole when it starts."""
+"""The largest allowed log segment. A starting node reads each segment into memory as a whole."""
 
 
 class NodeConfig(msgspec.Struct, frozen=True):

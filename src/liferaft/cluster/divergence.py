@@ -190,12 +190,12 @@ class Checkpoints:
         self.begin(index, log_time)
 
     def begin(self, index: int, log_time: float) -> None:
-        """Continue after the entry `index`; the results before it are unknown."""
+        """Start looking for checkpoints after entry `index`, for example after a restore."""
         self._begin(index, log_time)
         self._has_all_results = index == 0
 
     def passed(self, index: int, log_time: float, answer: bytes) -> None:
-        """Process a command that was applied, and its result."""
+        """Add a command's result to the checksum, and report a checkpoint if one is due."""
         self._answers = zlib.crc32(answer, self._answers)
         if log_time >= self._next_time or index >= self._next_index:
             answers = self._answers if self._has_all_results else None
@@ -222,14 +222,16 @@ READY_AFTER: Final = 0.75
 """The fraction of the comparison interval after which `prepare_background_write` is called."""
 
 KEPT: Final = 16
-"""Digests kept for each member: the number of checkpoints that a follower may be behind."""
+"""The number of recent digests kept per member. A follower that lags by more checkpoints than this
+cannot be compared with the others."""
 
 SEND_TIMEOUT: Final = 2.0
-"""Seconds for sending a digest to one member, including repeated calls."""
+"""The timeout in seconds for sending a digest to one member, including retries."""
 
 RETRY_INTERVAL: Final = 0.5
 RETRY_INTERVAL_MAX: Final = 8.0
-"""Seconds until an unreachable member is tried again. The time doubles up to the maximum."""
+"""The longest pause, in seconds, before a digest is sent again to an unreachable member. The pause
+starts at `RETRY_INTERVAL` and doubles after each attempt."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -241,7 +243,7 @@ class ReplicaComparison(Protocol):
     async def compare(
         self, cluster: str, node_id: NodeId, digest: ReplicaDigest
     ) -> ReplicaDigest | None:
-        """Record the digest of another replica, and return that of this one at the same entry.
+        """Record a peer's digest, and return this replica's digest for the same log index.
 
         Returns None if this replica has not reached the entry, took no digest there, or no longer
         has it.
@@ -285,7 +287,7 @@ class Comparison:
         `cluster` returns the identity of the node's cluster.
         """
         self.compared_index = 0
-        """The last entry after which this state was found to be that of a majority."""
+        """The index of the last checkpoint at which this replica's state matched the majority."""
         self._node_id = node_id
         self._cluster = cluster
         self._machine = machine
@@ -318,7 +320,7 @@ class Comparison:
     async def compare(
         self, cluster: str, node_id: NodeId, digest: ReplicaDigest
     ) -> ReplicaDigest | None:
-        """Record the digest of another replica, and return that of this one at the same entry."""
+        """Record a peer's digest, and return this replica's digest for the same log index."""
         if cluster != self._cluster():
             return None
         if node_id != self._node_id and node_id in members(self._configuration()):
@@ -434,7 +436,7 @@ class Comparison:
             self._record(node_id, theirs)
         return True
 
-    # The decision.
+    # Deciding whether this replica has diverged.
 
     def _conclude(self, own: ReplicaDigest) -> bool:
         """Return whether the comparison at this entry is complete; stop this node if it differs."""

@@ -63,7 +63,7 @@ SLICE: Final = 0.005
 interval of `raft.config.PROFILES`."""
 
 MEASURED_DEPTH: Final = 200
-"""Number of nested calls with which the depth of the stack is measured."""
+"""The extra recursion depth that `RecursionDepth` allows while it measures the stack in use."""
 
 
 class ApplyQueue:
@@ -94,7 +94,7 @@ class ApplyQueue:
         self._waiting.extend(entries)
 
     def run_slice(self) -> None:
-        """Apply entries for `SLICE` seconds, and at least one."""
+        """Apply waiting entries until `SLICE` seconds have passed, but at least one entry."""
         waiting = self._waiting
         if not waiting:
             return
@@ -140,7 +140,8 @@ class RecursionDepth:
         self._limit_before = sys.getrecursionlimit()
         used = self._used.get(frames)
         if used is None:
-            # Do not measure with the present limit: an application may have set it to a billion.
+            # The measurement recurses until it hits the limit, so set a low limit first. The
+            # application may have set a huge one.
             sys.setrecursionlimit(frames + MEASURED_DEPTH)
             used = self._used[frames] = frames + MEASURED_DEPTH - _free_depth(0)
         sys.setrecursionlimit(self._limit_before + used)
@@ -167,10 +168,10 @@ SnapshotsMaker = Callable[[Callable[[Event], None], Callable[[], Position]], Sna
 position of the state machine."""
 
 TIMER_LATE_AFTER: Final = 0.02
-"""If the timer fires later than this many seconds, received messages are processed before it."""
+"""If the Raft timer is more than this many seconds late, received messages are processed first."""
 
 TIMER_GRACE: Final = 0.005
-"""Seconds for processing those messages: a few event loop iterations."""
+"""Seconds by which a late Raft timer is postponed, so that received messages can be processed."""
 
 
 class Log(Protocol):
@@ -250,7 +251,7 @@ class Driver:
         self._on_role = on_role
         self._refusal_reasons: set[str] = set()
         self.halt: Halt | None = None
-        """The reason why no entries are applied at present, None if they are."""
+        """Why the state machine has stopped applying entries; None during normal operation."""
         self._observer = observer
         self._applying = ApplyQueue(self._apply_one, work_clock)
         self.reads_answered: Final[Counter[str]] = Counter()
@@ -362,7 +363,10 @@ class Driver:
         self._schedule()
 
     def refuse_commands(self, reason: str, *, is_active: bool) -> None:
-        """Add or remove a reason to refuse commands. A leader accepts them if there is none."""
+        """Add or remove a reason to refuse commands.
+
+        A leader accepts commands only while no reason is active.
+        """
         if is_active:
             self._refusal_reasons.add(reason)
         else:
@@ -488,6 +492,7 @@ class Driver:
             return
         if late > TIMER_LATE_AFTER and not self._has_deferred_timer:
             # The event loop was blocked, so heartbeats of a live leader may still be unread.
+            # Postpone the timeout once, to avoid a needless election.
             self._has_deferred_timer = True
             self._timer_at = self._loop.time() + TIMER_GRACE
             self._timer = self._loop.call_at(self._timer_at, self._time_passed)
@@ -574,8 +579,8 @@ class Driver:
             self._log.reset(EntryId(snapshot.term, snapshot.index))
 
     def _compact(self, effect: Compact) -> None:
-        # Keep the entries after the older stored snapshot, so that it can replace a damaged newest
-        # one.
+        # Keep the entries after the second-newest snapshot, so that the node can still recover if
+        # the newest snapshot is damaged.
         self._log.compact(min(effect.index, self._snapshots.store.covered))
 
     def fail(self, error: LiferaftError) -> None:

@@ -29,7 +29,7 @@ the configuration has this level: see `member_table`.
 
 
 NOTHING: Final = EntryId(0, 0)
-"""The acknowledged entry of a disk about which nothing is known."""
+"""The value of `acknowledged` or `stored` if no entry is known to be on the node's disk."""
 
 
 class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -111,7 +111,7 @@ def encode_envelope(
 
 
 def detach_large_data(message: Message) -> tuple[Message, bytes]:
-    """Return a message without the data of its only entry, and this data, if it is large.
+    """If a message has a single large entry, return (message without the entry's data, data).
 
     Otherwise return the unchanged message and no data.
     """

@@ -25,10 +25,11 @@ BURST: Final = 10
 """The number of lines about one topic that may be logged before the rate limit applies."""
 
 INTERVAL: Final = 30.0
-"""Seconds after which a topic that has logged its burst may log one more line."""
+"""After `BURST` lines about one topic, the node logs only one line per this many seconds."""
 
 NO_LEADER_TIMEOUTS: Final = 10
-"""Election timeouts without a leader after which the node warns; an election needs one or two."""
+"""The node warns after this many election timeouts without a leader. A normal election takes one or
+two timeouts."""
 
 SLOW_WRITE: Final = 1.0
 """Seconds that a write of the log may take without a warning; a healthy disk needs milliseconds."""
@@ -65,15 +66,16 @@ class EventLog:
         self._loop = asyncio.get_running_loop()
         self._topics: dict[str, _Topic] = {}
         self._is_started = False
-        # The term and its leader that were logged last.
+        # The (term, leader) pair that was logged most recently.
         self._logged_leader: tuple[int, NodeId | None] = (0, None)
         self._has_role_changed = False
         self._handed_over_to: NodeId | None = None
-        # Since when no leader is known, and whether that was logged.
+        # The time since which this node has known no leader; None while it knows one.
         self._leaderless_since: float | None = None
+        # Whether the warning about the missing leader was already logged.
         self._is_absence_logged = False
         self._configuration = Configuration(voters=())
-        # The writes of the log that are under way: the mark of each, and when it began.
+        # The sequence number (`Persist.mark`) and start time of each unfinished log write.
         self._writes: deque[tuple[int, float]] = deque()
         self._is_stall_logged = False
         self._is_disk_full = False
@@ -148,7 +150,8 @@ class EventLog:
         if (
             self._leaderless_since is not None
             and not self._is_absence_logged
-            and not self._is_disk_full  # A full disk is the cause, and was logged already.
+            # A full disk explains the missing leader, and was logged already.
+            and not self._is_disk_full
         ):
             self._check_missing_leader(core, self._leaderless_since)
         if self._writes and not self._is_stall_logged and not self._is_disk_full:
@@ -167,7 +170,8 @@ class EventLog:
             return
         if (term, leader) != self._logged_leader or self._is_absence_logged:
             if not self._topic("leader").take(now):
-                return  # The next turn tries again.
+                # The rate limit is reached. Try to log the leader in the driver's next turn.
+                return
             self._leader_found(term, leader, now)
         self._has_role_changed = False
         self._logged_leader = (term, leader)
@@ -224,11 +228,12 @@ class EventLog:
         """Log which members were added, promoted, removed or moved, once that is committed."""
         after = effect.configuration
         if not effect.is_committed or after.voters_outgoing:
-            return  # It may still be overwritten, or is a joint configuration.
+            # Log only final configurations, not uncommitted or joint ones.
+            return
         before, self._configuration = self._configuration, after
         changes = _changes(before, after)
         if members(after) and not members(before):
-            # The node has just joined, and learns all members at once: none of them was added now.
+            # This node has just joined and learns of all members at once. Do not log them as added.
             changes = ["the members are known"]
         if changes:
             self._line("members", logging.INFO, "%s; %s", ", ".join(changes), _described(after))
@@ -269,14 +274,14 @@ class EventLog:
 
     @property
     def disk_problem(self) -> str:
-        """Why the log stores no entries at present, empty if it does."""
+        """Why log writes are delayed (a full or slow disk), or an empty string if they are not."""
         if self._is_disk_full:
             return "its disk is full"
         is_slow = self._writes and self._loop.time() >= self._writes[0][1] + SLOW_WRITE
         return "its disk is slow" if is_slow else ""
 
     def disk_full(self, reason: DiskFull | None) -> None:
-        """Log that writes wait for space on the disk, or that they continue (None)."""
+        """Log that the disk is full or, if `reason` is None, that writes have resumed."""
         self._is_disk_full = reason is not None
         if reason is not None:
             _log.error("node %s: %s", self._node_id, reason)

@@ -116,7 +116,8 @@ class Executor:
             if proposal is not None:
                 proposal.applied(outcome)
         else:
-            self.proposals.claim(entry)  # reports a command that this entry has overwritten
+            # If this node proposed a command at the same index, report that command as lost.
+            self.proposals.claim(entry)
         self.applied_index = entry.index
 
     def answer_reads(self) -> None:

@@ -42,11 +42,13 @@ IDENTITY_OBJECT: Final = "_identity"
 
 ASK_SECONDS: Final = 1.0
 ASK_SECONDS_MAX: Final = 8.0
-"""Timeout for one request to a peer. It doubles after each failure, up to the maximum."""
+"""The longest timeout for an identity request to a peer. The timeout starts at `ASK_SECONDS` and
+doubles after each failure."""
 
 ASK_AGAIN_AFTER: Final = 0.05
 ASK_AGAIN_AFTER_MAX: Final = 1.0
-"""Seconds between two requests to a peer. The interval doubles while nothing changes."""
+"""The longest pause between two identity requests to a peer, in seconds. The pause starts at
+`ASK_AGAIN_AFTER` and doubles while the peers' answers do not change."""
 
 SILENT_AFTER: Final = 5.0
 """Seconds after which a node logs that it waits for an unreachable peer."""
@@ -199,7 +201,9 @@ class ClusterDiscovery:
                 report = await identify(self._reach, address, seconds)
             except (LiferaftError, OSError) as error:
                 if address not in self._addresses.values():
-                    return  # the next message from that node restarts the polling
+                    # Stop polling an unreachable node that is not in `--peers`. Its next Raft
+                    # message restarts the polling.
+                    return
                 seconds = min(2 * seconds, ASK_SECONDS_MAX)
                 if self._loop.time() > silent_since + SILENT_AFTER:
                     self._log_unreachable(node_id, address, error)
@@ -212,7 +216,7 @@ class ClusterDiscovery:
             pause = ASK_AGAIN_AFTER if changed.is_set() else min(2 * pause, ASK_AGAIN_AFTER_MAX)
             changed.clear()
 
-    # Processing their reports.
+    # Processing the identity reports of other nodes.
 
     async def _process_report(self, node_id: NodeId, address: str, report: IdentityReport) -> None:
         """Join a cluster, found one, or keep waiting, depending on the report of a peer."""
@@ -266,7 +270,7 @@ class ClusterDiscovery:
     async def _join_if_member(
         self, report: IdentityReport, founding: Founding, address: str
     ) -> None:
-        """Join the cluster of another node, if this one is a member there."""
+        """Join the cluster of the reporting peer if that cluster lists this node as a member."""
         own, directory = self._own, self._directory
         if own in report.retired:
             self._on_failure(
@@ -287,7 +291,8 @@ class ClusterDiscovery:
                 subject=founding.cluster,
             )
         elif report.members[own] not in ("", directory.disk_id):
-            # Clusters often have the same name and the same names of nodes.
+            # The peer knows this node's name with a different disk. Either the data directory was
+            # replaced, or the peer belongs to an unrelated cluster that uses the same names.
             self._on_failure(
                 DataDirectoryError(
                     f"{wrong_directory_error(directory.path, own, founding.cluster)}. If {own} is a"
@@ -317,7 +322,8 @@ class ClusterDiscovery:
 
     async def _join(self, founding: Founding) -> None:
         """Write the cluster's identity to stable storage, then join the cluster."""
-        self._decided = founding  # while it is written, other nodes see no other proposal
+        # Record the decision first, so that `identify` reports the same proposal during the write.
+        self._decided = founding
         while True:
             try:
                 self._directory = await join_cluster(self._disk, self._directory, founding)

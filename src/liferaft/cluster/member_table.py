@@ -34,14 +34,15 @@ from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.storage.directory import Founding
 
 COMPLETE_WITHIN: Final = 5.0
-"""Seconds that the leader waits to hear from all members, so that one log entry covers them all."""
+"""Seconds that the leader waits for a message from every member before it updates the
+configuration. The wait lets a single log entry record the disk ids and addresses of all members."""
 
 TRY_AGAIN_AFTER: Final = 1.0
 """Seconds between attempts to update the configuration, which a membership change may block."""
 
 
 class MemberTable:
-    """The information that one node has about the members; the leader writes it to the log."""
+    """Tracks each member's disk id, address and feature level. The leader replicates them."""
 
     def __init__(self, node_id: NodeId, own: NodeInfo) -> None:
         self.node_id: Final = node_id
@@ -60,8 +61,8 @@ class MemberTable:
         # alternate, and must not look like repeated restarts.
         self._boot_ids: dict[NodeId, deque[int]] = {}
         self._info_changed_at = 0.0
-        # A configuration that already contains all information. Most messages bring nothing new,
-        # and this saves the comparison.
+        # The last configuration that was found to contain every known disk id, address and feature
+        # level. Caching it saves `has_updates` from repeating the comparison for each message.
         self._complete_configuration: Configuration | None = None
         self._tried_at = float("-inf")
         self._writing: asyncio.Task[None] | None = None
@@ -124,7 +125,7 @@ class MemberTable:
             self._acknowledged[node_id] = (disk_id, stored)
 
     def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> None:
-        """Store the information that a node sends about itself, and write it to the log if due.
+        """Record a node's `NodeInfo`. On the leader, also update the configuration if needed.
 
         A forwarded message has no such information; its level is 0.
         """
@@ -150,7 +151,7 @@ class MemberTable:
         return boot_id not in self._boot_ids.get(node_id, ())
 
     def has_updates(self, configuration: Configuration) -> bool:
-        """Return whether the configuration lacks some of the known information."""
+        """Return whether the configuration lacks a known disk id, address or feature level."""
         if configuration is self._complete_configuration:
             return False
         if self._target(configuration) != configuration:
@@ -173,7 +174,7 @@ class MemberTable:
             self._writing = asyncio.get_running_loop().create_task(self._write(driver, target))
 
     def _target(self, configuration: Configuration) -> Configuration:
-        """Return the configuration with all known information about its members."""
+        """Return the configuration with the known disk ids, addresses and feature level added."""
         all_members = members(configuration)
         infos = {node_id: info for node_id, info in self._infos.items() if node_id in all_members}
         disks = {node_id: info.disk_id for node_id, info in infos.items() if info.disk_id}
@@ -190,7 +191,8 @@ class MemberTable:
 
     async def _write(self, driver: Driver, target: Configuration) -> None:
         try:
-            # Another change may be in progress, or another node leads. A later message tries again.
+            # The update fails if a membership change is in progress or this node no longer leads.
+            # Ignore the failure: the leader tries again when it receives a later message.
             with contextlib.suppress(ChangeRefused, OutcomeUnknown):
                 await driver.change(target)
         finally:

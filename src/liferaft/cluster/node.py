@@ -123,7 +123,7 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
 
     @property
     def is_initial(self) -> bool:
-        """Whether no command and no snapshot has changed the initial state."""
+        """Whether the state is still the initial one, unchanged by any command or snapshot."""
 
     def digest(self) -> str:
         """Return the digest of the whole state."""
@@ -484,8 +484,8 @@ class Node:
 
         Nothing is stopped here: the code that awaits `wait_failed` stops the node.
         """
-        # The message of these errors is enough for an operator. Any other error is a bug in
-        # liferaft, and needs its traceback.
+        # For a storage error, a removal or a divergence, the message is enough for an operator. Any
+        # other error is a bug in liferaft, and needs its traceback.
         shown = None if isinstance(error, StorageError | Removed | ReplicaDiverged) else error
         _log.critical("node %s ends: %s", self.config.node_id, error, exc_info=shown)
         if not self._failure.done():
@@ -530,14 +530,16 @@ class Node:
             )
         if not await wal.is_in_place():
             if members(driver.core.configuration) == (own,):
-                # The state in memory is the last copy of the data.
+                # This node is the only member, so its memory holds the last copy of the data. Save
+                # it in a snapshot before the node stops.
                 await self.prepare_stop()
             raise DataDirectoryError(
                 f"files *.log in {directory.path} were deleted or overwritten while node {own} was"
                 " running. They contain its data: exclude them from log rotation and cleanup jobs."
                 f" {rejoin_advice(directory.path)}"
             )
-        if driver.halt is None:  # the state of a halted node may be incomplete
+        # A halted node must not take a replacement snapshot, because its state may be incomplete.
+        if driver.halt is None:
             await self._store.replace_deleted()
 
     # The node's view of itself and of the cluster.
@@ -571,7 +573,7 @@ class Node:
 
     @property
     def addresses(self) -> Mapping[NodeId, str]:
-        """The addresses of all known nodes; it changes with the members."""
+        """The addresses of all known nodes. The mapping is updated when the members change."""
         return self.member_table.addresses.current
 
     @property
@@ -696,7 +698,8 @@ class Node:
                 addresses.announce(node_id, info.address, self._loop.time())
             return info
         if not info.level:
-            return info  # Another node passed the message on, and may know an older address.
+            # Ignore the address in a forwarded message: the forwarding node may know an old one.
+            return info
         if not is_usable(info.address, known):
             return replace(info, address=known)
         is_new = self.member_table.is_new_process(node_id, info.boot_id)
@@ -729,7 +732,7 @@ class Node:
         self._shutdown.role_changed()
 
     def _joined(self, directory: Directory) -> None:
-        """Take part in a cluster that the node did not know when it started."""
+        """Start taking part in Raft, now that the node has founded or joined its cluster."""
         founding = directory.founding
         assert founding is not None
         self._directory = directory

@@ -106,7 +106,7 @@ class PeerConnections(Generic[StubT]):
             connection.open()
 
     def is_connected(self, node_id: NodeId) -> bool:
-        """Return whether messages to a node are sent at once."""
+        """Return whether the connection to a node is established."""
         connection = self._connections.get(node_id)
         return connection is not None and connection.is_bound
 
@@ -139,7 +139,10 @@ class PeerConnections(Generic[StubT]):
                 connection.open()
 
     def reach_announced(self, node_id: NodeId, address: str) -> bool:
-        """Connect to an unknown node at the address that it announced; return whether it is new."""
+        """Connect to the address that an unknown node announced.
+
+        Return False, and do not connect, if the node is already known or the address is invalid.
+        """
         if node_id in self.addresses:
             return False
         try:
@@ -231,7 +234,7 @@ PEER_OBJECT: Final = "_raft"
 """The name of the `RaftPeer` on every node. The underscore separates it from users' objects."""
 
 PEER_ROLE: Final = "peer"
-"""The role that a node's token needs, on nodes with tokens."""
+"""The role that a node needs to call other nodes, if they use token authentication."""
 
 
 @role(PEER_ROLE)
@@ -435,8 +438,9 @@ class Peers:
             self._send(self._connections, target, messages)
         if not with_entries:
             return
-        # Use the heartbeat connection while the entry connection is down. Each has its own
-        # reconnect backoff, and waiting for it could delay commits after the target restarts.
+        # Use the heartbeat connection while the entry connection is down. Each connection has its
+        # own reconnect backoff, and waiting for the entry connection could delay commits after the
+        # target restarts.
         is_ready = self._entry_connections.is_connected(target)
         entry_connections = self._entry_connections if is_ready else self._connections
         gathered: list[Message] = []

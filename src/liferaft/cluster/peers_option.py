@@ -21,7 +21,8 @@ TRY_AGAIN_AFTER: Final = 0.5
 """Seconds between two attempts to catch up with the leader."""
 
 CHECK_INTERVAL: Final = 10
-"""Election timeouts between two checks of the addresses. An election needs one or two."""
+"""The interval between two checks of the members' addresses, in election timeouts. It is much
+longer than a normal election, which takes one or two timeouts."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -89,7 +90,8 @@ class PeersOptionCheck:
         Raft messages are one-way calls, so their sender does not learn that they were dropped.
         """
         logged: dict[NodeId, str] = {}
-        # A follower with a wrong token still receives heartbeats, so all members are asked once.
+        # Ask every member in the first check, not only the silent ones. A follower with a wrong
+        # token still receives heartbeats, so it would not notice that its own messages are refused.
         asked = self._addresses.keys() - {self._node_id}
         while True:
             await asyncio.sleep(self._interval)

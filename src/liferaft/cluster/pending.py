@@ -59,7 +59,7 @@ class Proposals:
 
     @property
     def is_asked(self) -> bool:
-        """Whether the core has not answered yet for a batch that `take` returned."""
+        """Whether a batch from `take` still waits for the core to accept or reject it."""
         return bool(self._asked)
 
     def add(self, command: bytes, proposal: Proposal) -> None:
@@ -146,7 +146,7 @@ class Changes:
         _fail(self._asked.popleft(), ChangeRefused(text))
 
     def configuration_changed(self, effect: ConfigurationChanged) -> None:
-        """Complete the changes up to a committed configuration."""
+        """Complete the waiting membership changes once their final configuration is committed."""
         if not effect.is_committed or effect.configuration.voters_outgoing:
             return
         for index, future in self._accepted:
@@ -155,7 +155,7 @@ class Changes:
         self._accepted = [each for each in self._accepted if each[0] > effect.index]
 
     def transfer_ended(self, effect: TransferEnded) -> None:
-        """Complete the transfer for the callers that asked for this target or for any."""
+        """Report the result to callers that requested this target or did not name a target."""
         ended = [each for each in self._transfers if each[0] in (None, effect.target)]
         self._transfers = [each for each in self._transfers if each not in ended]
         for _, future in ended:
@@ -235,7 +235,7 @@ class Barrier:
 
 
 class _Batch(NamedTuple):
-    """Reads that were requested together, and the time of the request; -inf for lease reads."""
+    """Reads that were requested together at the time `asked_at`, which is -inf for lease reads."""
 
     reads: list[Read]
     asked_at: float
@@ -256,7 +256,8 @@ class Reads:
         """
         self._queued: dict[ReadKind, list[Read]] = {}
         self._asked: dict[int, _Batch] = {}
-        # A heap, lowest index first: a lease read can be confirmed before an older read.
+        # The confirmed reads, in a heap ordered by read index. A plain queue would not do, because
+        # a lease read can be confirmed before an older read.
         self._confirmed: list[tuple[int, int, _Batch]] = []
         self._last_read_id = 0
 

@@ -83,7 +83,8 @@ class Shutdown:
         """Prepare to stop. Each step that depends on other nodes has a timeout."""
         driver = self._driver
         seconds = 2 * driver.core.state.config.election_timeout
-        driver.refuse_commands("shutdown", is_active=True)  # it may be elected meanwhile
+        # Refuse commands even on a follower, because it may become the leader while it shuts down.
+        driver.refuse_commands("shutdown", is_active=True)
         if driver.applied_index < driver.core.last_index and driver.halt is None:
             # A node that has just started applies its log only after an election.
             await driver.wait_leader(2 * seconds)
@@ -127,7 +128,8 @@ class Shutdown:
             for answering in asyncio.as_completed(asked):
                 answer = await answering
                 if answer:
-                    return True  # without waiting for members that do not answer
+                    # One member with the entry is enough, so do not wait for the other answers.
+                    return True
                 is_lacking |= answer is False
             return not is_lacking
         finally:
@@ -137,7 +139,8 @@ class Shutdown:
         with contextlib.suppress(ChangeRefused, OutcomeUnknown, TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._driver.transfer(None)
-                # The successor may need this node's vote.
+                # Keep running until the new leader is elected, because it may need this node's
+                # vote.
                 await self._driver.wait_leader(seconds)
 
     async def _tell_leader(self, seconds: float) -> None:
@@ -155,7 +158,8 @@ class Shutdown:
         try:
             await self._driver.take_snapshot()
         except ChangeRefused:
-            return  # there is no state to store
+            # The driver has stopped or the state is incomplete, so no snapshot can be taken.
+            return
         except OSError as error:
             _log.warning(
                 "node %s could not store its state before it stopped: %s. It applies the last"
@@ -182,7 +186,8 @@ class Shutdown:
             del self._leaving[node_id]
             self._check()
         elif self._lacks_quorum:
-            self._check()  # this sender may complete a quorum
+            # The sender is reachable, so the leader may have a quorum again.
+            self._check()
 
     def role_changed(self) -> None:
         """Discard the shutdown announcements when this node stops leading."""
@@ -191,7 +196,7 @@ class Shutdown:
             self._check()
 
     def _check(self) -> None:
-        """Accept commands only while a quorum answers without the nodes that are leaving."""
+        """Accept commands only if the reachable nodes that are not shutting down form a quorum."""
         core = self._driver.core
         role = core.state.role
         self._lacks_quorum = False

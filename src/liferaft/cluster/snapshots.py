@@ -84,15 +84,16 @@ SNAPSHOT_OBJECT: Final = "_snapshots"
 """The name of the `SnapshotSource` on every node."""
 
 PIECE_BYTES: Final = 512 * 1024
-"""Large enough that the round trip between two pieces costs little, and small enough that a piece
-does not occupy the connection for long."""
+"""The size of the pieces in which a snapshot is fetched. It is large enough that the round trip
+between two pieces costs little, and small enough that a piece does not occupy the connection for
+long."""
 
 ANSWER_SECONDS_MAX: Final = 1.0
 """Seconds in which a node must answer `has_applied`, so that a stopped node does not delay the
 others."""
 
 PIECE_SECONDS_MAX: Final = 5.0
-"""Seconds for one piece, including repeated calls. After that the fetch fails."""
+"""The timeout in seconds for fetching one piece of a snapshot, including retries."""
 
 
 @role("peer")
@@ -145,7 +146,8 @@ class SnapshotProvider:
         newest = self._store.newest
         if newest is not None and newest.index >= index:
             return newest
-        with contextlib.suppress(ChangeRefused):  # the state was lost since
+        # Taking a snapshot is refused if the node is stopping or its state is incomplete.
+        with contextlib.suppress(ChangeRefused):
             return await self._take()
         return None
 
@@ -266,7 +268,8 @@ class Snapshots:
         self._position = position
         self._event_log = event_log
         self._loop = asyncio.get_running_loop()
-        # A node that was fetching the damaged snapshot needs another one, even of the same state.
+        # If a stored snapshot is damaged, take a new one even if the state has not changed. A node
+        # that was fetching the damaged snapshot needs a replacement.
         store.on_damaged = self._begin
         self._taking: asyncio.Task[Snapshot] | None = None
         self._take_after = 0.0
@@ -306,7 +309,7 @@ class Snapshots:
             self._begin()
 
     async def take(self) -> Snapshot:
-        """Return a snapshot of a state that is at least as new as this call.
+        """Return a snapshot that includes every entry applied before this call.
 
         Raises `OSError` if it cannot be stored.
         """
@@ -341,7 +344,7 @@ class Snapshots:
         if error is None:
             self._post(SnapshotStored(taking.result()))
             return
-        # The log keeps growing, but nothing is lost.
+        # Try again later. A failed snapshot loses no data; the log only keeps growing.
         self._take_after = self._loop.time() + TAKE_AGAIN_AFTER
         self._event_log.snapshot_failed(error, TAKE_AGAIN_AFTER)
 
@@ -351,7 +354,8 @@ class Snapshots:
         """Fetch a snapshot from another node, and cancel the previous fetch."""
         if self._fetching is not None and self._fetching.cancel():
             assert self._fetched_for is not None
-            self._post(SnapshotLost(self._fetched_for))  # the leader may offer it again
+            # Report the cancelled fetch, so that the core accepts a new offer of that snapshot.
+            self._post(SnapshotLost(self._fetched_for))
         self._fetched_for = effect.snapshot
         self._fetching = self._loop.create_task(self._fetch(effect))
         return self._fetching

@@ -30,7 +30,7 @@ DECIDE_AFTER: Final = 3.0
 """Seconds to wait for another member to apply the entry before an operator's override is used."""
 
 OFFER_SECONDS_MAX: Final = 60.0
-"""How long a member may need to take a snapshot of its state."""
+"""The timeout in seconds for `SnapshotSource.offer`, which may have to take a snapshot first."""
 
 EXPLAIN_INTERVAL: Final = 60.0
 """Seconds between two log lines about the same entry."""
@@ -102,7 +102,7 @@ class StateTransfer:
             await asyncio.sleep(ASK_INTERVAL)
 
     async def _end(self, halt: Halt, *, may_override: bool) -> bool:
-        """Try to end the halt; return whether that was done."""
+        """Try to get past the entry that cannot be applied; return True on success."""
         configuration = self._driver.core.configuration
         others = [each for each in members(configuration) if each != self._node_id]
         cluster = self._cluster()
@@ -146,7 +146,10 @@ class StateTransfer:
         return False
 
     async def _store_decision(self) -> None:
-        """Take a snapshot after the overridden entries, so that no later start needs the option."""
+        """Take a snapshot once the entries that the operator forced or skipped are applied.
+
+        The next start then needs neither `--accept-changed-code` nor `--skip-entry`.
+        """
         await self._driver.wait_applied(self._driver.core.commit_index)
         try:
             await self._driver.take_snapshot()
@@ -156,7 +159,7 @@ class StateTransfer:
             )
 
     async def _take_state(self, source: NodeId, halt: Halt) -> bool:
-        """Install the state of a member; return whether that was done."""
+        """Fetch and install a snapshot from the member `source`; return True on success."""
         try:
             with deadline(OFFER_SECONDS_MAX):
                 async with self._reach(source) as stub:

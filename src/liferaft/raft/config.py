@@ -23,7 +23,7 @@ WORK_BYTES_MIN: Final = 1024 * 1024
 
 
 def work_seconds(size_bytes: int) -> float:
-    """Return how long a node may fail to answer while it processes `size_bytes` of entries."""
+    """Return how long a node may be unresponsive while it processes `size_bytes` of entries."""
     return size_bytes / WORK_BYTES_PER_SECOND_MIN if size_bytes > WORK_BYTES_MIN else 0.0
 
 
@@ -73,10 +73,10 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 PROFILES: Final[Mapping[str, RaftConfig]] = {
     "default": RaftConfig(),
-    # A failed leader is replaced in about 0.15 s. An unnecessary election takes eight consecutive
-    # lost heartbeats, or a leader that pauses for 0.1 s.
+    # With the "lan" profile, a failed leader is replaced in about 0.15 s. A working leader is
+    # replaced only if eight consecutive heartbeats are lost, or if it pauses for 0.1 s.
     "lan": RaftConfig(election_timeout=0.1, heartbeat_interval=0.0125),
-    # For round-trip times of 0.1 s and more.
+    # The "wan" profile is for networks with round-trip times of 0.1 s and more.
     "wan": RaftConfig(election_timeout=1.5, heartbeat_interval=0.25),
 }
 """Named settings for different kinds of networks."""

@@ -1,4 +1,4 @@
-"""Configurations: validity, the steps from one to the next, and which one is in effect.
+"""Validates cluster configurations, computes membership changes, and tracks the current members.
 
 Section 6: "Once a given server adds the new configuration entry to its log, it uses that
 configuration for all future decisions (a server always uses the latest configuration in its log,
@@ -115,7 +115,10 @@ def after_joint(joint: Configuration) -> Configuration:
 
 
 def promoted(configuration: Configuration, nodes: Sequence[NodeId]) -> Configuration:
-    """Return `configuration` with these learners as voters, without the voters they replace."""
+    """Return `configuration` with the learners in `nodes` promoted to voters.
+
+    If a promoted learner replaces a voter, that voter is removed.
+    """
     done = [each for each in configuration.promotions if each.node in nodes]
     replaced = {each.replaces for each in done}
     kept = {*configuration.voters, *configuration.learners} - replaced

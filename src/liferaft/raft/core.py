@@ -180,11 +180,13 @@ class RaftCore:
             ReadIndex: self._read_index,
             ReadIndexReply: self._read_index_reply,
         }
-        # The role and the configuration that were last reported to the driver. The driver created
-        # the node with the first configuration, but must still learn when that one is committed.
+        # The role that was last reported to the driver.
         self._reported_role = RoleChanged(self.role, self.current_term, self.leader)
+        # The term and vote at the last check for a role change.
         self._reported_hard_state = hard_state
+        # The log index of the latest configuration that the driver knows.
         self._reported_configuration = self._state.configurations.latest_index
+        # Whether the driver must still be told when its latest configuration is committed.
         self._is_commit_unreported = self._reported_configuration > self._state.commit_index
 
     @property
@@ -224,7 +226,10 @@ class RaftCore:
 
     @property
     def deadline(self) -> float:
-        """The time at which the driver must step `TimePassed`. Every event can change it."""
+        """The time at which the driver must pass `TimePassed` to `step`.
+
+        Every event can change this time.
+        """
         state = self._state
         if isinstance(state.role, Leader):
             return state.role.heartbeat_due
@@ -259,8 +264,8 @@ class RaftCore:
             become_follower(state, None, self._outbox)
         self._handle_event[type(event)](event)
         if state.role is not role or state.hard_state is not self._reported_hard_state:
-            # The order matters: a leader that was removed reports the end of the change, then that
-            # it stepped down. Clients that wait for the change then learn that it succeeded.
+            # Report the configuration before the role. If a leader removed itself, waiting clients
+            # must learn that the membership change succeeded before the leader steps down.
             self._report_configuration()
             self._report_role()
 
@@ -313,8 +318,8 @@ class RaftCore:
                 return False
             effects.append(Apply(piece.entries))
             if (work := work_seconds(piece.size_bytes)) and isinstance(state.role, Leader):
-                # First this node applies the large entries, then the followers do. Check-quorum
-                # must not count the time in which they cannot answer.
+                # First this node applies the large entries, then the followers do. Extend the
+                # check-quorum deadline, because nodes do not answer while they apply entries.
                 until = state.now + 2 * work + 2 * state.config.election_timeout
                 state.role.contact_until = max(state.role.contact_until, until)
             state.last_applied = piece.entries[-1].index
@@ -381,7 +386,10 @@ class RaftCore:
         return isinstance(message, RequestVoteReply) and message.is_prevote and message.is_granted
 
     def _adopt_term(self, message: Message) -> bool:
-        """Adopt the message's term as far as `TermLimit` permits; return whether it was reached."""
+        """Raise the current term towards the message's term, as far as `TermLimit` permits.
+
+        Return whether the two terms are now equal.
+        """
         state = self._state
         term = self._term_limit.allowed(
             message.term, current_term=state.current_term, now=state.now
@@ -458,7 +466,8 @@ class RaftCore:
     def _lead(self, leader: Leader) -> None:
         state = self._state
         if self._is_disk_stalled() and len(state.configuration.voters) > 1:
-            # Heartbeats need no disk, so the followers would never replace this leader.
+            # Step down because the disk is stalled. The leader can still send heartbeats, so the
+            # followers would never replace it by themselves.
             become_follower(state, None, self._outbox)
             return
         begin_heartbeats(state, leader)
@@ -491,7 +500,7 @@ class RaftCore:
     def _proposed(self, event: Proposed) -> None:
         state = self._state
         if state.is_halted:
-            # The commands would wait for a state machine that may need an operator.
+            # Reject the commands: the state machine is halted, possibly until an operator acts.
             self._outbox.answer(Rejected(leader=None))
         elif isinstance(state.role, Leader):
             self._outbox.answer(propose(state, state.role, event.commands))
@@ -550,8 +559,8 @@ class RaftCore:
 
 TERM_STEP_MAX: Final = 2**24
 """The largest increase of the term per election timeout. With one increase of this size every 0.3
-s, the terms last for 2,600 years. Correct nodes differ by this much only after 194 days with an
-election every second."""
+s, the terms last for 2,600 years. The terms of correct nodes differ by this much only if one node
+misses 194 days of elections, at one election per second."""
 
 assert TERM_STEP_MAX < NUMBER_MAX
 
@@ -567,7 +576,7 @@ class TermLimit:
     """
 
     def __init__(self, window: float) -> None:
-        """Permit one step per `window` seconds."""
+        """Permit the term to increase by at most `TERM_STEP_MAX` per `window` seconds."""
         self._window = window
         self._window_end = -1.0
         self._highest = 0
@@ -627,7 +636,8 @@ def _initial_state(
         snapshot=snapshot,
     )
     if config.lease_clock_error is not None and hard_state.current_term > 0:
-        # Before the restart the node may have answered a heartbeat on which a lease depends.
+        # Refuse to vote for one election timeout. The leader's lease may depend on a heartbeat that
+        # this node answered just before the restart.
         state.no_votes_until = now + config.election_timeout
     state.restart_election_timer()
     return state

@@ -44,7 +44,7 @@ class Apply(msgspec.Struct, frozen=True):
 
 
 class ReadEntries(msgspec.Struct, frozen=True):
-    """Read entries that the core no longer holds in memory, then step `EntriesRead`.
+    """Read entries from disk, then pass `EntriesRead` to `RaftCore.step`.
 
     Start at `first` and stop at `last` (inclusive) or when `bytes_max` is reached, but always read
     at least one entry.
@@ -90,7 +90,10 @@ class ChangeAccepted(msgspec.Struct, frozen=True):
 
 
 class ChangeRejected(msgspec.Struct, frozen=True):
-    """The members do not change. `reason` is a sentence; `leader` is the node to ask, if known."""
+    """The membership change was rejected.
+
+    `reason` explains why, for the operator. `leader` is the node to ask, if it is known.
+    """
 
     leader: NodeId | None
     reason: str
@@ -99,8 +102,9 @@ class ChangeRejected(msgspec.Struct, frozen=True):
 class ConfigurationChanged(msgspec.Struct, frozen=True):
     """A different configuration is in effect, or the current configuration is now committed.
 
-    A node must stop when a committed configuration names it as retired. A node that the
-    configuration does not name at all was added later and has not received that entry yet.
+    A node must stop when a committed configuration names it as retired. If the configuration does
+    not name the node at all, the node keeps running: a later entry, which it has not received yet,
+    adds it to the cluster.
     """
 
     index: int
@@ -116,7 +120,7 @@ class TransferEnded(msgspec.Struct, frozen=True):
 
 
 class FetchSnapshot(msgspec.Struct, frozen=True):
-    """Fetch and store this snapshot, then step `SnapshotFetched` or `SnapshotLost`.
+    """Fetch and store this snapshot, then report `SnapshotFetched` or `SnapshotLost`.
 
     It replaces an earlier `FetchSnapshot` that is still in progress.
     """
@@ -204,7 +208,7 @@ class Outbox:
         self._writes: deque[tuple[int, float]] = deque()
 
     def answer(self, effect: Effect) -> None:
-        """Queue an effect that must keep the order of the events."""
+        """Queue an effect that answers an event. Answers are returned in the order of events."""
         self._answers.append(effect)
 
     def send(self, message: Message, *, acknowledges_log: bool = False) -> None:

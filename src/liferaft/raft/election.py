@@ -43,8 +43,8 @@ def election_timeout_elapsed(state: RaftState, outbox: Outbox) -> None:
     if is_voter(configuration, state.node_id) or state.node_id in configuration.retired:
         start_prevote(state, outbox)
         return
-    # A learner cannot be elected. It sends requests for pre-votes nevertheless: if it was removed
-    # and does not know it, the leader answers with the entries that say so (membership.py).
+    # A learner cannot be elected. It still requests pre-votes, to find out whether it was removed
+    # from the cluster. If so, the leader sends it the entry that removed it (membership.py).
     state.restart_election_timer()
     reject_forwarded(state, None, outbox)
     for request in vote_requests(state, is_prevote=True):
@@ -59,7 +59,7 @@ def start_prevote(state: RaftState, outbox: Outbox) -> None:
     state.elections_started += 1
     for request in vote_requests(state, is_prevote=True):
         outbox.send(request)
-    conclude_election(state, role, outbox)  # the only voter needs no answer
+    conclude_election(state, role, outbox)  # the only voter of a cluster wins without any replies
 
 
 def start_election(state: RaftState, outbox: Outbox, *, is_transfer: bool = False) -> None:
@@ -118,7 +118,11 @@ def is_current_reply(state: RaftState, reply: RequestVoteReply) -> bool:
 
 
 def conclude_election(state: RaftState, role: PreCandidate | Candidate, outbox: Outbox) -> None:
-    """Continue if a quorum has granted its votes; give up if no quorum can grant them any more."""
+    """Act on the result of an election or pre-vote, once the votes decide it.
+
+    The winner of a pre-vote starts an election, the winner of an election becomes the leader, and a
+    loser becomes a follower.
+    """
     result = vote_result(role.votes, state.configuration)
     if result is VoteResult.LOST:
         become_follower(state, None, outbox)
@@ -180,7 +184,8 @@ def _can_grant(state: RaftState, request: RequestVote) -> bool:
         can_vote = False
     # 2. "If votedFor is null or candidateId, ..."
     elif state.hard_state.voted_for is None:
-        can_vote = state.leader is None  # another node has won the election of this term
+        # Do not vote if the leader of this term is already known.
+        can_vote = state.leader is None
     else:
         can_vote = state.hard_state.voted_for == request.source
     # 2. "... and candidate's log is at least as up-to-date as receiver's log, grant vote."
@@ -244,9 +249,9 @@ def become_follower(state: RaftState, leader: NodeId | None, outbox: Outbox) -> 
     state.role = Follower(leader)
     reject_forwarded(state, leader, outbox)
     if not isinstance(before, Leader):
-        # The timer continues: only granting a vote or a message from the leader restarts it
-        # (Followers, rule 2). Otherwise a candidate that cannot win would keep the others from
-        # starting an election.
+        # Do not restart the election timer here: only granting a vote or a message from the leader
+        # restarts it (Followers, rule 2). Otherwise a candidate that cannot win would keep the
+        # others from starting an election.
         return
     state.restart_election_timer()
     end_transfer(before, outbox, None)

@@ -146,7 +146,7 @@ def _check_leadership(before: Observation, after: Observation) -> None:
 
 
 def _is_same_log(before: Observation, after: Observation, index: int) -> bool:
-    """Return whether both logs have the same terms up to `index`, where neither is compacted."""
+    """Return whether both logs have the same terms up to `index`, ignoring compacted entries."""
     base = max(before.runs[0].first, after.runs[0].first)
     return base >= index or _terms(before, base, index) == _terms(after, base, index)
 

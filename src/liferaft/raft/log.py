@@ -31,8 +31,9 @@ ENTRY_OVERHEAD_BYTES = 32
 """Added to the size of each entry's data, so that limits in bytes also limit empty entries."""
 
 _TRIM_STEPS = 32
-"""The tail is trimmed by this fraction at a time. While a forked process writes a snapshot, freeing
-an entry makes the kernel copy its memory page, so freeing many at once would block the node."""
+"""A tail that is too large is trimmed to 1/`_TRIM_STEPS` below its size limit. While a forked
+process writes a snapshot, freeing an entry makes the kernel copy its memory page, so freeing many
+at once would block the node."""
 
 
 class LogSummary(msgspec.Struct, frozen=True):
@@ -100,7 +101,7 @@ class RaftLog:
 
     @property
     def runs(self) -> tuple[TermRun, ...]:
-        """The runs of equal terms; the first one starts at `base_index`."""
+        """The ranges of consecutive entries with the same term, starting at `base_index`."""
         return tuple(map(TermRun, self._run_terms, self._run_firsts))
 
     @property
@@ -115,7 +116,7 @@ class RaftLog:
         return self._end_bytes - (self._ends[offset] if offset >= 0 else self._trimmed_bytes)
 
     def term_at(self, index: int) -> int:
-        """Return the term of the entry at `index`, from `base_index` to `last_index`."""
+        """Return the term of an entry. `index` must be between `base_index` and `last_index`."""
         assert self.base_index <= index <= self.last_index
         if index >= self._run_firsts[-1]:
             return self._run_terms[-1]
@@ -187,8 +188,8 @@ class RaftLog:
         self.last_index = index - 1
         self.handed_index = min(self.handed_index, self.last_index)
         self.stable_index = min(self.stable_index, self.last_index)
-        # An unfinished write may contain the deleted entries. When it completes, it must not make
-        # the entries that replace them count as stored.
+        # An unfinished write may contain the deleted entries. Lower the last index of each such
+        # write, so that its completion does not mark the replacement entries as stored.
         self._in_flight = deque(
             (mark, min(last, self.last_index)) for mark, last in self._in_flight
         )
@@ -215,7 +216,10 @@ class RaftLog:
         self._in_flight.clear()
 
     def hand_out(self, mark: int) -> tuple[Entry, ...]:
-        """Return the entries not yet handed to the driver, and assign them to `Persist` `mark`."""
+        """Return the entries that the driver has not yet been asked to write.
+
+        Record that the `Persist` with the sequence number `mark` will write them.
+        """
         if self.handed_index == self.last_index:
             return ()
         entries = tuple(self._tail[self.handed_index + 1 - self._tail_first :])
@@ -231,7 +235,7 @@ class RaftLog:
         assert self.stable_index <= self.handed_index
 
     def piece(self, first: int, last: int, bytes_max: int) -> Piece | None:
-        """Return entries from `first` to at most `last`: at least one, and as many as fit.
+        """Return as many entries from `first` to `last` as fit into `bytes_max`, at least one.
 
         Return None if `first` is not in memory and must be read from disk.
         """
@@ -254,7 +258,7 @@ class RaftLog:
         return Piece(candidates[:count], ends[count - 1])
 
     def fill_window(self, entries: Sequence[Entry]) -> None:
-        """Keep entries that were read from disk, up to the first that is no longer in the log."""
+        """Cache entries that were read from disk. Stop at the first one that has left the log."""
         fitting = 0
         for entry in entries:
             if not self.has(entry.index, entry.term):

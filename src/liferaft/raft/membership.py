@@ -35,7 +35,7 @@ from liferaft.raft.transfer import best_target
 from liferaft.raft.types import CONFIGURATION, Configuration, Entry, NodeId
 
 DEPARTING_TIMEOUTS: Final = 10
-"""Election timeouts for which the leader sends to a removed member that does not answer."""
+"""The leader stops sending to a removed member after this many election timeouts of silence."""
 
 # Changes.
 
@@ -94,7 +94,7 @@ def resign_if_removed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
 def _check_ready(state: RaftState, leader: Leader) -> str | None:
     """Return why no change can begin at present."""
     if leader.transfer is not None:
-        # The target could not catch up with the log while the leader appends to it.
+        # A new configuration entry would keep the transfer's target from catching up with the log.
         return "leadership is being transferred: try again in a moment"
     if _is_too_early(state, leader):
         return "the new leader has not committed an entry of its term yet: try again in a moment"
@@ -169,7 +169,8 @@ def inform_removed(state: RaftState, request: RequestVote, outbox: Outbox) -> No
             leader.progress[request.source] = _new_progress(state)
             leader.departing[request.source] = state.configurations.latest_index
     elif request.is_prevote and state.leader is not None:
-        # Forwarding cannot loop: terms do not decrease on the way, and a term has one leader.
+        # Forwarding cannot loop: a term has only one leader, and that node forwards the request
+        # again only if it now follows the leader of a later term.
         outbox.send(replace(request, target=state.leader))
 
 
@@ -178,9 +179,9 @@ def forget_departed(state: RaftState, leader: Leader) -> None:
     timeout = DEPARTING_TIMEOUTS * state.config.election_timeout
     for node_id, index in list(leader.departing.items()):
         progress = leader.progress[node_id]
-        # The member has the entry that removes it. It must also learn that the entry is committed,
-        # so wait until it answers a heartbeat that was sent after the entry was both replicated and
-        # committed.
+        # A removed member must receive the entry that removes it, and learn that the entry is
+        # committed. So once the entry is replicated and committed, wait until the member has
+        # answered one more heartbeat.
         is_known = progress.match_index >= index and state.commit_index >= index
         if is_known and progress.informed_round == 0:
             progress.informed_round = leader.round + 1

@@ -18,10 +18,11 @@ NUMBER_MAX: Final = 2**62
 on disk."""
 
 NODE_ID_CHARACTERS_MAX: Final = 255
-"""The maximum length of a node name. A limit is needed because votes are stored with the name."""
+"""The maximum length of a node name. A limit is needed because each vote is written to disk with
+the name of the candidate."""
 
 KIND_MAX: Final = 255
-"""The kind of an entry is one byte on disk."""
+"""The highest valid `Entry.kind`. The kind is stored in one byte on disk."""
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -91,8 +92,9 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
     def is_heartbeat(self) -> bool:
         """Whether the transport may deliver this message before entries that were sent earlier.
 
-        Heartbeats must not wait behind large entries, or the follower starts an election. The check
-        for lost entries (round 0) must wait behind them, or it would always find them missing.
+        Heartbeats must not wait behind large entries, or the follower starts an election. A message
+        that checks for lost entries (round 0) must arrive after those entries, or the follower
+        would report them as missing.
         """
         return not self.entries and self.round > 0
 
@@ -175,7 +177,10 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """The read index for request `read`: the follower answers once it has applied up to `index`."""
+    """The leader's answer to the `ReadIndex` request with the number `read`.
+
+    The follower may answer its clients once it has applied all entries through `index`.
+    """
 
     term: int
     source: NodeId

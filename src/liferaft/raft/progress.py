@@ -19,7 +19,7 @@ class ProgressState(Enum):
     PROBE = "probe"
     """The leader does not know where the logs match. It sends one message at a time."""
     REPLICATE = "replicate"
-    """The logs match. The leader does not wait for replies (pipelining)."""
+    """The logs match, so the leader sends entries without waiting for replies (pipelining)."""
     SNAPSHOT = "snapshot"
     """The follower needs entries that were compacted. Each heartbeat offers it a snapshot."""
 
@@ -44,8 +44,8 @@ class Progress:
     - `contact`: the same as `acked_at`, but initially the time at which the leader began to send to
       this follower. Check-quorum uses it, so that a new leader or member has time to get its first
       answer.
-    - `informed_round`: for a removed member, the round whose answer proves that it knows of its
-      removal; 0 if that round has not begun.
+    - `informed_round`: for a removed member, the heartbeat round that the member must answer to
+      prove that it knows of its removal; 0 until the leader has chosen that round.
     - `snapshot`: the snapshot that is offered. A newer snapshot does not replace it while the
       follower is fetching it. Otherwise a slow follower would restart its download with each new
       snapshot.
@@ -83,7 +83,8 @@ class Progress:
     def needs_check(self, interval_end: float) -> bool:
         """Return whether to check for lost entries now: once per heartbeat interval.
 
-        Reads start thousands of rounds per second, and each check may cause a rejection.
+        A check in every heartbeat round would be too frequent: reads start thousands of rounds per
+        second, and each check may cause a rejection.
         """
         is_settled = self.state is not REPLICATE or self.next_index - 1 <= self.match_index
         if is_settled or self.checked_for == interval_end:
@@ -108,7 +109,8 @@ class Progress:
         if self.state is PROBE:
             self.state = REPLICATE
             if self.inflight:
-                # The probe is still in flight. If it was lost, the next message is rejected.
+                # Continue after the entries of the unacknowledged probe message. If that message
+                # was lost, the follower rejects the next one and the leader probes again.
                 self.next_index = max(self.next_index, self.inflight[-1][0] + 1)
         if self.next_index <= self.match_index:
             self.next_index = self.match_index + 1
@@ -121,10 +123,13 @@ class Progress:
         Otherwise each rejection in a pipeline would cause all entries to be sent again.
         """
         if rejected_index <= self.match_index or self.state is SNAPSHOT:
-            return True  # the follower has acknowledged that entry since
+            # The follower has acknowledged the entry by now, or is being offered a snapshot.
+            return True
         if self.state is PROBE:
-            return rejected_index != self.next_index - 1  # not the reply to the only probe
-        # Since the last rewind, no message had a prev_log_index of next_index or more.
+            # While probing, only a rejection of the latest probe message is current.
+            return rejected_index != self.next_index - 1
+        # A message whose prev_log_index is `next_index` or higher must have been sent before the
+        # last `rewind`, so its rejection is outdated.
         return rejected_index >= self.next_index
 
     def rewind(self, next_index: int) -> None:

@@ -31,7 +31,7 @@ The leader ignores further requests, and the followers repeat them later.
 READ_NUMBER_BITS = 48
 """A node numbers its `ReadIndex` requests from a random value with this many bits.
 
-That leaves ample room below `NUMBER_MAX`.
+The start value is far below `NUMBER_MAX`, so the numbers never reach that limit.
 """
 
 
@@ -39,7 +39,7 @@ def ask_read(state: RaftState, event: ReadAsked, outbox: Outbox) -> None:
     """Answer a read at once, let it wait for a round of heartbeats, forward it, or reject it."""
     role = state.role
     if state.is_halted:
-        # The state machine may never reach the read index.
+        # Reject the read, because the halted state machine may never reach the read index.
         elsewhere = None if isinstance(role, Leader) else state.leader
         outbox.answer(ReadRejected((event.read_id,), elsewhere))
     elif isinstance(role, Leader):
@@ -60,7 +60,8 @@ def begin_reads(state: RaftState, leader: Leader) -> None:
     # 1. Wait until an entry of the current term is committed.
     if state.commit_index < leader.term_start:
         return
-    # 3. Answers to earlier rounds do not count: another leader may have been elected since.
+    # 3. Begin a new round of heartbeats. Answers to earlier rounds prove nothing, because a
+    #    different leader may have been elected after they were sent.
     leader.begin_round(state.now)
     leader.reads.append(
         ReadBatch(
@@ -75,7 +76,10 @@ def begin_reads(state: RaftState, leader: Leader) -> None:
 
 
 def answer_confirmed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
-    """Answer the reads whose round, or a later one, was answered by a quorum (end of step 3)."""
+    """Answer the reads for which a quorum has confirmed the leadership (end of step 3).
+
+    A quorum confirms a read by answering the read's round of heartbeats, or a later round.
+    """
     if not leader.reads:
         return
     rounds = {peer: progress.round_acked for peer, progress in leader.progress.items()}
@@ -101,7 +105,9 @@ def reject_unconfirmed(leader: Leader, new_leader: NodeId | None, outbox: Outbox
 
 
 def has_lease(state: RaftState, leader: Leader) -> bool:
-    """Return whether no other node can have been elected yet, if the clocks are accurate enough.
+    """Return whether the leader holds a valid lease.
+
+    During the lease no other node can be elected, provided that the clocks are accurate enough.
 
     Section 6.4.1: each follower that answered a heartbeat votes for no other candidate for an
     election timeout. The lease starts at the time at which the round of heartbeats began, because
@@ -123,8 +129,8 @@ def has_lease(state: RaftState, leader: Leader) -> bool:
 def forward_reads(state: RaftState, follower: Follower, outbox: Outbox) -> None:
     """Ask the leader for the read index of new reads, and repeat requests without an answer.
 
-    The leader begins a new round for each request, also for a repeated one. So no request is
-    answered by a round that began before it.
+    The leader begins a new round for each request, also for a repeated one. So the heartbeats that
+    confirm a read are always sent after the request arrived.
     """
     assert follower.leader is not None
     again_at = state.now + state.config.heartbeat_interval
@@ -151,7 +157,10 @@ def receive_read_index(leader: Leader, message: ReadIndex) -> None:
 
 
 def receive_read_index_reply(state: RaftState, reply: ReadIndexReply, outbox: Outbox) -> None:
-    """Answer the reads of a forwarded request. Ignore a reply if its request no longer waits."""
+    """Answer the reads of a forwarded request.
+
+    Ignore the reply if those reads were already answered or rejected.
+    """
     for read in state.forwarded:
         if read.number == reply.read:
             state.forwarded.remove(read)

@@ -32,7 +32,8 @@ def propose(state: RaftState, leader: Leader, commands: tuple[bytes, ...]) -> Ac
         return Rejected(leader=leader.transfer.target)
     size_bytes = sum(map(len, commands)) + ENTRY_OVERHEAD_BYTES * len(commands)
     queued_bytes = leader.uncommitted_bytes
-    # With nothing uncommitted, any size is accepted, or a large command could never be proposed.
+    # If no proposal is waiting to be committed, accept commands of any size. Otherwise a command
+    # larger than `uncommitted_bytes_max` could never be proposed.
     if queued_bytes and queued_bytes + size_bytes > state.config.uncommitted_bytes_max:
         return Rejected(leader=state.node_id, is_overloaded=True)
     log = state.log
@@ -51,7 +52,8 @@ def begin_heartbeats(state: RaftState, leader: Leader) -> None:
     if state.now < leader.heartbeat_due:
         return
     leader.heartbeat_due = state.now + state.config.heartbeat_interval
-    # An answer to a round this old has no effect any more.
+    # Forget heartbeat rounds that began more than two election timeouts ago. Answers to them can
+    # neither extend the lease nor satisfy check-quorum.
     oldest = state.now - 2 * state.config.election_timeout
     for number in [n for n, started in leader.round_started.items() if started < oldest]:
         del leader.round_started[number]
@@ -177,7 +179,7 @@ def receive_append_reply(state: RaftState, leader: Leader, reply: AppendEntriesR
     if progress.is_stale_rejection(reply.rejected_index):
         return
     if reply.rejected_index <= state.log.base_index:
-        # The logs match only at an entry that this log no longer contains.
+        # The follower needs entries that the leader has compacted, so offer a snapshot.
         if state.snapshot is not None:
             progress.offer(state.snapshot)
         return
@@ -206,11 +208,12 @@ def receive_entries(state: RaftState, message: AppendEntries) -> AppendEntriesRe
         return refuse_entries(state, message)
     _append_new(state, entries)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new
-    #    entry)." Entries after the last new one may conflict with the leader's log.
+    #    entry)." Later entries in the follower's log must not be committed, because they may
+    #    conflict with the leader's log.
     last_new_index = prev_log_index + len(entries)
     state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
-    # The reply to entries waits until they are stored. The reply to a heartbeat must not wait for
-    # the disk, so it acknowledges only entries that are stored already.
+    # If the message has entries, the reply is sent only after they are stored. The reply to a
+    # heartbeat must not wait for the disk, so it acknowledges only entries that are stored already.
     match_index = last_new_index if message.entries else min(last_new_index, log.stable_index)
     return AppendEntriesReply(
         term=state.current_term,
@@ -229,8 +232,8 @@ def _append_new(state: RaftState, entries: tuple[Entry, ...]) -> None:
     log = state.log
     for position, entry in enumerate(entries):
         if entry.index <= log.last_index:
-            # An entry that matches is kept, with all that follow it: the message may be old, and
-            # the leader may already rely on this follower's acknowledgement of later entries.
+            # Do not truncate the log at an entry that matches the leader's. The message may be old,
+            # and the leader may already rely on this follower's acknowledgement of later entries.
             if log.term_at(entry.index) == entry.term:
                 continue
             # 3. "If an existing entry conflicts with a new one (same index but different terms),

@@ -63,7 +63,8 @@ def receive_offer(state: RaftState, message: InstallSnapshot, outbox: Outbox) ->
     if snapshot.index <= state.commit_index:
         match_index = min(state.commit_index, state.log.stable_index)
     elif state.log.has(snapshot.index, snapshot.term):
-        # A snapshot contains only committed entries, so these are committed here too.
+        # A snapshot covers only committed entries. This log contains the same entries, so commit
+        # them without fetching the snapshot.
         state.commit_index = snapshot.index
         match_index = min(snapshot.index, state.log.stable_index)
     elif state.fetching != snapshot:
@@ -82,10 +83,12 @@ def refuse_offer(state: RaftState, message: InstallSnapshot) -> InstallSnapshotR
 def snapshot_fetched(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> None:
     """Install the fetched snapshot and inform the leader."""
     if not install(state, snapshot, outbox) or isinstance(state.role, Leader):
-        return  # a leader that cannot apply an entry installs the state of another member
+        # No reply is needed if the snapshot is outdated or this node is the leader. A leader
+        # fetches a snapshot from a different member when it cannot apply an entry.
+        return
     if state.leader is not None:
-        # If the snapshot replaces entries that could not be applied, the commit index may be
-        # higher. But only the entries in the snapshot are certainly on this node's disk.
+        # Acknowledge the snapshot's index, not the commit index. On a node that was halted the
+        # commit index may be higher, but entries after the snapshot may not be on disk yet.
         outbox.send(_reply(state, state.leader, snapshot.index, snapshot.index, 0))
 
 
@@ -103,8 +106,8 @@ def install(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> bool:
     if state.fetching == snapshot:
         state.fetching = None
     # 5. "Discard any existing or partial snapshot with a smaller index": an older snapshot must not
-    #    replace a newer state. But if the state machine cannot apply an entry, any later state
-    #    helps.
+    #    replace a newer state. A halted node accepts any snapshot after `last_applied`, because the
+    #    snapshot takes it past the entry that it cannot apply.
     if snapshot.index <= (state.last_applied if state.is_halted else state.commit_index):
         return False
     log, configurations = state.log, state.configurations
@@ -151,7 +154,8 @@ def snapshot_stored(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> Non
             f" {state.last_applied} were applied"
         )
     if not snapshot.configuration.voters:
-        return  # a node that loads this snapshot would not know the members
+        # Ignore a snapshot without voters: a node that loads it would not know the members.
+        return
     if state.snapshot is None or snapshot.index > state.snapshot.index:
         state.snapshot = snapshot
         compact(state, outbox)
@@ -175,8 +179,9 @@ def compact(state: RaftState, outbox: Outbox) -> None:
                 index = min(index, progress.snapshot.index)
     if index > state.log.base_index:
         state.log.compact(index)
-        # Do not discard up to `last_applied`. The driver's state machine can lag behind
-        # `last_applied`, and the driver needs the configuration at the state machine's index. That
-        # index is never below the index of the latest snapshot.
+        # Discard old configurations only up to the compacted index, not up to `last_applied`. The
+        # driver's state machine can lag behind `last_applied`, and the driver needs the
+        # configuration at the state machine's index. That index is never below the index of the
+        # latest snapshot.
         state.configurations.discard_before(index)
         outbox.answer(Compact(index))

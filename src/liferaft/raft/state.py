@@ -119,7 +119,8 @@ class Leader:
       of replication, and the time at which the round began (dissertation, section 4.2.1).
     - `departing`: for each removed member that may not know of its removal, the index of the
       configuration without it.
-    - `settled`: the latest committed configuration, if it requires no further step.
+    - `settled`: the latest committed configuration that is not joint and has no learners to
+      promote.
     """
 
     name: ClassVar = "leader"
@@ -142,7 +143,7 @@ class Leader:
     settled: Configuration | None = None
 
     def begin_round(self, now: float) -> None:
-        """Begin a round of heartbeats. They are sent with the next effects."""
+        """Begin a round of heartbeats. The next `take_effects` sends them."""
         self.round += 1
         self.round_started[self.round] = now
 
@@ -183,7 +184,8 @@ class RaftState:
     now: float  # the time of the latest event; it never decreases
 
     # "Persistent state on all servers (updated on stable storage before responding to RPCs)".
-    # `hard_state` contains currentTerm and votedFor. The outbox knows which part is stored.
+    # `hard_state` contains currentTerm and votedFor. `Outbox.is_stored` tells whether they have
+    # reached the disk.
     hard_state: HardState
     log: RaftLog
 
@@ -191,11 +193,12 @@ class RaftState:
     commit_index: int  # "index of highest log entry known to be committed"
     last_applied: int  # "index of highest log entry applied to state machine", issued in an `Apply`
 
-    # Election. `elections_started` counts the elections and pre-votes that this node started. With
-    # leader leases, a restarted node votes for no candidate before `no_votes_until`.
+    # The time at which the election timer expires, before `allowance` is added.
     election_deadline: float
     role: Role = field(default_factory=Follower)
+    # The number of elections that this node started, including those that ended at the pre-vote.
     elections_started: int = 0
+    # With leader leases, a restarted node refuses to vote until this time.
     no_votes_until: float = 0.0
 
     # Whether the state machine cannot apply the entry after `last_applied`.
@@ -204,13 +207,16 @@ class RaftState:
     # The number of received messages that no correct node could have sent to this one.
     invalid_messages: int = 0
 
-    # The latest snapshot on stable storage, and the one that the driver fetches from the leader.
+    # The latest snapshot on stable storage.
     snapshot: Snapshot | None = None
+    # The snapshot that the driver is fetching from the leader, if any.
     fetching: Snapshot | None = None
 
-    # Reads that a follower forwards to its leader: those not sent yet, and those not answered.
+    # The ids of the reads that this follower has not yet forwarded to its leader.
     reads_to_forward: list[int] = field(default_factory=list)
+    # The `ReadIndex` requests that the leader has not answered yet.
     forwarded: deque[ForwardedRead] = field(default_factory=deque)
+    # The number for the next `ReadIndex` request; 0 until the first request is sent.
     next_read_number: int = 0
 
     @property
@@ -247,7 +253,7 @@ class RaftState:
 
     @property
     def allowance(self) -> float:
-        """The time that other nodes may need to process large entries, added to their timeouts.
+        """Extra seconds to wait for other nodes, which may be busy with large entries.
 
         A node that copies, writes and applies a large entry sends no messages meanwhile. Without
         the allowance, each large entry would cost the leader its leadership.

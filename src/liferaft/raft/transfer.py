@@ -18,8 +18,8 @@ from liferaft.raft.state import Leader, RaftState, Transfer
 from liferaft.raft.types import NodeId
 
 PREFER_INTERVAL: Final = 20
-"""Election timeouts between two transfers to a voter of higher priority. Each one that fails delays
-proposals by an election timeout."""
+"""The minimum interval, in election timeouts, between two attempts to transfer leadership to a
+voter of higher priority. Each failed attempt delays proposals by one election timeout."""
 
 
 def begin_transfer(state: RaftState, leader: Leader, target: NodeId | None, outbox: Outbox) -> None:
@@ -50,11 +50,11 @@ def continue_transfer(state: RaftState, leader: Leader, outbox: Outbox) -> None:
     progress = leader.progress[transfer.target]
     if state.now >= transfer.deadline:
         end_transfer(leader, outbox, f"{transfer.target} did not take over in time")
-    # Step 2 is complete. Repeat step 3 in each round of heartbeats, because the message may be
-    # lost.
+    # Once the target has the whole log (step 2), send `TimeoutNow` (step 3). Send it again in each
+    # round of heartbeats, because it may be lost.
     elif progress.match_index == state.log.last_index and transfer.sent_round < leader.round:
-        # The target can be elected although followers still hear from this leader. That breaks the
-        # assumption of leases, and the message may arrive long after the transfer was cancelled.
+        # Give up the leader lease for the rest of the term. `TimeoutNow` lets the target win an
+        # election during the lease, and it may arrive long after the transfer was cancelled.
         leader.is_lease_void = True
         transfer.sent_round = leader.round
         outbox.send(TimeoutNow(state.current_term, state.node_id, transfer.target))

@@ -84,8 +84,8 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     - `priorities`: the leader hands over to a voter of higher priority; 0 for nodes not listed.
     - `retired`: the names of removed members. They cannot be used again, because a node that
       returns with an empty disk could vote a second time in the same term.
-    - `addresses`, `disks` (of some nodes) and `level` belong to the driver; the core only carries
-      them.
+    - `addresses`, `disks` and `level`: data of the driver, which the core replicates but does not
+      interpret. `addresses` and `disks` need not list every member.
     """
 
     voters: tuple[NodeId, ...]

@@ -21,8 +21,8 @@ COMMANDS_SHARED: Final = COMMANDS_MAX // 2
 The rest is for sessions with less than an equal share."""
 
 COMMANDS_MIN: Final = 64
-"""The limit on open commands never falls below this number, however low the throughput is. So few
-commands are delayed by a slow disk, not by each other."""
+"""The limit on open commands never falls below this number, however low the throughput is. If such
+a short queue is slow, the cause is the disk, and refusing commands would not help."""
 
 WAIT_MIN: Final = 0.25
 """The lowest default for `wait_max`, in seconds. One slow disk write may take a tenth of this."""
@@ -60,12 +60,14 @@ class Admission:
     def __init__(self, *, wait_max: float, queue_bytes_max: int) -> None:
         """Limit queueing to `wait_max` seconds, which should be far longer than one command.
 
-        Half of the Raft core's queue is shared, so that sessions below their share still find room.
+        Sessions compete for half of `queue_bytes_max`. The other half is reserved for sessions that
+        use less than an equal share.
         """
         assert wait_max > 0
         self._wait_max = wait_max
         self._bytes_shared = max(queue_bytes_max // 2, BYTES_SHARED_MIN)
-        # In the order of arrival, which is nearly always the order of completion.
+        # The unanswered commands in the order of arrival, which is nearly always the order of
+        # completion.
         self._tickets: dict[Ticket, None] = {}
         self._size_bytes = 0
         self._usage: dict[bytes, _SessionUsage] = {}
@@ -100,7 +102,7 @@ class Admission:
         return ticket
 
     def done(self, ticket: Ticket, now: float, *, is_applied: bool) -> None:
-        """Remove a command that has an outcome. Only applied commands add to the throughput."""
+        """Remove a finished command. Only applied commands add to the throughput."""
         del self._tickets[ticket]
         self._count(ticket, -1)
         self._throughput.done(now, is_applied=is_applied)
@@ -151,12 +153,12 @@ class _Throughput:
         self._latest = 0.0
 
     def done(self, now: float, *, is_applied: bool) -> None:
-        """Count a command that has an outcome."""
+        """Record a finished command. It adds to the throughput only if it was applied."""
         self._applied += is_applied
         self._roll(now)
 
     def per_second(self, now: float) -> float:
-        """Return the speed in the last complete window or in the present one, if that is higher."""
+        """Return the throughput of the previous or the current window, whichever is higher."""
         self._roll(now)
         return max(self._latest, self._applied / self._window)
 

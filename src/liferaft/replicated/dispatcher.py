@@ -147,7 +147,7 @@ class ReplicatedDispatcher:
         return self._machine.execute_query(call)
 
     def done(self, command: "_Command", *, is_applied: bool = False) -> None:
-        """Remove a command that has an outcome."""
+        """Stop tracking a command that was applied, rejected or lost."""
         self._pending.pop(command.key, None)
         self._admission.done(command.ticket, self._loop.time(), is_applied=is_applied)
 
@@ -159,7 +159,8 @@ class ReplicatedDispatcher:
             return
         pending = self._pending.get(key)
         if pending is not None:
-            # The client has sent the call again, perhaps on another connection: answer there.
+            # The client has sent the call again, perhaps on a different connection. Send the reply
+            # on the connection that the client used last.
             pending.request = request
             request.working()
             return
@@ -168,7 +169,7 @@ class ReplicatedDispatcher:
             return
         size_bytes = len(request.frame)
         if size_bytes > self._command_bytes_max:
-            # The leader could not send such an entry to any follower, and nor could a later leader.
+            # Refuse the command: its log entry would be too large to send to the followers.
             number, name = request.call.number, request.call.method
             text = f"the arguments make {size_bytes} bytes; {self._command_bytes_max} are allowed"
             request.answer(encode_failure(number, InvalidArgument(f"{name}: {text}")))
@@ -188,7 +189,7 @@ class ReplicatedDispatcher:
         self._proposer.propose(CommandKind.CALL, command, session=request.session, frame=frame)
 
     def _of_object(self, call: Call) -> Call:
-        """Return a call to a view as a call to the object itself."""
+        """Return `call` without a read mode suffix, such as `@lease`, in its object name."""
         return replace(call, object=self._hosted.name) if READ_MODE_MARK in call.object else call
 
 
@@ -214,7 +215,8 @@ class _Command:
         self.request.answer(outcome)
 
     def lost(self, leader: NodeId | None) -> None:
-        # The client may safely send it again: the session table prevents a second execution.
+        # The client may safely send the command again: the session table prevents a second
+        # execution.
         self._dispatcher.done(self)
         self.request.redirect(self._dispatcher.address_of(leader))
 
@@ -279,7 +281,8 @@ class ReadOnlyDispatcher:
     about these clients, and they can connect when there is no leader.
 
     Invariant: a reply of `FOLLOWER` contains all writes that were acknowledged before the call
-    arrived. With `WITHIN` the state may be older by the client's limit, with `STALE` by any time.
+    arrived. With `WITHIN` the state may be out of date by at most the client's limit. With `STALE`
+    there is no limit.
     """
 
     def __init__(
@@ -326,9 +329,11 @@ class ReadOnlyDispatcher:
 
     def _may_answer_at_once(self, request: Request) -> bool:
         if self._driver.is_stopped:
-            return False  # It may have failed in the middle of a command.
+            # The driver may have stopped in the middle of a command, leaving an incomplete state.
+            return False
         if self._mode is ReadMode.WITHIN:
-            # Check the age now, because the process may have been paused since the call arrived.
+            # Check only now how stale this node's state is, because the process may have been
+            # paused since the call arrived.
             return self._driver.age <= bound_of(request.call.metadata)
         return self._mode is ReadMode.STALE
 

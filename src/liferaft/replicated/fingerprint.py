@@ -72,7 +72,8 @@ def fingerprint_of(objects: Mapping[str, object]) -> int:
 
 
 _fingerprints: Final[dict[type, str]] = {}
-"""A cache, because a simulated cluster makes many objects of one class."""
+"""The cached fingerprint of each class. The cache helps because a simulated cluster makes many
+objects of one class."""
 
 
 def class_fingerprint(cls: type) -> str:
@@ -143,7 +144,7 @@ class _Walk:
             text = " ".join(_text_of(node) for node in nodes)
         else:
             text = " ".join(_text_of_code(found))
-        # Classes that one function creates share a name.
+        # Append to any earlier description: classes from the same factory function share a name.
         self._described[name] = f"{self._described.get(name, '')}{text}"
         if isinstance(found, type):
             for base in found.__mro__[1:]:
@@ -156,7 +157,7 @@ class _Walk:
                         self._load(module_name)
                     scope.add_import(each)
             self._follow(node, scope)
-        # `Shop.FEE = 10` changes the class after its definition.
+        # Also include statements that change the class after its definition, like `Shop.FEE = 10`.
         self._describe_variable(_Used(found.__module__, found.__qualname__, found))
 
     def _follow(self, tree: ast.AST, scope: "_Scope") -> None:
@@ -173,7 +174,8 @@ class _Walk:
         self._find(definition or type(used.value))
         if name in self._described or not self._is_covered(used.module):
             return
-        self._described[name] = ""  # the statements use the variable, too
+        # Mark the variable as visited first, because its own statements refer to it again.
+        self._described[name] = ""
         for registered in _registered(used.value):
             self._find(registered)
         scope, texts = _Scope(used.module), list[str]()
@@ -189,7 +191,8 @@ class _Walk:
                 texts.append(_text_of(statement))
                 self._follow(statement, scope)
         if not statements and definition is None:
-            # A variable of the function that made the class, or one from `import *`.
+            # No top-level statement defines this variable, so describe its value instead. It is a
+            # closure variable or comes from `import *`.
             texts.append(_constant(used.value) or type(used.value).__qualname__)
         self._described[name] = " ".join(texts)
 
@@ -264,7 +267,8 @@ class _Scope:
         used = self._names[path[0]]
         for name in path[1:]:
             if isinstance(used.value, type):
-                break  # its attributes belong to the class
+                # The description of a class already covers its attributes.
+                break
             if not isinstance(used.value, types.ModuleType) or not hasattr(used.value, name):
                 break
             used = _Used(used.value.__name__, name, getattr(used.value, name))
@@ -295,7 +299,8 @@ def _registered(value: object) -> Iterator[type | types.FunctionType]:
             waiting += value
         elif (definition := _definition_of(value)) is not None:
             yield definition
-            waiting.append(getattr(value, "registry", None))  # of functools.singledispatch
+            # A `functools.singledispatch` function keeps its implementations in `registry`.
+            waiting.append(getattr(value, "registry", None))
 
 
 def _definition_of(value: object) -> type | types.FunctionType | None:
@@ -371,7 +376,8 @@ def _statements(module_name: str) -> dict[str, list[ast.stmt]]:
     found: dict[str, list[ast.stmt]] = {}
     for statement in _tree_of(module_name).body:
         if isinstance(statement, ast.If) and "__name__" in _names_in(statement.test):
-            continue  # the main program
+            # Skip the `if __name__ == "__main__":` block.
+            continue
         names: set[str] = set()
         for node in _executed_nodes(statement):
             if isinstance(node, ast.ImportFrom):
@@ -379,7 +385,8 @@ def _statements(module_name: str) -> dict[str, list[ast.stmt]]:
             elif isinstance(getattr(node, "ctx", None), ast.Store | ast.Del):
                 names |= _names_in(node)
             elif isinstance(node, ast.Expr):
-                # `RATES.update(...)` and `add_rate(...)` are only executed for their effects.
+                # A statement such as `RATES.update(...)` or `add_rate(...)` runs only for its side
+                # effects, so assume that it changes every variable that it can reach.
                 names |= _reachable_names(node, module_name)
             elif isinstance(node, ast.FunctionDef | ast.ClassDef) and node is not statement:
                 names.add(node.name)
@@ -418,7 +425,7 @@ def _text_of(node: ast.AST) -> str:
     """Return a syntax tree as text: `ast.dump` writes it differently in each Python version."""
     fields: list[str] = []
     for name, value in ast.iter_fields(node):
-        # Fields that a newer Python version added are empty for code of an older one.
+        # Skip empty fields, so that AST fields added by a newer Python do not change the text.
         if name not in ("type_comment", "kind", "ctx") and value is not None and value != []:
             children = value if isinstance(value, list) else [value]
             texts = [

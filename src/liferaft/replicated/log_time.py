@@ -20,8 +20,9 @@ class LogTime(msgspec.Struct, forbid_unknown_fields=True):
     """
 
     now: int = 0
-    # The last reading, and the term of the leader that took it.
+    # The term of the leader that took `reading`.
     term: int = 0
+    # The latest value of the leader's monotonic clock in an applied command.
     reading: int = 0
     # Whether a command has ever called `monotonic`.
     is_used: bool = False
@@ -35,7 +36,8 @@ class LogTime(msgspec.Struct, forbid_unknown_fields=True):
         """Add the time since the previous reading, if the same leader took it in the same term.
 
         Clocks of two nodes have no common start, and a new leader must write readings before it has
-        applied its log, so it cannot continue log time itself. Across terms nothing is added.
+        applied its log, so it cannot continue log time itself. So log time does not advance at the
+        first reading of a new term.
         """
         if term != self.term:
             self.term, self.reading = term, reading

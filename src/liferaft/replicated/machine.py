@@ -87,8 +87,8 @@ _SESSIONS_FULL: Final = (
 )
 
 SESSIONS_PART: Final = "the sessions"
-"""The part of the state that belongs to no object. Change this name when its contents change, so
-that different versions are not compared."""
+"""The name under which replicas compare their sessions, applied index and log time. Change the name
+when this content changes, so that nodes of different versions do not compare it."""
 
 
 def query(method: MethodT) -> MethodT:
@@ -143,8 +143,8 @@ class ReplicatedObject:
         self._checks = {method: each.check for method, each in checks.items() if each.is_needed}
         cls: type = type(instance)
         self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
-        # The time of the last log line for each exception of a method, and the number of exceptions
-        # that were not logged since.
+        # Maps (method, exception type) to the time at which that exception was last logged, and the
+        # number of occurrences since then.
         self._logged: dict[tuple[str, str], tuple[float, int]] = {}
 
     def execute(self, call: Call) -> CallFrame:
@@ -169,7 +169,8 @@ class ReplicatedObject:
                 raise signature.result.error(error) from error
         except BaseException as error:
             if _is_lack_of_memory(error):
-                raise MemoryError from error  # this depends on the process, and not on the command
+                # Do not turn this error into a reply: other replicas may have enough memory.
+                raise MemoryError from error
             return self._failure_of(call, error, signature.declared)
 
     def _failure_of(
@@ -178,8 +179,8 @@ class ReplicatedObject:
         """Return the reply for an exception of a method, and log it unless it is expected."""
         if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
             self._log_exception(call, error)
-        # The reply to a command is replicated state, and a traceback has file paths, which may
-        # differ between the nodes.
+        # Only queries get a traceback. The reply to a command is replicated state, and a traceback
+        # has file paths, which may differ between the nodes.
         is_query = call.method in self.queries
         return encode_raised(call.number, error, declared, has_traceback=is_query)
 
@@ -202,7 +203,8 @@ class ReplicatedObject:
             try:
                 arguments = msgspec.msgpack.decode(call.arguments)
             except (msgspec.DecodeError, *ENCODING_ERRORS):
-                # A record that is a key cannot be decoded without its type.
+                # Log the raw bytes. Decoding without types fails if, for example, a dataclass is
+                # used as a dict key.
                 arguments = bytes(call.arguments)
             _log.debug("the arguments of %s were %r", name, arguments)
 
@@ -222,7 +224,8 @@ def _interface_of(cls: type) -> Interface:
     }
     interface = Interface(declared.name, declared.cls, methods)
     # A client may use the class itself as its interface, so the handshake must accept all of its
-    # signatures. Calls are looked up in `methods`.
+    # signatures. The excluded methods still cannot be called, because calls are looked up in
+    # `methods`.
     interface.signatures = declared.signatures
     return interface
 
@@ -446,7 +449,7 @@ class ReplicatedMachine:
         return digest_of(states, self.sessions.state())
 
     def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
-        """Call `on_checkpoint` wherever the replicas are compared; see `Checkpoints`."""
+        """Call `on_checkpoint` at each entry where replicas are compared; see `Checkpoints`."""
         self._checkpoints.watch(
             interval, on_checkpoint, index=self.applied_index, log_time=self.log_time.seconds
         )
@@ -500,7 +503,7 @@ class ReplicatedMachine:
         else:
             reply = self._execute(command, call, hosted)
         if len(reply) > FRAME_BYTES_MAX:
-            # No client can receive it, so no node needs to store it.
+            # The reply is too large to send to the client, so store an error instead.
             reply = encode_failure(
                 call.number,
                 ProtocolError(
@@ -532,6 +535,6 @@ def _call_of(command: Command) -> Call:
     try:
         return _call_decoder.decode(command.frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        # Leaders accept only calls that can be decoded, so a different version of liferaft wrote
-        # this.
+        # Leaders accept only calls that can be decoded, so a different version of liferaft must
+        # have written this entry.
         raise InvariantViolated(f"a command contains no valid call: {error}") from error

@@ -90,9 +90,10 @@ class Proposer:
         if core.role != "leader" or self._is_time_entry_pending:
             return
         log_time = self._machine.log_time
-        # Time since the last reading of a term is lost when the term ends. Without time entries, a
-        # lease of 24 h that saw 23 h without calls and then an election would end after 47 h. A new
-        # leader also writes a time entry, because log time resumes only at its first entry.
+        # Log time advances only with entries, so the idle time after the last entry of a term is
+        # lost. Without time entries, a 24 h lease would last 47 h if the cluster were idle for 23 h
+        # and then held an election. A new leader also writes a time entry, because log time resumes
+        # only at its first entry.
         is_due = (
             log_time.term != core.current_term
             or reading - log_time.reading > TIME_ENTRY_INTERVAL - self._tick_interval * MICROSECONDS

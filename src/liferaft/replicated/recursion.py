@@ -19,7 +19,7 @@ from typing import Final
 from liferaft.replicated.fingerprint import sources_of
 
 BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
-"""Later versions apply the recursion limit only to Python functions."""
+"""Whether calls of builtins count towards the recursion limit. Since Python 3.12 they do not."""
 
 
 @cache
@@ -51,7 +51,8 @@ def _called_names(function: ast.FunctionDef) -> set[str]:
         for node in (call.func, *call.args) if isinstance(call, ast.Call) else ():
             if isinstance(node, ast.Name):
                 names.add(node.id)
-            # In a method `get`, `self.items.get()` is nearly always a call of a container.
+            # Match `name.get()` but not `self.items.get()`. The latter nearly always calls a
+            # container, and would make every method named `get` look recursive.
             elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
                 names.add(f".{node.attr}")
     return names
@@ -59,7 +60,8 @@ def _called_names(function: ast.FunctionDef) -> set[str]:
 
 def call_unspecialized(command: Callable[[], object]) -> object:
     """Call `command` without specialized instructions, and return its result."""
-    before = sys.gettrace()  # a debugger's trace function has the same effect
+    # Keep a debugger's trace function, if one is set: it also disables specialized instructions.
+    before = sys.gettrace()
     sys.settrace(before or _trace_nothing)
     try:
         return command()

@@ -4,7 +4,7 @@ Raft dissertation, section 6.3. The table is part of the replicated state. It ch
 commands of the log and by log time, never by a wall clock, so all replicas have the same one.
 
 - A repeated call gets the stored reply and is not executed again.
-- A call below the number that the client has acknowledged is an old copy, and is refused.
+- A call whose reply the client has already acknowledged is an old duplicate, and is refused.
 - Calls may arrive in any order, so a lower number alone does not make a call a repeat.
 - All replies together have at most `REPLY_BYTES_MAX` bytes. Above that, replies are dropped, those
   of the session that was idle for the longest time first. A repeat of such a call gets
@@ -31,15 +31,17 @@ SESSIONS_MAX: Final = 100_000
 """The maximum number of sessions: 20 MB, at about 200 bytes for an idle session."""
 
 REPLIES_MAX: Final = 4096
-"""The maximum number of unacknowledged replies of a session. Clients have fewer open calls."""
+"""The maximum number of unacknowledged replies of a session. It is higher than the number of calls
+that a client may have in flight."""
 
 
 REPLY_BYTES_MAX: Final = FRAME_BYTES_MAX
-"""The maximum size of all replies of all sessions; the largest single reply fits. They are on every
-node and in every snapshot, and a client needs one only if the first copy was lost."""
+"""The maximum size of all replies of all sessions; the largest single reply fits. Stored replies
+take space on every node and in every snapshot, and a client needs a stored reply only if the
+original reply was lost."""
 
 DROPPED: Final = b""
-"""The placeholder for a reply that was dropped: the call was executed."""
+"""Replaces a reply that was dropped to save space, and records that the call was executed."""
 
 
 class Session(msgspec.Struct):
@@ -136,7 +138,9 @@ class SessionTable:
             self._reply_bytes -= oldest.reply_bytes
 
     def _drop_replies(self, newest: Session, newest_number: int) -> None:
-        """Drop old replies until they fill at most half of the space that the newest one leaves.
+        """Drop old replies to free space, but keep the newest reply.
+
+        The old replies that remain fill at most half of the space not used by the newest reply.
 
         Freeing this much keeps the method from running often: each run may scan all sessions.
         """

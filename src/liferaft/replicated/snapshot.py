@@ -165,8 +165,8 @@ class _Source:
 
 
 SESSIONS_BYTES: Final = 256 * 1024
-"""The size at which a section of sessions ends: large compared with its checksum, and small
-compared with the state."""
+"""A new SESSIONS section starts after this many bytes. The size keeps both the overhead of section
+headers and the memory for one section small."""
 
 BodyT = TypeVar("BodyT")
 
@@ -174,7 +174,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class MachineHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The state of the machine itself."""
+    """The part of a snapshot that belongs to no object or session."""
 
     applied_index: Annotated[int, msgspec.Meta(ge=0)]
     log_time: LogTime

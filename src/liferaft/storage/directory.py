@@ -31,7 +31,8 @@ from liferaft.storage.disk import Disk, read_file, sync, sync_directory
 _VERSION: Final = 3
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
-NEW_SUFFIX: Final = ".new"  # of a file that is renamed when it is complete
+# The suffix of a file that is still being written. The file is renamed when it is complete.
+NEW_SUFFIX: Final = ".new"
 
 _SEGMENT_SUFFIX: Final = ".log"
 _SEGMENT_DIGITS: Final = 12
@@ -49,7 +50,7 @@ class Identity(msgspec.Struct, frozen=True):
 
 
 class Founding(msgspec.Struct, frozen=True):
-    """The founding of the cluster that a directory belongs to.
+    """The unique id and the first members of the cluster that a directory belongs to.
 
     `cluster` identifies the cluster: its name and a digest of its first members' disks, so that two
     clusters with the same name differ. `disks` has the `disk_id` of each first member. It is empty
@@ -61,7 +62,7 @@ class Founding(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, cluster_id: str, disks: Mapping[NodeId, str], *, origin: str = "") -> Self:
-        """Return the founding of a cluster with this name, by these nodes on these disks.
+        """Return the `Founding` for a cluster name and the disk ids of its first members.
 
         Every first member computes the same result. `origin` names the backup that the cluster
         starts from.
@@ -210,8 +211,8 @@ def _bind(disk: Disk, path: str, identity: Identity, disk_id: str) -> _Content:
     found = Identity(content.cluster_id, content.node_id)
     if found != identity:
         raise _wrong_identity(path, content, identity)
-    # If the process that renamed the file was killed before its sync, the name may be in the cache
-    # only.
+    # An earlier process may have been killed after it renamed the identity file and before it
+    # synced the directory. Sync now, so that the file survives a power failure.
     disk.sync_directory(path)
     return content
 

@@ -249,8 +249,8 @@ class SystemDisk(Disk):
         if self._is_closed:
             raise RuntimeError("the disk was closed")
         if self._thread is None:
-            # A daemon thread does not keep a process alive that ends without `close`. For the log,
-            # such an end is a crash like any other.
+            # A daemon thread does not keep a process alive that ends without `close`. The log
+            # recovers from such an exit as it does from any crash.
             self._thread = threading.Thread(target=self._work, name="liferaft-disk", daemon=True)
             self._thread.start()
         # A queue and call_soon_threadsafe cost half as much as run_in_executor.
@@ -264,7 +264,7 @@ class SystemDisk(Disk):
                 report = partial(reject, future, error)
             else:
                 report = partial(resolve, future, result)
-            # The loop is closed if its owner did not wait for the result.
+            # The event loop may already be closed if the caller did not wait for the result.
             with contextlib.suppress(RuntimeError):
                 loop.call_soon_threadsafe(report)
 

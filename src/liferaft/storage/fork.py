@@ -38,7 +38,8 @@ CAN_FORK: Final = hasattr(os, "fork")
 _log = logging.getLogger("liferaft.storage")
 
 FROZEN_BY_PYTHON_MAX: Final = 2_000
-"""Python 3.12 freezes a few hundred objects itself. A program that calls `gc.freeze` has more."""
+"""With this many frozen objects or more, the application is assumed to have called `gc.freeze`.
+Python 3.12 itself freezes only a few hundred objects."""
 
 _READ_BYTES = 65_536
 _NICENESS = 10
@@ -98,7 +99,8 @@ def _run_in_child(work: Callable[[], bytes], writer: int, parent: int) -> NoRetu
         except BaseException as error:  # noqa: BLE001 - the parent raises it
             outcome = _Outcome(problem=f"{type(error).__name__}: {error}")
         if os.getppid() == parent:
-            # Only the exit closes the pipe, so end-of-file tells the parent that the child is gone.
+            # Leave the pipe open until the child exits, so that end-of-file tells the parent that
+            # the child is gone.
             _write_all(writer, msgspec.msgpack.encode(outcome))
     finally:
         os._exit(0)
@@ -114,7 +116,8 @@ def _close_all_but(descriptor: int) -> None:
     signal.set_wakeup_fd(-1)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_DFL)
-    # A program that reads the parent's output until end-of-file must not wait for the child.
+    # Redirect the standard streams to /dev/null. A program that reads the parent's output until
+    # end-of-file must not wait for the child.
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):
         os.dup2(nothing, standard)
@@ -215,7 +218,7 @@ _COLLAPSE_BYTES_MIN: Final = 128 * 1024 * 1024
 _USED_MIN: Final = 0.75
 """The fraction of a huge page that must be in use for it to be collapsed.
 
-Collapsing allocates memory for the unused rest.
+Collapsing also allocates the unused part of the huge page, which wastes memory.
 """
 
 _PAUSE_FACTOR: Final = 2.0
@@ -236,7 +239,7 @@ async def collapse_memory() -> int:
     collapsed at a time, with pauses.
     """
     collapsed = 0
-    # Where the system has no such call, or forbids it, the memory stays in small pages.
+    # If the system lacks or forbids MADV_COLLAPSE, the memory stays in small pages.
     with contextlib.suppress(OSError, AttributeError):
         for address in await asyncio.to_thread(_candidates):
             began = time.monotonic()
@@ -246,7 +249,7 @@ async def collapse_memory() -> int:
 
 
 def _candidates() -> list[int]:
-    """Return the addresses at which the process may have a huge page's worth of memory."""
+    """Return the start addresses of the memory ranges that could become huge pages."""
     if sys.platform != "linux":
         return []
     addresses = [each for region in _regions() for each in region]
@@ -255,8 +258,8 @@ def _candidates() -> list[int]:
 
 def _regions() -> Iterator[range]:
     """Yield, for each region of private memory, the addresses of the huge pages that fit in."""
-    # Read maps, not smaps: to count the pages in use, the system would lock the memory map for a
-    # long time.
+    # Do not read /proc/self/smaps. It counts the pages in use, and the kernel locks the memory map
+    # for a long time to count them.
     for region in _REGION.finditer(Path("/proc/self/maps").read_text()):
         start, stop = int(region[1], 16), int(region[2], 16)
         first = -(-start // _HUGE_BYTES) * _HUGE_BYTES

@@ -45,7 +45,8 @@ ATTEMPTS_MAX: Final = 10
 
 _PAUSE_FIRST: Final = 0.01
 _PAUSE_MAX: Final = 0.2
-"""Seconds between two attempts. The pause doubles each time; all pauses take about 1.2 s."""
+"""The longest pause between two attempts of `inspect_running`, in seconds. The pause doubles each
+time; all pauses take about 1.2 s."""
 
 _READ_BYTES = 1024 * 1024
 
@@ -189,7 +190,7 @@ def inspect(
         return segments[number]
 
     def take(body: Body, position: Position, length: int) -> None:
-        # This checks the lengths of the entries, which recovery does not check.
+        # Decode the entries only to validate their lengths, which recovery does not do.
         decode_entries(body)
         record = _summary(body, segment=position.segment, offset=position.offset, length=length)
         segment_of(record.segment).add(record)

@@ -68,7 +68,7 @@ class StateDigest(msgspec.Struct, frozen=True):
 
 
 ADMIN_ROLE: Final = "admin"
-"""The role that a client's token needs, on nodes with tokens."""
+"""The role that a client needs to call `NodeAdmin`, if the node uses token authentication."""
 
 
 MemberState = Literal[
@@ -105,7 +105,7 @@ class Member(msgspec.Struct, frozen=True):
     state: MemberState = "unknown"
     problem: str = ""
     has_answered: bool = True
-    """False if the member has not answered this leader, so that `silence` is only a minimum."""
+    """Whether the member has answered the current leader. If not, `silence` is a lower bound."""
 
 
 class Membership(msgspec.Struct, frozen=True):
@@ -184,7 +184,8 @@ class NodeAdmin(Protocol):
         The piece has at most `length` bytes, and fits in one frame.
         """
 
-    @role(ADMIN_ROLE, "peer")  # the leader asks new nodes and members
+    # Peers may call this method too: the leader requests the status of members and of new nodes.
+    @role(ADMIN_ROLE, "peer")
     async def status(self) -> NodeStatus:
         """Return the node's view of itself and of the cluster."""
 

@@ -41,10 +41,10 @@ STATUS_SECONDS: Final = 1.0
 UP_TO_DATE_ENTRIES: Final = 1000
 """A member that is receiving the log is "up to date" if it lags by at most this many entries.
 
-Under full load that is a fraction of a second."""
+Under full load, the cluster commits that many entries in a fraction of a second."""
 
 _Problems = dict[NodeId, tuple[MemberState, str]]
-"""The state and its reason, for the members that report a problem."""
+"""Maps each member that reports a problem to its `MemberState` and a description of the problem."""
 
 Reach = Callable[[str], AbstractAsyncContextManager[NodeAdmin]]
 """Connects to the `NodeAdmin` of the node at an address."""
@@ -72,7 +72,7 @@ class AdministeredNode(Protocol):
         """Return the node's counters."""
 
     def digest(self) -> StateDigest:
-        """Return the digest of its state."""
+        """Return the digest of the node's state."""
 
     def encoded_state(self, name: str) -> bytes:
         """Return the state of one object."""
@@ -94,7 +94,7 @@ class Admin:
         return self._node.statistics()
 
     async def digest(self) -> StateDigest:
-        """Return the digest of its state."""
+        """Return the digest of the node's state."""
         return self._node.digest()
 
     async def state(self, name: str) -> bytes:
@@ -142,11 +142,12 @@ class Admin:
             raise ChangeRefused(f"{node_id} has an invalid address: {error}") from error
         self._check_addition(node_id, replaces)
         await self._check_new_node(node_id, at)
-        # The members may have changed while the new node was asked.
+        # Check again: the members may have changed during the status request to the new node.
         current = self._check_addition(node_id, replaces)
         for member, known in current.addresses:
             if known == at and member != replaces:
-                # That member is gone, but would still count in every majority.
+                # The new node has taken over the address of an existing member. That member can no
+                # longer be reached, but would stay in the configuration.
                 raise ChangeRefused(
                     f"{node_id} was not added: {at} is the address of the member {member}. Use"
                     f" `liferaft member replace ADDRESSES {member} {node_id} {at}`, or remove"
@@ -322,7 +323,8 @@ class Admin:
                 else:
                     status = await self._status_of(self._node.addresses[node], STATUS_SECONDS)
             except (LiferaftError, OSError, KeyError):
-                return  # Its heartbeats tell whether it is reachable.
+                # Ignore the error: `member_states` detects unreachable members by heartbeats.
+                return
             if status.problem:
                 problems[node] = "stopped applying", status.problem
             elif status.disk_problem:
@@ -338,7 +340,7 @@ class Admin:
     def _check_spare(
         self, current: Configuration, target: Configuration, problems: _Problems
     ) -> None:
-        """Refuse a removal that stops the cluster, or lets one more failure stop it."""
+        """Refuse a removal that costs the cluster its majority or its last spare voter."""
         states = self._states(problems)
         up_to_date = _up_to_date(states)
         before, after = _spare(current, up_to_date), _spare(target, up_to_date)

@@ -32,7 +32,7 @@ def declared_types(cls: type) -> dict[str, object]:
     hints: dict[str, object] = {}
     for base in reversed(cls.__mro__):
         hints.update(_hints_in_init(base))
-    # The class takes precedence over `__init__`. Type checkers report differences.
+    # An annotation in the class body overrides an annotation of the same attribute in `__init__`.
     hints.update(_evaluated(cls, cls.__qualname__, None))
     return _only_attributes(hints)
 
@@ -73,7 +73,7 @@ def _evaluated(holder: type, where: str, names: dict[str, object] | None) -> dic
 
 
 def _only_attributes(hints: dict[str, object]) -> dict[str, object]:
-    """Return the types of the attributes only, and without `Final`."""
+    """Return the hints of instance attributes only, with `Final[T]` replaced by `T`."""
     found: dict[str, object] = {}
     for name, hint in hints.items():
         is_final = get_origin(hint) is Final
@@ -91,7 +91,7 @@ def _names_seen_by(function: FunctionType) -> dict[str, object]:
     for name, cell in cells:
         try:
             names[name] = cell.cell_contents
-        except ValueError:  # it is not assigned yet
+        except ValueError:  # The closure variable has no value yet.
             continue
     return names
 
@@ -103,7 +103,8 @@ def _annotated_assignments(init: Callable[..., object]) -> Iterator[tuple[str, s
         # The source of a method is indented. `textwrap.dedent` would change long strings in it.
         tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
     except (OSError, SyntaxError):
-        return  # It was made by a decorator or by exec, and has no source.
+        # An `__init__` that a decorator or `exec` generated has no source to read.
+        return
     for function in ast.walk(tree):
         if isinstance(function, ast.FunctionDef) and function.name == "__init__":
             arguments = [*function.args.posonlyargs, *function.args.args]
@@ -156,7 +157,7 @@ def check_restorable(where: str, hint: Any) -> None:
 
 
 def _type_text(hint: object) -> str:
-    """Return the type nearly as in the source."""
+    """Return a readable name of the type for error messages."""
     return hint.__name__ if isinstance(hint, type) and not get_args(hint) else str(hint)
 
 

@@ -26,7 +26,7 @@ ItemT = TypeVar("ItemT")
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 CUSTOM_STATE_METHODS: Final = frozenset({"snapshot", "restore"})
-"""A class with both methods defines its state itself. Clients cannot call them."""
+"""The methods with which a class can save and restore its own state. Clients cannot call them."""
 
 _SCALARS: Final = (str, bytes, int, float, bool, type(None))
 

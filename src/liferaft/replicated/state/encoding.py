@@ -43,8 +43,8 @@ _TYPE_OF_FIRST_VALUE: Final[dict[type, object]] = {
     str: str,
     bytes: bytes,
 }
-"""The type of an attribute without annotation, from its first value. Numbers are not distinguished:
-a counter that begins with 0 may become 0.5."""
+"""The type of an attribute without annotation, inferred from its initial value. All numbers get the
+same type: a counter that begins with 0 may become 0.5."""
 
 _HEAP_TYPE: Final = 1 << 9
 """The flag of classes that were made by a class statement (Py_TPFLAGS_HEAPTYPE)."""
@@ -62,10 +62,10 @@ class PlainState:
         for name, value in vars(instance).items():
             self._add_type(name, value)
         for name in self._hints.keys() - self._codecs.keys():
-            # An attribute that does not exist yet. Its type is needed when it is assigned.
+            # The attribute is declared but not assigned yet. A later snapshot may need its codec.
             self._codecs[name] = self._codec(name)
         self.shapes: Final = {name: _shape(self._hints[name]) for name in self._codecs}
-        """A short text for the type of each possible piece, equal for equal types."""
+        """Maps each attribute name to a short hash of its type."""
         self.first: Final = _encode_initial_state(self)
 
     def names(self) -> tuple[str, ...]:
@@ -140,7 +140,7 @@ class CustomState:
         return (CUSTOM_STATE,)
 
     def absent(self) -> tuple[str, ...]:
-        """Return no names: the piece always exists."""
+        """Return an empty tuple, because the result of `snapshot()` is never absent."""
         return ()
 
     def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
@@ -216,7 +216,7 @@ def _codec_for(where: str, hint: Any) -> ValueCodec:
 
 
 def _shape(hint: object) -> str:
-    """Return a short text that is equal for equal types, their fields included, in all processes.
+    """Return a short hash of a type and its fields. The hash is the same in every process.
 
     Returns an empty text for a type that has no description as text.
     """

@@ -1,8 +1,8 @@
 """Refuses encoded records whose fields do not fit their class.
 
 A decoder skips unknown fields, so a snapshot would lose the data of a renamed field. It also calls
-the default factory of a missing field, so `uuid4` would give each node another value. `FieldCheck`
-finds both: it decodes the data into stricter subclasses of the records' wire types.
+the default factory of a missing field, so `uuid4` would give each node a different value.
+`FieldCheck` finds both: it decodes the data into stricter subclasses of the records' wire types.
 """
 
 import re
@@ -22,7 +22,7 @@ _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `([^`]*)`")
 
 
 class FieldCheck:
-    """The check for one annotation, in a snapshot or else in the arguments of a command.
+    """Checks encoded values of one type, from a snapshot or from the arguments of a command.
 
     The default factories in `deterministic` are allowed in addition to the constant ones.
     """
@@ -47,7 +47,8 @@ class FieldCheck:
                 unknown = _UNKNOWN_FIELD.match(str(error))
                 if unknown is None or unknown[1] in removed or not self._is_snapshot:
                     raise
-                # msgspec reports only the name, so the next pass reads the values of this field.
+                # The error names the unknown field but not its values. Decode again with that field
+                # added, to find out whether it holds any data.
                 removed.append(unknown[1])
                 decoder = self._make_decoder(removed)
             else:

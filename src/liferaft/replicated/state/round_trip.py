@@ -24,8 +24,8 @@ from liferaft.rpc.wire.records import field_names
 from liferaft.rpc.wire.values import encode_instance
 
 _PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
-"""The types that msgpack knows. If such values have equal types after decoding, they are equal,
-because they come from the same bytes."""
+"""The types that MessagePack encodes without loss. For values of these types, it is enough to check
+that decoding gives the same type."""
 
 _MISSING: Final = object()
 
@@ -39,7 +39,7 @@ _Records: TypeAlias = Collection[object]
 
 
 class _Kind(NamedTuple):
-    """The properties of a type."""
+    """Describes how to compare the values of one type."""
 
     fields: tuple[str, ...]
     is_mutable: bool
@@ -50,13 +50,13 @@ class _Kind(NamedTuple):
 
 
 class _Kinds:
-    """A cache of the properties of types."""
+    """A cache of the `_Kind` of each type."""
 
     def __init__(self) -> None:
         self._known: dict[type, _Kind] = {}
 
     def of(self, found: type) -> _Kind:
-        """Return the properties of a type."""
+        """Return the `_Kind` of a type, computing it on first use."""
         kind = self._known.get(found)
         if kind is None:
             fields = field_names(found)
@@ -207,7 +207,7 @@ class RoundTrip:
         return True
 
     def _are_plain(self, before: Collection[object], after: Collection[object]) -> bool:
-        """Return whether all values have simple types, and the same ones after decoding."""
+        """Return whether each value has a type in `_PLAIN` and keeps that type when decoded."""
         kinds = list(map(type, before))
         if not _PLAIN.issuperset(kinds) or kinds != list(map(type, after)):
             return False
@@ -233,7 +233,8 @@ class _Restorer:
         if type(value) is float:
             self._floats += 1
             original = self._ints.get(self._floats - 1, value)
-            # The positions shift if a record has gained a float field since the snapshot.
+            # Restore the int only if it equals the decoded float. The recorded positions are wrong
+            # if a class has gained a float field since the snapshot was taken.
             return original if float(original) == value else value
         if self._kinds.of(type(value)).check is RoundTrip.check_encodings:
             return value
@@ -247,7 +248,8 @@ class _Restorer:
             parts = self._all(value)
             return type(value)._make(parts) if hasattr(value, "_make") else tuple(parts)
         elif isinstance(value, set | frozenset):
-            self._all(value)  # only to count the floats
+            # A set needs no correction, but its floats must be counted to keep the positions right.
+            self._all(value)
         elif self._kinds.of(type(value)).fields:
             self._restore_fields(value)
         return value
@@ -322,7 +324,7 @@ def _parts_of(found: type, fields: tuple[str, ...]) -> Callable[[_Records], Iter
 
 
 def _flat(rows: Iterable[Any], fields: tuple[str, ...]) -> Iterable[object]:
-    # For a single field, these getters return the value itself, not a tuple.
+    # For a single field, `attrgetter` and `itemgetter` return the value itself, not a tuple.
     return rows if len(fields) == 1 else chain.from_iterable(rows)
 
 

@@ -30,7 +30,7 @@ _HEAD_BYTES_MAX = 1024 * 1024
 _ZSTD_LEVEL = 3
 _SLICE_BYTES = 1024 * 1024
 SYNC_BYTES = 16 * 1024 * 1024
-"""Bytes between two syncs of a snapshot.
+"""A snapshot file is synced each time this many more bytes have been written to it.
 
 A sync of the log can have to wait until the data of other files is written. Syncing the snapshot at
 this interval keeps that wait short.

@@ -119,7 +119,8 @@ class SnapshotStore:
     def load(self) -> None:
         """Verify all snapshots and remove partly written files; blocking. Call it once."""
         if not self._disk.exists(self._directory):
-            return  # it is created with the first snapshot
+            # The directory is created when the first snapshot is written.
+            return
         for name in self._disk.names(self._directory):
             path = f"{self._directory}/{name}"
             if name.endswith(NEW_SUFFIX):
@@ -136,8 +137,8 @@ class SnapshotStore:
                 else:
                     self._check_cluster(path, content.head)
                     self._kept.append(content.snapshot)
-        # If the process that renamed a file was killed before its sync, the name may be in the
-        # cache only.
+        # An earlier process may have been killed after it renamed a snapshot and before it synced
+        # the directory. Sync now, so that the new name survives a power failure.
         sync_directory(self._disk, self._directory)
 
     def _note_damaged(self, name: str) -> None:
@@ -211,7 +212,7 @@ class SnapshotStore:
             self._kept.remove(each)
             self.on_damaged()
 
-    # Taking.
+    # Taking snapshots.
 
     async def take(
         self, index: int, term: int, configuration: Configuration, state: Iterable[bytes]
@@ -226,7 +227,7 @@ class SnapshotStore:
         try:
             content = msgspec.msgpack.decode(await written, type=SnapshotContent)
         except Exception as error:
-            # On a full disk, the log needs the space of the incomplete file.
+            # Remove the incomplete file: if the disk is full, the log needs that space.
             await self._disk.run_concurrently(partial(_remove, self._disk, path + NEW_SUFFIX))
             if isinstance(error, OSError) and is_full(error):
                 # The size of a snapshot is unknown until it is completely written, so report the
@@ -240,7 +241,7 @@ class SnapshotStore:
         await self._keep(path + NEW_SUFFIX, content.snapshot)
         return content.snapshot
 
-    # Sending.
+    # Sending snapshots to other nodes.
 
     async def read(self, index: int, term: int, offset: int, length: int) -> bytes | None:
         """Return a part of a snapshot's file, None if the snapshot is not kept any more.
@@ -273,7 +274,7 @@ class SnapshotStore:
             return False
         return True
 
-    # Fetching.
+    # Fetching snapshots from other nodes.
 
     async def fetched_bytes(self, snapshot: Snapshot) -> int:
         """Return how many bytes of a snapshot's file were fetched already. Raises `OSError`."""
@@ -326,7 +327,7 @@ class SnapshotStore:
         name = f"{snapshot_name(snapshot)}-{snapshot.checksum:08x}{_FETCHED_SUFFIX}"
         return f"{self._directory}/{name}"
 
-    # Keeping.
+    # Keeping new snapshots and deleting old ones.
 
     async def _keep(self, path: str, snapshot: Snapshot) -> None:
         """Give a file its final name, and remove old snapshots, but never this one.
@@ -360,7 +361,8 @@ class SnapshotStore:
         finally:
             file.close()
         self._disk.rename(path, self.path(snapshot))
-        # Without this sync, a power failure could lose the name after the log was dropped.
+        # Without this sync, a power failure could undo the rename after the log entries that the
+        # snapshot covers were deleted.
         sync_directory(self._disk, self._directory)
         for name in self._disk.names(self._directory):
             if name.endswith(_FETCHED_SUFFIX) and name < snapshot_name(snapshot):
@@ -429,7 +431,7 @@ def newest_valid(disk: Disk, directory: str) -> SnapshotContent | None:
 
 
 def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
-    """Rewrite all snapshots in a data directory for another cluster; blocking, can be repeated.
+    """Rewrite all snapshots in a data directory with a new cluster id; blocking, idempotent.
 
     Used to recover a cluster that lost its majority. The caller holds the lock of the
     directory. Damaged snapshots are removed: the new cluster never had the entries that they

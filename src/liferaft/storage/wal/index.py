@@ -38,11 +38,11 @@ class Terms:
 
     @property
     def runs(self) -> tuple[TermRun, ...]:
-        """The runs, in the order of the log."""
+        """The ranges of consecutive entries with the same term, in log order."""
         return tuple(self._runs)
 
     def term_at(self, index: int) -> int:
-        """Return the term of an entry from `first - 1` to `last`."""
+        """Return the term of an entry. `index` must be between `first - 1` and `last`."""
         assert self.first - 1 <= index <= self.last
         if self._runs and self._runs[-1].first <= index:
             return self._runs[-1].term
@@ -52,7 +52,7 @@ class Terms:
         return self._prior_term
 
     def can_append(self, *, first: int, term: int) -> bool:
-        """Return whether an entry can be appended or can replace others: no gap, no lower term."""
+        """Return whether an entry at index `first` would leave no gap and not lower the term."""
         return self.first <= first <= self.last + 1 and self.term_at(first - 1) <= term
 
     def append(self, *, term: int, first: int, last: int) -> None:
@@ -206,7 +206,10 @@ class Segments:
     """
 
     def __init__(self, headers: Sequence[SegmentHeader], strays: Sequence[int] = ()) -> None:
-        """Take the headers, and the numbers of files that an interrupted drop has left."""
+        """Track the segments with these `headers`.
+
+        `strays` are the numbers of obsolete segments whose deletion was interrupted.
+        """
         self._headers = list(headers)
         self._strays = sorted(strays)
 
@@ -220,7 +223,7 @@ class Segments:
         self._headers.append(header)
 
     def new_beginning(self, covered: int, places: Places) -> SegmentHeader | None:
-        """Return the segment that can become the first if entries up to `covered` may be dropped.
+        """Return the oldest segment to keep if the entries through `covered` may be dropped.
 
         Return None if no segment can be dropped. The newest segment must have a record, because the
         hard state is read from it.

@@ -53,10 +53,11 @@ from liferaft.storage.wal.segment import (
 )
 
 SEGMENT_BYTES = 64 * 1024 * 1024
-"""Default size of a segment. Creating one costs three syncs, once in 200,000 small entries."""
+"""Default size of a segment. Creating a segment costs three syncs, and one segment holds about
+200,000 small entries."""
 
 TAIL_BYTES = 4 * 1024 * 1024
-"""Default size of the tail that `open` returns. The Raft core keeps as much in memory anyway."""
+"""The default total size of the newest entries that `open` loads into memory for the Raft core."""
 
 BATCH_BYTES_MAX = 1024 * 1024
 """A batch with this much data is full, and the next append starts another one.
@@ -158,9 +159,11 @@ class WriteAheadLog:
         self._covered = 0
         self._failure: StorageError | None = None
         self._blocked: DiskFull | None = None
-        # The writer, the future that wakes it, and the readers that wait for it.
+        # The task that writes the queued batches.
         self._writer: asyncio.Task[None] | None = None
+        # The future on which the idle writer task waits.
         self._wake: asyncio.Future[bool] | None = None
+        # One future for each `read` call that waits for the next write to finish.
         self._readers: list[asyncio.Future[None]] = []
         self._is_closing = False
         self._on_stored: Callable[[int], None] = _ignore
@@ -225,7 +228,8 @@ class WriteAheadLog:
         if not self._queue or self._queue[-1].is_full:
             self._queue.append(Batch())
         self._queue[-1].add(mark, hard_state, entries)
-        if self._blocked is None:  # A full disk is tried again after RETRY_INTERVAL.
+        # While the disk is full, do not wake the writer: it retries every `RETRY_INTERVAL`.
+        if self._blocked is None:
             self._wake_writer()
 
     def reset(self, base: EntryId) -> None:
@@ -277,7 +281,7 @@ class WriteAheadLog:
             )
 
     async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return entries from `first` to `last` with at most `bytes_max` bytes, but at least one.
+        """Return entries from `first` to `last`, up to `bytes_max` in total, but at least one.
 
         May return fewer entries than would fit. Waits for entries that are not written yet. Returns
         nothing if the log does not contain `first`, because it was replaced or dropped. Raises
@@ -336,7 +340,7 @@ class WriteAheadLog:
         return self._stored.statistics.written_bytes
 
     def statistics(self) -> LogStatistics:
-        """Return the counts so far."""
+        """Return the statistics collected since the log was opened."""
         return replace(
             self._stored.statistics,
             queued=sum(batch.appends for batch in self._queue),
@@ -344,7 +348,7 @@ class WriteAheadLog:
         )
 
     async def close(self) -> None:
-        """Write everything that is queued, seal the log and end. May be called again.
+        """Write everything that is queued, seal the log and stop the writer. Idempotent.
 
         If the disk is full, one more attempt is made. Appends that are still queued then are
         dropped; they were never reported as stored.
@@ -374,7 +378,7 @@ class WriteAheadLog:
         except _ClosedWhileFull:
             self._failure = self._blocked
         except Exception as error:
-            # A bug. The node must still learn that its log has ended.
+            # Any other exception is a bug. Still tell the node that the log has stopped writing.
             self._failure = DiskFailed(f"the log in {self._directory} has ended: {error!r}")
             loop.call_soon(self._on_failure, self._failure)
             raise
@@ -382,7 +386,8 @@ class WriteAheadLog:
             self._is_closing = True
             self._queue.clear()
             self._wake_readers()
-            # Everything that was reported is synced, so an error in `close` loses no data.
+            # Every append that was reported as stored is already synced, so an error in `close`
+            # loses no data.
             with contextlib.suppress(OSError):
                 await self._stored.close()
 
@@ -475,7 +480,7 @@ def _ignore(_: object) -> None:
 
 
 def first_that_fit(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
-    """Return the first entries with at most `bytes_max` bytes of data, but at least one."""
+    """Return as many leading entries as fit into `bytes_max` bytes, but at least one."""
     total = 0
     for count, entry in enumerate(entries):
         total += len(entry.data)
@@ -562,10 +567,10 @@ class StoredLog:
         return self.position.segment == 0
 
     async def begin(self) -> None:
-        """Begin a new segment, with a seal for the records that recovery has found and synced."""
+        """Begin a new segment and write a seal, which marks the recovered records as synced."""
         if not self.is_new:
-            # Segments are preallocated. On a small volume, the new segment may need the space that
-            # the last one does not use.
+            # Free the unused preallocated space of the last segment first. On a small volume, the
+            # new segment may need that space.
             finish = partial(finish_segment, self._disk, self._directory, self.position, None)
             await self._retry(finish)
         await self.begin_segment(self._void_before)

@@ -54,7 +54,7 @@ _RUN = struct.Struct("<QQI")
 SEGMENT_HEADER_BYTES = _SEGMENT.size + _CHECKSUM.size
 RECORD_HEADER_BYTES = _RECORD.size + _CHECKSUM.size
 BODY_BYTES_MAX = 2**32 - 1
-"""The largest length that fits the field of the record header."""
+"""The maximum size of a record body: the header stores the length in 32 bits."""
 
 _ITEM_HARD_STATE = 1
 _ITEM_RUN = 2
@@ -63,7 +63,7 @@ _term_of = attrgetter("term")
 
 
 class FormatError(Exception):
-    """Bytes with a valid checksum do not follow the format. Caught within this package."""
+    """Data has a valid checksum but an invalid format. Caught within this package."""
 
 
 class SegmentHeader(msgspec.Struct, frozen=True):
@@ -209,7 +209,7 @@ def entry_parts(entries: Sequence[Entry]) -> list[bytes]:
 
 
 def decode_body(data: bytes) -> Body:
-    """Return the items of a body; `decode_entries` decodes the entries.
+    """Parse a record body, but leave its entries encoded; see `decode_entries`.
 
     Raises `FormatError` if there are two hard states, the entries are not consecutive, or their
     terms decrease. The writer never produces such a body, so such a log was not written by this

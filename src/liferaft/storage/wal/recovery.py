@@ -90,7 +90,7 @@ class Recovered(msgspec.Struct, frozen=True):
 
 
 class Recovery(msgspec.Struct):
-    """`Recovered`, and the state that the log needs to continue.
+    """The result of recovery: the log's content, and the state needed to append to the log.
 
     With `void_before`, the next segment resets the log to continue after that entry.
     """
@@ -209,9 +209,10 @@ class _Reader:
         self._reset(self._base)
         self._position = Position(segment=0, offset=0, crc=0)
         self._torn: TornTail | None = None
-        # Offset and bytes of the newest record, or of a segment's header if it has no record, and
-        # the same for the segment before.
+        # The offset and bytes of the last record read in the current segment. If the segment has no
+        # record, they are the offset and bytes of its header.
         self._newest: tuple[int, bytes] | None = None
+        # The value that `_newest` had at the end of the previous segment.
         self._newest_before: tuple[int, bytes] | None = None
 
     def read_all(self, tail_bytes: int) -> Recovery:
@@ -334,8 +335,8 @@ class _Reader:
             ) from error
         if header is not None and header.number == number:
             return header
-        # A segment's header is synced before its first record is written. So a segment with a
-        # record had a valid header.
+        # A segment's header is synced before its first record is written. So if the segment
+        # contains a record, its invalid header is damage and not an interrupted write.
         whole = self._read_file(number)
         if not can_be_torn or find_record(whole, segment=number, start=0) is not None:
             raise _Damaged(Damage(number, 0, "the checksum of the segment's header is wrong"))
@@ -352,7 +353,7 @@ class _Reader:
     # Records.
 
     def _read_segment(self, header: SegmentHeader, following: SegmentHeader | None) -> None:
-        """Read all records of a segment, and check that it ends where it must."""
+        """Read all records of a segment, and check that no record is missing at its end."""
         data = self._read_file(header.number)
         self._newest_before, self._newest = self._newest, (0, data[:SEGMENT_HEADER_BYTES])
         self._position = Position(header.number, SEGMENT_HEADER_BYTES, header.previous_crc)
@@ -390,7 +391,7 @@ class _Reader:
         return True
 
     def _take(self, body: Body, length: int) -> None:
-        """Add the content of a record, after the checks that the writer also makes."""
+        """Validate a record as `WriteAheadLog.append` does, and add it to the recovered log."""
         # All checks come first, so that a refused record has no effect. `decode_body` has checked
         # that the runs are consecutive and their terms increase.
         hard_state = body.hard_state or self._hard_state
@@ -415,7 +416,8 @@ class _Reader:
                 length=length,
             )
             self._places.append(place)
-            # The core needs the membership at its start, and cannot read single entries then.
+            # Collect the configuration entries now. The Raft core needs them in its constructor,
+            # where it cannot read from disk.
             first = body.runs[0].first
             self._configurations = [each for each in self._configurations if each.index < first]
             self._configurations += _configurations_of(body)
@@ -464,7 +466,7 @@ def _configurations_of(body: Body) -> list[Entry]:
 
 
 def _at_least(hard_state: HardState, term: int) -> HardState:
-    """Return the hard state, with `term` if that is higher.
+    """Return `hard_state`, or a hard state in `term` without a vote if `term` is higher.
 
     The last entry of a snapshot was committed in its term. If the node has not stored that term, it
     has not voted in it either.
@@ -473,7 +475,7 @@ def _at_least(hard_state: HardState, term: int) -> HardState:
 
 
 def _last_that_fit(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
-    """Return the last entries with at most `bytes_max` bytes of data, but at least one if any."""
+    """Return as many of the newest entries as fit into `bytes_max`, but at least one if any."""
     total = 0
     for count, entry in enumerate(reversed(entries)):
         total += len(entry.data)
