@@ -259,7 +259,7 @@ def _check_content_type(route: Route, headers: dict[bytes, bytes], body: bytes) 
 
 
 def _as_exception(error: BaseException) -> Exception:
-    """Convert `SystemExit` and the like to `RuntimeError`, so that the ASGI server survives."""
+    """Convert errors such as `SystemExit` to `RuntimeError`, so that the ASGI server survives."""
     if isinstance(error, Exception):
         return error
     replacement = RuntimeError(f"the method raised {error!r}")

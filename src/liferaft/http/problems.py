@@ -39,7 +39,8 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
     status: int
     detail: str = ""
     exception: str = ""
-    """The name of an exception that the interface declares. `fields` has its attributes."""
+    """The class name of the exception, if the interface declares that exception."""
+    # The attributes of the declared exception.
     fields: dict[str, Any] = {}
 
 

@@ -35,7 +35,7 @@ class Route:
         self.method = method
         self.is_streaming = method.result_items is not None
         self.takes_lines = bool(method.argument_items)
-        # For a stream, these are the types of one line.
+        # If the body or the result is a stream, its type below is the type of one item.
         self.body_type = _body_type(object_name, method)
         self.result_type = _item_type(method.signature.return_annotation)
         self._function = function

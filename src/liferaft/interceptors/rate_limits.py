@@ -13,8 +13,8 @@ from liferaft.errors import ConfigurationError, Overloaded
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 
 KEYS_MAX: Final = 10_000
-"""Limit for the number of buckets. Above the limit, the least recently used bucket is removed. It
-starts full if its key appears again."""
+"""Limit for the number of buckets. Above the limit, the least recently used bucket is removed. If
+its key appears again, the key gets a new, full bucket."""
 
 
 class _Bucket:

@@ -81,7 +81,7 @@ def measure(side: Side, *, registry: "CollectorRegistry | None" = None) -> Inter
     with _needs_extra("prometheus"):
         from prometheus_client import REGISTRY, Counter, Gauge, Histogram  # noqa: PLC0415
     registry = REGISTRY if registry is None else registry
-    # The peer is not a label, because each new value would create another time series.
+    # Do not use the peer's address as a label: each address would create a new time series.
     names = ("interface", "method")
     calls = Counter(
         f"liferaft_{side}_calls", "Finished calls.", (*names, "outcome"), registry=registry
@@ -142,7 +142,8 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
                 "rpc.method": invocation.method,
                 "network.peer.address": invocation.peer,
             },
-            # These two options would record the text of the exception, which may contain arguments.
+            # Disable both options. They record the exception's text, which may contain secret
+            # arguments.
             record_exception=False,
             set_status_on_exception=False,
         ) as span:

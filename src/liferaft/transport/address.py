@@ -108,7 +108,8 @@ def _checked_host(text: str, host: str) -> str:
     if any(character.isspace() or character in "/@[]" for character in host):
         raise AddressError(f"{text!r} is not a host with a port: use {_FORMS}")
     try:
-        # The resolver encodes the name in the same way and would raise UnicodeError on connecting.
+        # Check the name now. The resolver also encodes it as IDNA, and would otherwise raise
+        # UnicodeError when connecting.
         host.encode("idna")
     except UnicodeError as error:
         raise AddressError(f"{host!r} is not a valid host name: {error}") from error

@@ -39,7 +39,7 @@ class Receiver(Protocol):
         """Handle the frames of one socket read in order of arrival; the list is never empty."""
 
     def bytes_received(self) -> None:
-        """Note that a part of a frame arrived, but no complete one: the peer is alive."""
+        """Handle the arrival of a part of a frame, which shows that the peer is alive."""
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         """Handle the end of the connection. This is the last callback; it is called exactly once.
@@ -98,7 +98,7 @@ class Listener(Protocol):
 
 
 class Network(Protocol):
-    """Makes connections: `SystemNetwork`, `MemoryNetwork`, `LeakyNetwork`, the simulated one."""
+    """Makes connections; implemented by `SystemNetwork`, `MemoryNetwork` and others."""
 
     @property
     def frame_bytes_max(self) -> int:

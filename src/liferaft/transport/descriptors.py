@@ -20,8 +20,9 @@ One Python process cannot serve more clients, and macOS rejects "unlimited".
 """
 
 OTHER_FILES: Final = 64
-"""Descriptors that accepted connections leave free: for log segments, snapshots, snapshot
-processes, connections to other nodes, the event loop, and the user's own files."""
+"""The number of file descriptors that a server does not use for accepted connections. They stay
+free for log segments, snapshots, snapshot processes, connections to other nodes, the event loop,
+and the user's own files."""
 
 
 def raise_limit() -> None:
@@ -77,7 +78,8 @@ def _identity(descriptor: int) -> tuple[int, int] | None:
 
 def _close_inherited() -> None:
     for descriptor, identity in _sockets.items():
-        # The number of a socket that was just closed may already belong to a file of the user.
+        # Check that the descriptor still refers to the socket. If the socket was just closed, one
+        # of the user's files may have reused its number.
         if identity is not None and identity == _identity(descriptor):
             # Keep the descriptor number occupied, because the inherited socket object closes that
             # number later. Close the socket before opening the placeholder, because the process may

@@ -11,33 +11,40 @@ from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
 FRAMES_AT_ONCE_MAX: Final = 8
-"""Frames of one socket read that are delivered at once, without waiting for a turn."""
+"""If a socket read returns at most this many frames, they are delivered without waiting for a
+turn."""
 
 FRAMES_PER_TURN_MAX: Final = 64
-"""Frames of one connection in one turn while no other client is active: about a millisecond."""
+"""Maximum number of frames that one connection delivers in one turn. Processing them takes about a
+millisecond."""
 
 FRAMES_OF_ALL_MAX: Final = 384
-"""Frames of all waiting connections in one turn. With 64 frames for each of sixteen connections
-that sent more than a leader could process, turns were so long that heartbeat replies of followers
-came too late."""
+"""Maximum number of frames that all waiting connections together deliver in one turn.
+
+Without this limit, sixteen busy connections made the turns of a leader so long that it processed
+the heartbeat replies of its followers too late.
+"""
 
 FRAMES_TOGETHER: Final = 16
-"""Smallest number of frames that a waiting connection gets in a turn while others are active. With
-a single frame in each turn, four peers that read no replies left a normal client only a quarter of
-its calls.
+"""Minimum number of frames per turn of a connection, because each turn has a fixed cost.
+
+With one frame per turn, four flooding peers reduced a normal client's call rate to a quarter.
 """
 
 ALONE_AFTER: Final = 0.002
-"""Waiting connections get full turns after all other clients were idle for this many seconds."""
+"""Once all other clients have been idle for this many seconds, waiting connections deliver
+`FRAMES_PER_TURN_MAX` frames per turn."""
 
 CREDIT_MAX: Final = 4 * FRAMES_OF_ALL_MAX
-"""Limit for the saved-up credit of the waiting connections, in frames."""
+"""Maximum credit that the waiting connections can accumulate. One credit pays for one frame."""
 
 FRAME_SECONDS: Final = 30e-6
-"""Least processing time of a frame. It converts the time of other work into frames. A leader that
-executes commands most of the time receives few frames except from its peers. If only received
-frames earned credit, clients would wait a quarter of a second for the reply that the leader is
-overloaded."""
+"""The minimum time to process one frame, in seconds.
+
+`Turns` uses this value to convert the time spent on other work into credit for the waiting
+connections. A busy leader spends most of its time executing commands. If that time earned no
+credit, clients would wait a quarter of a second just to learn that the leader is overloaded.
+"""
 
 
 class Waiting(Protocol):

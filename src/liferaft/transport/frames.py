@@ -86,8 +86,9 @@ class FrameSplitter:
         self._frame_bytes_max = frame_bytes_max
         # The received bytes of an incomplete header.
         self._partial_header = b""
-        # The length of the incomplete frame (0 before it is known) and its received bytes.
+        # The length of the incomplete frame; 0 until its header is complete.
         self._length = 0
+        # The bytes of the incomplete frame that have arrived so far.
         self._frame = BytesIO()
 
     @property
@@ -152,7 +153,7 @@ class FrameSplitter:
         return missing
 
     def _refusal(self, length: int) -> ProtocolError:
-        # A TLS handshake record begins with these two bytes (RFC 8446, section 5.1).
+        # A TLS handshake begins with the bytes 0x16 0x03 (RFC 8446, section 5.1).
         hint = ". The other end uses TLS: enable it on both ends" if length >> 16 == 0x1603 else ""
         return ProtocolError(
             f"received a frame length of {length} bytes; 1 to {self._frame_bytes_max} are allowed"

@@ -38,8 +38,8 @@ REORDER_SECONDS_MIN = 0.02
 """A reordered frame is delayed by up to this time, or by up to `delay_max` if that is longer."""
 
 HELD_BYTES_MAX = 64 * 1024 * 1024
-"""Limit for the delayed frames of one direction. Further frames are dropped, as in a full
-router."""
+"""Maximum total size of the delayed frames of one direction. Further frames are dropped, as by a
+router whose queue is full."""
 
 PROGRESS_INTERVAL: Final = 0.25
 """Seconds between two `bytes_received` callbacks while `bytes_per_second` delays a large frame. A
@@ -58,8 +58,8 @@ class Leak(msgspec.Struct, frozen=True, kw_only=True):
     """Probability that a frame arrives twice, from 0 to 1. Each copy has its own delay."""
     delay_min: float = 0.0
     delay_max: float = 0.0
-    """Delay in seconds, uniformly distributed between the two. Frames keep their order only if both
-    are equal."""
+    """Each frame is delayed by a uniformly random time from `delay_min` to `delay_max` seconds. If
+    the two values differ, frames may be reordered."""
     reorder: float = 0.0
     """Probability that a frame gets an additional delay, so that later ones overtake it."""
     bytes_per_second: float = 0.0
@@ -106,7 +106,7 @@ class LeakCounts(msgspec.Struct, frozen=True, kw_only=True):
     """Frames and copies that were delayed so that later ones overtake them."""
 
     def plus(self, other: "LeakCounts") -> "LeakCounts":
-        """Return the sum of both."""
+        """Return the sum of these counters and those of `other`."""
         mine, others = msgspec.structs.astuple(self), msgspec.structs.astuple(other)
         names = self.__struct_fields__
         return LeakCounts(**{name: a + b for name, a, b in zip(names, mine, others, strict=True)})
@@ -133,13 +133,14 @@ class LeakyDirection:
         self._is_harmless = leak == _HARMLESS
         self._forward = forward
         self._changed = changed
-        # (time, number, frame). The number keeps the order of frames with equal times.
+        # A heap of the delayed frames: (delivery time, sequence number, frame). The sequence number
+        # keeps frames with equal times in order.
         self._held: list[tuple[float, int, bytes]] = []
         self._held_bytes = 0
         self._numbers = itertools.count()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
-        # When the limited bandwidth is free for the next frame.
+        # The time at which all earlier frames will have been transmitted at `bytes_per_second`.
         self._bandwidth_free_at = 0.0
         self._is_full = False
         self._sent = self._delivered = self._lost = self._cut = 0
@@ -243,7 +244,8 @@ class LeakyDirection:
         return due
 
     def _hold(self, due: float, frame: bytes) -> None:
-        # One frame always fits: otherwise a frame above the limit could never pass.
+        # Always accept a frame if none is held. Otherwise a frame larger than `HELD_BYTES_MAX`
+        # could never be delivered.
         if self._held and self._held_bytes + len(frame) > HELD_BYTES_MAX:
             self._overflowed += 1
             return
@@ -293,7 +295,7 @@ class LeakyStatistics(msgspec.Struct, frozen=True):
     incoming: LeakCounts = LeakCounts()
 
     def plus(self, other: "LeakyStatistics") -> "LeakyStatistics":
-        """Return the sum of both."""
+        """Return the sum of these counters and those of `other`."""
         return LeakyStatistics(
             self.outgoing.plus(other.outgoing), self.incoming.plus(other.incoming)
         )
@@ -338,10 +340,11 @@ class LeakySocket:
             changed=self._settle,
         )
         self._receiver: Receiver | None = None
-        # Three steps to the end of the connection: this side called close or abort; the inner
-        # connection has ended; the receiver was notified.
+        # Whether this side has called `close` or `abort`.
         self._is_closed_here = False
+        # Whether the wrapped connection has ended.
         self._is_connection_ended = False
+        # Whether the receiver's `connection_closed` has been called.
         self._is_ended = False
         self._progress_timer: asyncio.TimerHandle | None = None
         self._reason: LiferaftError | None = None
@@ -375,7 +378,8 @@ class LeakySocket:
     @incoming.setter
     def incoming(self, leak: Leak) -> None:
         self._incoming.leak = leak
-        # The peer may have closed the connection during a cut; now this becomes visible.
+        # If the peer closed the connection while incoming frames were cut, the receiver has not
+        # been told. `_settle` tells it once the cut has ended.
         self._loop.call_soon(self._settle)
 
     def cut(self, *, outgoing: bool = True, incoming: bool = True) -> None:
@@ -404,7 +408,7 @@ class LeakySocket:
     def send(self, frame: Sendable) -> None:
         """Send a frame through the faults of the outgoing direction."""
         if not self.is_closed:
-            # Copy: the sender may reuse its buffers while the frame is delayed.
+            # Copy the frame, because the sender may reuse its buffers while the frame is delayed.
             self._outgoing.take([joined(frame)])
 
     def close(self) -> None:

@@ -156,7 +156,7 @@ class MemoryTransport:
         if self._ended.is_set():
             receiver.connection_closed(self._reason)
             return
-        # Separate callbacks, so that an exception in one does not prevent the others.
+        # Schedule each step separately, so that an exception in one step does not skip the others.
         self._loop.call_soon(self._report_pressure)
         self._loop.call_soon(self._deliver)
         if self._incoming.is_ended:
@@ -182,8 +182,8 @@ class MemoryTransport:
             self._receiver.sending_resumed()
 
     def _peer_ended(self) -> None:
-        # Report the end only after `start`. A real socket also reports its end only when it is
-        # read.
+        # Do not report the peer's close before `start`. A real socket also notices a close only
+        # when it is read.
         if self._receiver is not None and not self._is_closed:
             self._end(ConnectionLost(f"{self._peer} closed the connection"))
 

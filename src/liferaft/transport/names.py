@@ -20,10 +20,11 @@ ATTEMPT_DELAY: Final = 0.25
 """Seconds after which the next address is tried in parallel. Source: RFC 8305, section 5."""
 
 NAMES_MAX: Final = 256
-"""Maximum number of names whose attempts are remembered, because redirects can add names."""
+"""Maximum number of host names for which the tried IP addresses are remembered. The limit is needed
+because redirects can add names."""
 
 Connect = Callable[[str], Coroutine[Any, Any, Transport]]
-"""Connects to one IP address; raises `Unreachable`."""
+"""A function that connects to one IP address, or raises `Unreachable`."""
 
 
 class NameConnector:
@@ -67,7 +68,7 @@ def _is_ip(host: str) -> bool:
 
 
 async def resolve(address: Address) -> list[str]:
-    """Return the IP addresses of a host; raises what `socket.getaddrinfo` does."""
+    """Return the IP addresses of a host; raises the exceptions of `socket.getaddrinfo`."""
     if _is_ip(address.host):
         return [address.host]
     future: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
@@ -81,8 +82,8 @@ async def resolve(address: Address) -> list[str]:
         else:
             future.set_result(list(dict.fromkeys(str(each[4][0]) for each in found)))
 
-    # A lookup cannot be cancelled. In the loop's executor, a name server that does not answer would
-    # occupy the threads that other work needs, and delay the end of the process.
+    # Use a separate daemon thread, because a lookup cannot be cancelled. In the loop's executor, a
+    # hanging lookup would occupy a shared thread and delay the exit of the process.
     threading.Thread(target=look_up, name="liferaft-resolver", daemon=True).start()
     return await asyncio.wrap_future(future)
 

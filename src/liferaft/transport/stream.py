@@ -44,32 +44,35 @@ from liferaft.transport.fairness import FRAMES_PER_TURN_MAX, Budget, Turns
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 
 FRAME_TIMEOUT = 10.0
-"""Seconds within which a frame must be complete, in addition to the time for its length at
-`BYTES_PER_SECOND_MIN`. Also the longest time in which a peer may accept no data."""
+"""Seconds that a peer has to finish sending a frame, plus the frame's transfer time at
+`BYTES_PER_SECOND_MIN`. The same timeout applies to a peer that has stopped reading."""
 
 UNCOUNTED_BYTES_MAX = 16 * 1024
 """Bytes that each connection may hold without being counted in a budget."""
 
 LARGE_FRAMES_MAX = 4
-"""Frames of maximum size that all connections of a listener may hold in each direction. With a
-limit of one, two clients that stored or read 40 MB at the same time broke each other's
-connections."""
+"""The memory budget that a listener's connections share, per direction, in frames of maximum size.
+With a budget of one frame, two concurrent transfers of 40 MB caused disconnects."""
 
 SPARE_BYTES = 1024 * 1024
-"""Bytes of a budget in addition to the space for `LARGE_FRAMES_MAX` frames."""
+"""Bytes that are added to each memory budget, beyond the space for `LARGE_FRAMES_MAX` frames."""
 
 ACCEPTED_HIGH_WATER_BYTES = 128 * 1024
 ACCEPTED_LOW_WATER_BYTES = 32 * 1024
-"""Unsent replies above which a server stops reading from a client, and below which it continues.
-A megabyte would be the replies to 70,000 small calls of a client that reads none of them."""
+"""A server stops reading from a client when its unsent replies exceed the high-water mark, and
+resumes below the low-water mark. These marks are lower than a client's, because one megabyte would
+hold the replies to 70,000 small calls."""
 
 FRAMES_PER_WRITE_MAX = 8
-"""Frames that are written together. With all frames in one write, client and server worked
-alternately, and 64 concurrent calls reached 88,000 calls/s. With 8 frames they reach 136,000, and
-16 concurrent calls are twice as fast."""
+"""Maximum number of frames in one socket write.
+
+Small batches let client and server work in parallel. With 64 concurrent calls, this limit raised
+the throughput from 88,000 to 136,000 calls/s. With 16 concurrent calls, it doubled the throughput.
+"""
 
 JOINED_BYTES_MAX = 64 * 1024
-"""Larger frames are written separately, because a copy costs more than another system call."""
+"""Frames above this size get their own write, because copying them into a batch costs more than an
+additional system call."""
 
 
 class StreamShares:
@@ -78,13 +81,14 @@ class StreamShares:
     def __init__(self, frame_bytes_max: int) -> None:
         self.turns = Turns()
         bytes_max = LARGE_FRAMES_MAX * frame_bytes_max + SPARE_BYTES
-        # The slowest sender is closed first, so that a frame that makes progress can complete.
+        # If incomplete frames exceed the budget, close the connection of the slowest sender first,
+        # so that faster senders can complete their frames.
         self.receiving: Budget[StreamTransport] = Budget(
             bytes_max,
             measure=lambda transport: transport.incomplete_bytes,
             priority=lambda transport: transport.receiving_rate,
         )
-        # The connection with the most unsent bytes is closed first.
+        # If unsent data exceeds the budget, close the connection with the most unsent bytes first.
         self.sending: Budget[StreamTransport] = Budget(
             bytes_max,
             measure=lambda transport: transport.unsent_bytes,
@@ -124,9 +128,9 @@ class StreamTransport(asyncio.Protocol):
         self._is_started = False
         # Data that was read before `start`.
         self._early: list[bytes] = []
-        # Set once, by the first of: close, abort, invalid data, end of the connection. The reason
-        # is None if this side closed the connection.
+        # Becomes True on `close`, on `abort`, on invalid data, or when the connection ends.
         self._is_closed = False
+        # Why the connection ended; None if this side closed it.
         self._reason: LiferaftError | None = None
         self._lost = asyncio.Event()
         self._is_sending_paused = False
@@ -136,9 +140,9 @@ class StreamTransport(asyncio.Protocol):
         self._written_bytes = 0
         # Headers and frames that were not written yet. A flush is scheduled if there are any.
         self._outgoing: list[bytes | memoryview] = []
-        # The number of frames sent since the last read, and whether exactly one frame was sent
-        # between the last two reads.
+        # The number of frames sent since the last socket read.
         self._sent_count = 0
+        # Whether exactly one frame was sent between the last two socket reads.
         self._is_alternating = False
         self._frame_since: float | None = None
         self._frame_timer: asyncio.TimerHandle | None = None
@@ -165,7 +169,8 @@ class StreamTransport(asyncio.Protocol):
         """Bytes per second at which the incomplete frame arrives."""
         since = self._frame_since
         passed = 0.0 if since is None else self._loop.time() - since
-        # Without a minimum, every frame would seem infinitely fast at first.
+        # Assume that at least 0.1 s have passed. Otherwise a frame that has just begun would have
+        # an infinite rate.
         return self._splitter.held_bytes / max(passed, 0.1)
 
     @property
@@ -189,7 +194,7 @@ class StreamTransport(asyncio.Protocol):
         On a closed connection the frame is lost. Raises `InvalidArgument` if the frame is empty or
         too large. The bytes are not copied and must not change.
         """
-        # This repeats `frames.encode_header`, because a call would cost time for each frame.
+        # `frames.encode_header` is inlined here to save a function call per frame.
         length = len(frame)
         if not 0 < length <= self._frame_bytes_max:
             check_frame(frame, self._frame_bytes_max)
@@ -224,8 +229,8 @@ class StreamTransport(asyncio.Protocol):
         self._is_closed = True
         self._flush()
         if self._is_encrypted:
-            # If the peer has already ended TLS, uvloop's transport fails when it is closed from
-            # inside data_received.
+            # Close in the next loop iteration. If the peer has already ended TLS, uvloop's
+            # transport fails when it is closed from inside `data_received`.
             self._loop.call_soon(self._close_transport)
         else:
             self._stream.close()
@@ -299,7 +304,7 @@ class StreamTransport(asyncio.Protocol):
             self._receiver.frames_received(frames)
 
     def eof_received(self) -> None:
-        """Close the connection. A peer that stops sending does not read either."""
+        """Close the connection, because the protocol does not use half-closed connections."""
         self._end(self._loss_reason(None))
         self._stream.abort()
 

@@ -19,7 +19,7 @@ class SystemNetwork:
     `frame_bytes_max` limits a frame in both directions. `frame_timeout` limits, in seconds, how
     long a frame may stay incomplete (large frames get more time, in proportion to their length) and
     how long the peer may accept no data. With `tls`, TCP connections are encrypted. Without `tls`,
-    the network listens on an address that other machines can reach only if `is_insecure` is true.
+    `listen` refuses any address that other machines can reach, unless `is_insecure` is true.
     """
 
     def __init__(

@@ -24,8 +24,9 @@ BACKLOG = 1024
 """Connections that may wait to be accepted. The kernel's limit (somaxconn) may be lower."""
 
 KERNEL_UNSENT_BYTES_MAX = 128 * 1024
-"""Unsent bytes that the kernel buffers for a connection of a server. Its default is several
-megabytes, and a client that never reads would go unnoticed until that buffer is full."""
+"""Maximum number of unsent bytes that the kernel buffers for an accepted connection. The kernel's
+default is several megabytes, and the server notices a client that never reads only when that buffer
+is full."""
 
 
 async def connect_tcp(
@@ -119,7 +120,8 @@ def _bind(ips: list[str], port: int) -> list[socket.socket]:
     """
     sockets: list[socket.socket] = []
     with contextlib.ExitStack() as on_error:
-        # IPv4 first: most programs try 127.0.0.1 first for localhost.
+        # Bind IPv4 addresses first. With port 0 only one address is bound, and most programs try
+        # 127.0.0.1 first for localhost.
         for ip in sorted(ips, key=lambda ip: ":" in ip):
             family, *_, target = socket.getaddrinfo(ip, port, flags=socket.AI_NUMERICHOST)[0]
             try:
@@ -130,7 +132,8 @@ def _bind(ips: list[str], port: int) -> list[socket.socket]:
                 raise
             sockets.append(on_error.enter_context(listening))
             _limit_kernel_buffer(listening)
-            # Accepted sockets inherit this. asyncio sets it only for sockets that it has created.
+            # Set TCP_NODELAY here, and accepted sockets inherit it. asyncio sets the option only on
+            # sockets that it has created.
             listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if not port:
                 break  # with port 0, each further address would get a different port

@@ -103,7 +103,8 @@ def _bind(address: Address) -> socket.socket:
     bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         bound.bind(address.host)
-        # No client can connect before listen(), so the file is never accessible to other users.
+        # Restricting the permissions after `bind` is safe, because no client can connect before
+        # `listen`.
         Path(address.host).chmod(_OWNER_ONLY)
     except OSError:
         bound.close()
@@ -147,7 +148,7 @@ def _identity(path: str) -> tuple[int, int] | None:
 def _advice(address: Address, error: OSError) -> str:
     """Return an error message that says what to do."""
     if error.errno is None:
-        # The only OSError without a number: the path does not fit into sockaddr_un.
+        # Python raises an OSError without `errno` only if the path is too long for `sockaddr_un`.
         return f"{address.host} is too long for a socket: choose a path of at most 100 characters"
     if error.errno == errno.ENOENT:
         return f"the directory of {address.host} does not exist: create it or choose another path"

@@ -1,4 +1,4 @@
-"""Chooses the address to which a client connects next, and when. Without I/O and clock."""
+"""Chooses the address to which a client connects next, and when. Uses no I/O and no clock."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,14 +10,19 @@ from liferaft.transport.address import Address
 
 BACKOFF_FIRST: Final = 0.02
 BACKOFF_MAX: Final = 1.0
-"""Seconds for which an address is not tried after a failure: doubled each time, and reduced at
-random by up to half. `BACKOFF_FIRST` is also the minimum time between two attempts at any
-address."""
+"""Maximum backoff: the time in seconds for which an address is skipped after a failure.
+
+The backoff starts at `BACKOFF_FIRST`, doubles with each failure, and is reduced at random by up to
+half. The client also waits for one initial backoff before it tries a different address, unless it
+follows a redirect.
+"""
 CONNECT_TIMEOUT: Final = 3.0
 CONNECT_TIMEOUT_FIRST: Final = 1.0
-"""Timeout for connecting, in seconds. If there are several addresses, the first attempt uses the
-shorter value, which then doubles: a short timeout skips a dead machine quickly, but a distant
-machine needs a longer timeout."""
+"""Timeout of the first attempt to connect if there are several addresses, in seconds.
+
+The timeout doubles with each failure, up to `CONNECT_TIMEOUT`. A short timeout skips a dead machine
+quickly, but a distant machine needs a longer timeout.
+"""
 REDIRECTS_AT_ONCE_MAX: Final = 2
 """Maximum number of redirects followed without a pause, because nodes may redirect in a circle."""
 REDIRECT_IGNORED_MAX: Final = 0.2
@@ -37,7 +42,8 @@ class _Server:
     address: Address
     attempts: int = 0  # failed attempts since the last success with any server
     again_at: float = 0.0
-    gone_until: float = 0.0  # redirects to it are ignored until then
+    # Until this time, the client ignores redirects to this address.
+    gone_until: float = 0.0
     failure: LiferaftError | None = None  # why the last attempt failed
 
 

@@ -35,7 +35,7 @@ class BalancedConnection:
         self._connections = list(connections)
         self._choose = _CHOICES[balance]
         self._turn = 0
-        # Calls with streams that wait for a server.
+        # The tasks of streaming calls that were started while no server was connected.
         self._tasks: Tasks = {}
 
     @property
@@ -50,7 +50,7 @@ class BalancedConnection:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a call is running, or an object is passed by reference."""
+        """Whether a call is running, or either end holds a reference to an object of its peer."""
         return bool(self._tasks) or any(each.is_in_use for each in self._connections)
 
     @property
@@ -64,7 +64,7 @@ class BalancedConnection:
             connection.open()
 
     async def wait_bound(self) -> None:
-        """Wait until one server has the object; raises what `ClientConnection.wait_bound` does."""
+        """Wait until any server has bound the object; see `ClientConnection.wait_bound`."""
         waits = [asyncio.ensure_future(each.wait_bound()) for each in self._connections]
         left = list(waits)
         try:
@@ -114,7 +114,7 @@ class BalancedConnection:
         except (Refused, Unreachable) as error:
             if given_back is None:
                 raise
-            # These errors say that nothing was executed, which is true for the last server only.
+            # The last server did not execute the call, but an earlier server may have executed it.
             raise OutcomeUnknown(f"{given_back}; the next server failed too: {error}") from error
 
     async def call_streaming(
@@ -179,7 +179,7 @@ class BalancedConnection:
     async def _wait_for_one(self, time_left: float | None) -> tuple[ClientConnection, float | None]:
         """Return a connected server for the next call, and the time left after waiting for it.
 
-        Raises what `wait_bound` does.
+        Raises the same exceptions as `wait_bound`.
         """
         loop = asyncio.get_running_loop()
         until = None if time_left is None else loop.time() + time_left

@@ -65,7 +65,8 @@ SETTLED_AFTER: Final = 1.0
 
 _open: "weakref.WeakSet[ClientConnection]" = weakref.WeakSet()
 _forked: list[object] = []
-"""Tasks of the parent's event loop, kept alive because they cannot be ended in the child."""
+"""Tasks inherited through `fork()`. The child cannot end them, so this list prevents their garbage
+collection."""
 
 
 class ClientConnection(CallDriver):
@@ -128,7 +129,8 @@ class ClientConnection(CallDriver):
         self._inquiry: asyncio.Task[None] | None = None
         self._transport: Transport | None = None
         self._events: _ConnectionEvents | None = None
-        # The last connection that was left with a `Goodbye`.
+        # The last transport that this client closed after sending `Goodbye`. It may still be
+        # sending.
         self._closing: Transport | None = None
         self._reconnecting: asyncio.Task[None] | None = None
         self._bound_waiter: asyncio.Future[None] | None = None
@@ -154,7 +156,7 @@ class ClientConnection(CallDriver):
 
     @property
     def is_bound(self) -> bool:
-        """Whether a server has the object, so that calls are sent at once."""
+        """Whether the handshake is complete and the server accepts new calls."""
         return self._calls.state is State.BOUND
 
     @property
@@ -165,8 +167,8 @@ class ClientConnection(CallDriver):
     def open(self, owner: "FailoverConnection | None" = None) -> None:
         """Start to connect, and reconnect when the connection is lost; called once, on the loop.
 
-        If there is an `owner`, this connection ends when its server stops, and the owner takes the
-        calls.
+        If there is an `owner`, this connection ends when its server stops, and the owner sends new
+        calls to a different server.
         """
         self._owner = owner
         self._check_open()
@@ -199,7 +201,8 @@ class ClientConnection(CallDriver):
         except TimeoutError:
             reason = copy_error(calls.failure)
             if type(reason) is ConnectionLost:
-                # Nothing was executed, because no object was bound.
+                # The handshake did not finish, so no call was sent. `Unreachable` tells the user
+                # that.
                 reason = Unreachable(
                     f"{reason} before it answered: it has too many connections, only one side uses"
                     " TLS, or it does not accept the client's certificate"
@@ -220,7 +223,7 @@ class ClientConnection(CallDriver):
             self._bound_waiter.set_exception(
                 StubClosed(f"the {self.interface.name} stub was closed")
             )
-            self._bound_waiter.exception()  # marks it as retrieved; no task may be waiting
+            self._bound_waiter.exception()  # avoids asyncio's "never retrieved" warning
         if self._transport is not None:
             self._transport.send(encode(wire.Goodbye("closed by the client", is_final=True)))
             self._transport.close()
@@ -261,7 +264,7 @@ class ClientConnection(CallDriver):
         self._calls.bytes_received(self._loop.time())
 
     def set_sending_paused(self, *, is_paused: bool) -> None:
-        """Record whether sent data still waits in a buffer."""
+        """Record whether the transport has paused sending because its write buffer is full."""
         self._calls.set_sending_paused(self._loop.time(), is_paused=is_paused)
         self._flush()
 
@@ -278,7 +281,8 @@ class ClientConnection(CallDriver):
         )
         self._protocol.session = CALLBACK_SESSION
         if any(method.has_references for method in self.interface.methods.values()):
-            # The client has no object to call except those that it passes by reference.
+            # The dispatcher has no main object. The server can call only the objects that this
+            # client passes by reference.
             self._callbacks = ObjectDispatcher(
                 None,
                 Interface("the client", object, {}),
@@ -301,7 +305,8 @@ class ClientConnection(CallDriver):
 
     def _forget_references(self) -> None:
         super()._forget_references()
-        # The next server numbers its calls from 1 again, and must not get the old replies.
+        # Discard the stored replies to callbacks. A new server numbers its callbacks from 1 again,
+        # so an old reply could match a new callback.
         self._stop_callbacks()
         self._start_protocol()
 
@@ -309,7 +314,7 @@ class ClientConnection(CallDriver):
         if self._send is not None and self._calls.state.is_bound:
             self._send(frame)
 
-    # The output of `OutgoingCalls`.
+    # Handling of the answers and state changes that `OutgoingCalls` produces.
 
     def _deliver_answers(self) -> None:
         super()._deliver_answers()
@@ -326,7 +331,7 @@ class ClientConnection(CallDriver):
                 waiter.set_result(None)
             elif calls.is_failure_permanent:
                 waiter.set_exception(copy_error(calls.failure))
-                waiter.exception()  # as in close
+                waiter.exception()  # avoids asyncio's "never retrieved" warning
         if calls.disconnect is not None:
             disconnect, calls.disconnect = calls.disconnect, None
             self._leave(disconnect)
@@ -372,11 +377,11 @@ class ClientConnection(CallDriver):
     # Leaving a server that is about to stop.
 
     def _is_drained(self) -> bool:
-        """Whether the connection has left its server and has all replies."""
+        """Whether new calls go to a different server and this connection has no pending call."""
         return self._successor is not None and not self._calls.session.pending
 
     def _start_draining(self) -> None:
-        """Pass new calls to the owner, and end when the server has answered the old ones."""
+        """Route new calls to a new connection. This one ends when its calls are answered."""
         if self._owner is None:
             return
         here, others = self._book.current, self._book.others
@@ -395,13 +400,13 @@ class ClientConnection(CallDriver):
             self._flush()
 
     def take_over(self, pending: Sequence[PendingCall[Waiter]]) -> None:
-        """Continue calls that another server left unanswered and that may run twice."""
+        """Resend idempotent calls that a different server left unanswered."""
         for call in pending:
             self._calls.take_over(call, self._loop.time())
         self._flush()
 
     async def _close_drained(self) -> None:
-        """Close without errors, because the stub and stubs of references are still in use."""
+        """Close this drained connection while its stub continues on a new connection."""
         assert self._owner is not None
         self._calls.forget()
         self._flush()
@@ -441,7 +446,7 @@ class ClientConnection(CallDriver):
             self._inquiry = self._loop.create_task(self._inquire(events), name="liferaft inquiry")
 
     async def _inquire(self, events: "_ConnectionEvents") -> None:
-        """Leave the server if it stays silent and another one has taken its place."""
+        """Disconnect if the server stays silent and a different server now serves the object."""
         found = await self._find_another()
         if found is not None:
             self._book.redirected(found)
@@ -481,7 +486,8 @@ class ClientConnection(CallDriver):
         silent = Unreachable("the server does not answer the handshake")
 
         def leave_if_silent() -> None:
-            # The kernel accepts connections for a paused process, so try the other servers early.
+            # The kernel accepts connections even if the server process is paused. So if the
+            # handshake gets no answer, try the other servers.
             if self._calls.state is State.GREETING and self._book.others:
                 events.end(silent)
 
@@ -511,7 +517,7 @@ class ClientConnection(CallDriver):
     # Helpers.
 
     def after_fork(self) -> None:
-        """Mark the connection as the parent's; called in a process that was just forked."""
+        """Mark the connection as closed in a forked child, because the parent still uses it."""
         self._is_closed = True
         self._why_closed = FORKED
         if self._reconnecting is not None:
@@ -553,7 +559,7 @@ class _ConnectionEvents:
             self._connection.bytes_received()
 
     def sending_paused(self) -> None:
-        """See `Receiver`. `UNANSWERED_MAX` already limits the data that waits."""
+        """See `Receiver`. New calls are still accepted: `UNANSWERED_MAX` limits their number."""
         if self.is_current:
             self._connection.set_sending_paused(is_paused=True)
 
@@ -575,7 +581,7 @@ _now_with_suspend: Callable[[], float] = time.monotonic
 if hasattr(time, "CLOCK_BOOTTIME"):
     _now_with_suspend = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 elif sys.platform == "darwin":
-    # Its CLOCK_MONOTONIC runs during suspend, unlike the clock that `time.monotonic` reads.
+    # On macOS, CLOCK_MONOTONIC advances while the machine is suspended; `time.monotonic` does not.
     _now_with_suspend = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 
@@ -622,7 +628,7 @@ class FailoverConnection:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a call is running, or an object is passed by reference."""
+        """Whether a call is running, or either end holds a reference to an object of its peer."""
         return bool(self._closing) or self._current.is_in_use
 
     @property
@@ -635,14 +641,14 @@ class FailoverConnection:
         self._current.open(self)
 
     async def wait_bound(self) -> None:
-        """Wait until calls can be sent; raises what `ClientConnection.wait_bound` does."""
+        """Wait until calls can be sent; see `ClientConnection.wait_bound` for the exceptions."""
         while True:
             current = self._current
             await current.wait_bound()
             if current is self._current:
                 return
 
-    # Returns the coroutine without awaiting it, which saves one Python frame for each call.
+    # This method returns the coroutine without awaiting it, which saves one Python frame per call.
     def call(
         self,
         method: MethodSignature,
@@ -712,7 +718,7 @@ class FailoverConnection:
         """Close all connections, and wait until their sockets are closed."""
         await asyncio.gather(*(each.aclose() for each in (self._current, *self._closing)))
 
-    # Called by the connections: see `liferaft.rpc.protocol.driver.Successor`.
+    # Methods that `ClientConnection` calls; see `liferaft.rpc.protocol.driver.Successor`.
 
     def replace(self, leaving: ClientConnection, addresses: Sequence[Address]) -> None:
         """Send new calls to the first of the addresses that answers, from now on."""
@@ -735,5 +741,5 @@ class FailoverConnection:
         self._current.begin(waiter, method, arguments, time_left)
 
     def take_over(self, calls: Sequence[PendingCall[Any]]) -> None:
-        """Continue calls that a server left unanswered and that may run twice."""
+        """Resend idempotent calls that a stopped server left unanswered."""
         self._current.take_over(calls)

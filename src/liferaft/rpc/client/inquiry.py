@@ -18,7 +18,7 @@ from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Network, Transport
 
 SILENCE_MIN: Final = 0.15
-"""Seconds of silence before the server is asked whether it is alive."""
+"""Seconds without a frame from the server before the client pings it."""
 PINGS: Final = 2
 PING_WITHIN: Final = 0.1
 """Seconds to wait for the answer to each ping.
@@ -81,7 +81,7 @@ class Inquirer:
 
 
 class _Probe:
-    """A handshake over one connection, up to its result; implements `Receiver`."""
+    """Performs one handshake to find out which server has the object; implements `Receiver`."""
 
     def __init__(
         self, transport: Transport, address: Address, hello: wire.Hello, bind: wire.Bind

@@ -84,7 +84,8 @@ class LoopRunner:
     @property
     def is_gone(self) -> bool:
         """Whether the loop can never run again."""
-        # The interpreter stops background threads before it deletes the last objects.
+        # Check `is_finalizing` too: at exit, the interpreter stops the loop's thread before it runs
+        # the last finalizers.
         return self.is_forked or self._is_ending or sys.is_finalizing() or self.loop.is_closed()
 
     @property
@@ -153,13 +154,13 @@ class LoopRunner:
         """Declare that a stub no longer needs the loop. The user's own loop continues to run."""
 
     def _check_not_ending(self) -> None:
-        """Check again after work was passed to the loop, which may have ended just before."""
+        """Raise `StubClosed` if the loop is ending and may never run the work just submitted."""
         if self._is_ending:
             raise StubClosed(_CLOSED)
 
 
 class Raised(Exception):
-    """Carries `error` through a task or a future that would mishandle it."""
+    """Wraps an exception, such as `SystemExit`, that tasks or futures do not pass on normally."""
 
     def __init__(self, error: BaseException) -> None:
         super().__init__(error)
@@ -167,8 +168,9 @@ class Raised(Exception):
 
 
 async def _carrying(work: Coroutine[Any, Any, ResultT]) -> ResultT:
-    # SystemExit and KeyboardInterrupt would end the loop. And `concurrent.futures.Future` ignores
-    # an exception whose truth value is False, such as an empty list of validation errors.
+    # Wrap exceptions in `Raised` for two reasons. SystemExit and KeyboardInterrupt would end the
+    # loop. `concurrent.futures.Future` would ignore an exception whose truth value is False, such
+    # as an empty list of validation errors.
     try:
         return await work
     except (Exception, SystemExit, KeyboardInterrupt) as error:
@@ -184,7 +186,8 @@ class Bridge(LoopRunner):
 
     _shared: ClassVar["Bridge | None"] = None
     _lock: ClassVar[threading.Lock] = threading.Lock()
-    # Kept alive, because closing a loop in a child would change the parent's epoll instance.
+    # Bridges inherited through `fork()`. They must not be garbage-collected, because closing their
+    # loops in the child would change the parent's epoll instance.
     _inherited: ClassVar[list["Bridge | None"]] = []
 
     def __init__(self) -> None:
@@ -208,7 +211,7 @@ class Bridge(LoopRunner):
 
     @classmethod
     def after_fork(cls) -> None:
-        """Mark all loops as the parent's; called in a process that was just forked."""
+        """Mark all existing loops as unusable in a forked child; they belong to the parent."""
         LoopRunner._fork_count += 1  # noqa: SLF001 - the base class
         cls._lock = threading.Lock()  # a thread of the parent may have held the old lock
         cls._inherited.append(cls._shared)
@@ -237,9 +240,10 @@ class Bridge(LoopRunner):
                 try:
                     loop.run_forever()
                 except (SystemExit, KeyboardInterrupt):
-                    # asyncio passes these on from any task, even from one that a method started.
+                    # asyncio raises these two exceptions out of `run_forever` if any task raises
+                    # them, even a task that user code started.
                     logger.exception("a task on liferaft's event loop raised; the loop continues")
-            # Work that was submitted so far is still started. Later work may be lost.
+            # Refuse new work, and run the loop once more to start the work already submitted.
             self._is_ending = True
             loop.run_until_complete(asyncio.sleep(0))
             left = asyncio.all_tasks(loop)

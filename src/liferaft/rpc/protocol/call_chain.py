@@ -21,7 +21,7 @@ Chain = tuple[str, ...]
 KEY: Final = "liferaft.chain"
 """The metadata key. Its value is the ids, separated by commas, the outermost call first."""
 CHARACTERS_MAX: Final = 512
-"""A received chain is cut to this many characters from its end, about 30 ids."""
+"""Only this many characters at the end of a received chain are kept, about 30 ids."""
 
 current: Final[ContextVar[Chain]] = ContextVar("liferaft_call_chain", default=())
 """The chain that is sent with calls from this context."""
@@ -33,7 +33,7 @@ def new_id() -> str:
 
 
 def added_to(metadata: Mapping[str, str] | None, chain: Chain) -> dict[str, str]:
-    """Return the metadata together with a chain."""
+    """Return a copy of the metadata with `chain` added under `KEY`."""
     return {**(metadata or {}), KEY: ",".join(chain)}
 
 

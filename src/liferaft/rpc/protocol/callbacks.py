@@ -26,7 +26,8 @@ from liferaft.rpc.wire.codec import (
 CALLBACK_SESSION: Final = bytes(wire.SESSION_BYTES)
 """The session id of calls from a server to its client."""
 NEVER: Final = 1e7
-"""A timeout in seconds that never elapses. It disables pings, which only the client sends."""
+"""A timeout in seconds that never elapses in practice. Callback connections use it to disable
+pings, because a server never pings its client."""
 
 
 class SessionReferences:
@@ -114,7 +115,8 @@ class SessionReferences:
         if connection is not None:
             connection.frame_received(frame)
         elif session in self._sends and isinstance(frame, wire.Chunk):
-            # The call was given up while its client was disconnected.
+            # The server abandoned this callback while the client was disconnected. Tell the client
+            # to stop sending its stream.
             self._sends[session](encode(wire.Cancel(-frame.number)))
 
     def leave(self, session: bytes, reason: str = "the client is gone") -> None:
@@ -126,7 +128,8 @@ class SessionReferences:
             self._next_number = max(self._next_number, connection.next_number)
             self._next_reference = max(self._next_reference, connection.references.next_number)
             connection.end(reason)
-            # Otherwise objects of two clients that refer to each other would never be released.
+            # Clear the table explicitly. Otherwise objects of two clients that refer to each other
+            # would never be released.
             connection.references.clear()
 
     def stop(self) -> None:
@@ -147,7 +150,7 @@ class SessionReferences:
 
         return {"release": (release, True)}
 
-    # Leases.
+    # Expiry of the references of silent clients.
 
     def _watch(self) -> None:
         if self._timer is None:
@@ -160,7 +163,8 @@ class SessionReferences:
             received_at = self._received_at(session)
             if received_at is None or loop.time() - received_at > SERVER_LEASE:
                 self.leave(session, "nothing was received from the client for too long")
-        # A client may disappear without a `Goodbye`, before it has passed any reference.
+        # Also clean up after clients that never passed a reference and disappeared without a
+        # `Goodbye`.
         for session in [each for each in self._sends if self._received_at(each) is None]:
             self.leave(session)
         if self._connections or self._sends:
@@ -168,7 +172,7 @@ class SessionReferences:
 
 
 class CallbackConnection(CallDriver):
-    """Calls the objects of one client, over the connection that its session has at present."""
+    """Sends callbacks to one client, over that client's current connection."""
 
     def __init__(
         self,
@@ -198,7 +202,7 @@ class CallbackConnection(CallDriver):
         return self._calls.session.next_number
 
     def attach(self, send: Callable[[CallFrame], None]) -> None:
-        """Continue over the connection on which the client's session was bound last."""
+        """Send callbacks through `send`, the client's new connection, and resend pending ones."""
         self._send = send
         self._calls.attached(self._loop.time())
         self._flush()

@@ -18,7 +18,8 @@ class Interruptible(Protocol):
 
 
 _current: ContextVar[weakref.ref[Interruptible] | None] = ContextVar("liferaft_call", default=None)
-"""A weak reference, because timers and tasks that a call creates keep its context alive."""
+"""The call that runs in this context. The reference is weak, because timers and tasks can keep the
+context alive after the call has ended."""
 
 
 def executing(call: Interruptible | None) -> None:

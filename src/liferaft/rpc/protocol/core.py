@@ -90,7 +90,8 @@ class RpcProtocol:
         self.in_flight: Final[dict[int, None]] = {}
         self.refusals: Final = Refusals(clock)
         self.bound: Final[dict[str, Dispatcher]] = {}
-        # Frames other than calls name no object, so each of these dispatchers gets them.
+        # Frames such as `Cancel` and `Chunk` do not name an object, so they are passed to every
+        # dispatcher in this list.
         self.session_dispatchers: Final[list[SessionDispatcher]] = []
         self._side = side
         self._on_answer = on_answer
@@ -99,7 +100,7 @@ class RpcProtocol:
         self._redirect_reason = redirect_reason
 
     def bind(self, name: str, dispatcher: Dispatcher) -> None:
-        """Let the peer call an object under this name, and the objects that it refers to."""
+        """Let the peer call an object under `name`, and any object that it passes by reference."""
         self.bound[name] = dispatcher
         if dispatcher not in self.session_dispatchers and isinstance(dispatcher, SessionDispatcher):
             self.session_dispatchers.append(dispatcher)
@@ -135,14 +136,16 @@ class RpcProtocol:
     def _route(self, session: bytes, frame: wire.Frame, now: float) -> None:
         match frame:
             case wire.Chunk() | wire.Credit() if (frame.number < 0) == (self._side is Side.CLIENT):
-                # The streams of the server's calls have negative numbers.
+                # This frame belongs to a call that the peer made. Stream frames have a negative
+                # call number if the server made the call, and a positive one if the client did.
                 unsigned = msgspec.structs.replace(frame, number=abs(frame.number))
                 for dispatcher in self.session_dispatchers:
                     dispatcher.stream(session, unsigned)
             case wire.Failure() | wire.Working() | wire.Chunk() | wire.Credit():
                 self._on_answer(frame, now)
             case wire.Cancel():
-                # The call stays in flight until it is answered, because its method may still run.
+                # Keep the cancelled call in `in_flight` until it is answered, because its method
+                # may still be running.
                 for dispatcher in self.session_dispatchers:
                     dispatcher.cancel(session, frame.number)
             case wire.Ping():

@@ -24,7 +24,9 @@ _current: ContextVar[_Deadline | None] = ContextVar("liferaft_deadline", default
 
 @contextlib.contextmanager
 def deadline(seconds: float) -> Iterator[None]:
-    """Limit every call made inside the block to `seconds` from now; an earlier outer limit stays.
+    """Set a deadline, `seconds` from now, for every call made inside the block.
+
+    If an enclosing block has an earlier deadline, the earlier deadline applies.
 
     A call that is not answered in time raises `DeadlineExceeded`. Code that makes no call is not
     interrupted.

@@ -170,7 +170,7 @@ class SessionDispatcher(Dispatcher, Protocol):
         """
 
     def acknowledge(self, session: bytes, acked_below: int) -> None:
-        """Drop the replies below `acked_below`, which the client has received."""
+        """Drop the stored replies to calls numbered below `acked_below`; the client has them."""
 
     def may_come_back(self, session: bytes) -> bool:
         """Whether the session is known and its client has not left."""

@@ -186,7 +186,7 @@ class ConnectionReferences:
         self._is_release_due = False
 
     def settle(self, call: PendingCall[Any], outcome: object) -> None:
-        """When a call ends, release its references that were never delivered or are not needed."""
+        """Release the references in undelivered arguments, or in a cancelled call's result."""
         if isinstance(outcome, wire.Failure):
             is_lost = outcome.kind == "liferaft" and isinstance(
                 error_by_name(outcome.type_name, ""), Refused | InvalidArgument
@@ -200,7 +200,7 @@ class ConnectionReferences:
             self._driver.read(call.method, outcome)
 
     def take_back(self, exported: list[int]) -> None:
-        """Stop counting references that were never delivered."""
+        """Decrement the counts of references that never reached the peer."""
         if exported:
             self.table.take_back(exported)
 
@@ -339,12 +339,13 @@ class CallDriver:
         self._timer_at: float | None = None
         self._references: ConnectionReferences | None = None
         self._first_reference = 1
-        # Takes new calls while this connection leaves its server; set by derived classes.
+        # The connection that takes new calls once the current server announces that it is stopping.
+        # Derived classes set it.
         self._successor: Successor | None = None
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a call is running, or an object is passed by reference."""
+        """Whether a call is running, or either end holds a reference to an object of its peer."""
         references = self._references
         has_references = references is not None and not references.table.is_empty
         return not self._is_closed and (has_references or self.pending_count > 0)
@@ -393,7 +394,7 @@ class CallDriver:
         loop = self._loop
         if time_left is None and (time_left := ambient.time_left()) is None:
             time_left = self.timeout
-        # Checked here and not in a function, because this runs for every call.
+        # The conditions of `_check_callable` are repeated inline to save a function call per RPC.
         is_full = len(calls.session.pending) >= UNANSWERED_MAX
         is_moved = self._successor is not None or self._is_closed
         if is_moved or is_full or (time_left is not None and time_left <= 0):
@@ -406,7 +407,8 @@ class CallDriver:
         chain = call_chain.current.get()
         if method.has_references:
             assert isinstance(arguments, tuple), "they are encoded here, with their references"
-            # Keeps stubs in the arguments alive until the reply: see `ReferenceTable.result_out`.
+            # `values` keeps the stubs in the arguments alive until the reply arrives.
+            # `ReferenceTable.result_out` explains why.
             values = arguments
             arguments, exported = self.references.arguments_out(method, values)
             chain += (call_chain.new_id(),) if exported else ()
@@ -488,7 +490,8 @@ class CallDriver:
                 now=now,
                 deadline=None if time_left is None else now + time_left,
                 waiter=waiter,
-                # The loop runs this function in a copy of the thread's context.
+                # This is the calling thread's chain, because the loop runs `begin` in a copy of
+                # that thread's context.
                 metadata=self._metadata(None, call_chain.current.get()),
             )
         except LiferaftError as error:
@@ -605,7 +608,7 @@ class CallDriver:
             raise self._unfit(method, arguments, error) from error
         self._flush()
 
-    # The output of `OutgoingCalls`.
+    # Handling of the frames, answers and timers that `OutgoingCalls` produces.
 
     def _flush(self) -> None:
         calls = self._calls
@@ -696,7 +699,8 @@ class CallDriver:
     def _metadata(
         self, metadata: Mapping[str, str] | None, chain: call_chain.Chain
     ) -> dict[str, str] | None:
-        # A replicated object makes no calls, and would store the chain in its log.
+        # Do not send the call chain to a replicated object. Such an object makes no nested calls,
+        # so the chain would only enlarge its log.
         if chain and not self._calls.is_durable:
             return call_chain.added_to(metadata, chain)
         return dict(metadata) if metadata else None

@@ -30,15 +30,15 @@ from liferaft.rpc.wire.frames import Chunk, Credit
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
 
 RESULT: Final = 0
-"""The channel of the result."""
+"""The channel number of a call's result stream."""
 WINDOW_FIRST: Final = 64 * 1024
-"""Bytes that may be sent before the first credit was received."""
+"""The number of bytes that a sender may send before it receives the first credit."""
 WINDOW: Final = 1024 * 1024
 """Maximum number of bytes that each end buffers for one stream; less if there are many streams."""
 CHUNK_BYTES: Final = 64 * 1024
 """Small items are sent together in chunks of about this size."""
 RESEND_FIRST: Final = 0.1
-"""Seconds until a chunk is sent again."""
+"""Seconds until an unacknowledged chunk is resent for the first time."""
 LARGE_BYTES: Final = 2 * CHUNK_BYTES
 """A chunk above this size contains a large item, which takes longer to arrive."""
 
@@ -103,7 +103,7 @@ class Sender:
 
     @property
     def _is_waiting(self) -> bool:
-        """Whether the stream needs a credit to continue. The last credit may have been lost."""
+        """Whether the sender waits for a `Credit` frame: an acknowledgement, or more room."""
         return bool(self._sent) or not (self.has_room or self.is_ended or self.is_closed)
 
     def take_credit(self, credit: Credit) -> None:
@@ -136,7 +136,8 @@ class Sender:
         if self._is_waiting and 0.0 < self._resend_at <= now:
             self._interval = min(2 * self._interval, RESEND_CAP)
             if any(self._large()):
-                # A large chunk may still be on its way; repetitions must not queue up behind it.
+                # A large chunk may still be in transit. Halve the assumed transfer rate, so that
+                # resent copies do not pile up on a slow connection.
                 self._rate = max(self._rate / 2, BYTES_PER_SECOND_MIN)
             self._resend_at = now + self._resend_after
             probe = Chunk(number, channel, self._next_sequence - 1, [], is_last=False)
@@ -156,7 +157,9 @@ class Sender:
         return self._interval + large_bytes / self._rate
 
     def arrives_at(self, since: float) -> float:
-        """Return the time by which all large chunks must have arrived at the slowest rate.
+        """Return the latest time at which the unacknowledged large chunks should arrive.
+
+        The estimate assumes that the connection transfers only `BYTES_PER_SECOND_MIN`.
 
         No chunk is assumed to have left before `since`, the time at which the call was first sent
         over the current connection. Returns 0 if no large chunk is unacknowledged.

@@ -1,4 +1,4 @@
-"""The calls that one end serves: duplicate detection and stored replies. Without I/O and clock.
+"""Duplicate detection and stored replies for received calls. Uses no I/O and no clock.
 
 `IncomingSession` stores each reply until the client acknowledges it. A repeated call is answered
 with the stored reply and not executed again. `IncomingSessions` has the sessions of all clients and
@@ -37,7 +37,8 @@ EXECUTE: Final = Action.EXECUTE
 WORKING: Final = Action.WORKING
 REPEAT: Final = Action.REPEAT
 FORGOTTEN: Final = Action.FORGOTTEN
-# Constants, because looking up a member of an enumeration is as slow as a call in Python 3.11.
+# The aliases above exist for speed: in Python 3.11, looking up an enum member is as slow as a
+# function call.
 
 
 class ReplyBytes:
@@ -129,7 +130,7 @@ class IncomingSession(Generic[ExecutionT]):
         self.running.pop(number, None)
 
     def acknowledge(self, acked_below: int) -> None:
-        """Drop the replies below `acked_below`, which the client has received."""
+        """Drop the stored replies to calls numbered below `acked_below`; the client has them."""
         first = self.acked_below
         if acked_below <= first:
             return
@@ -149,7 +150,7 @@ class IncomingSession(Generic[ExecutionT]):
         self._total.count -= dropped_bytes
 
     def forget(self, reply_bytes_kept: int) -> None:
-        """Drop the oldest replies until half of them, and at most `reply_bytes_kept`, are left."""
+        """Drop the older half of the replies, and more if they still exceed `reply_bytes_kept`."""
         kept = len(self._replies) // 2
         for number in sorted(self._replies):
             if len(self._replies) <= kept and self.reply_bytes <= reply_bytes_kept:
@@ -196,8 +197,8 @@ class IncomingSessions(Generic[ExecutionT]):
         self.replies: Final = ReplyBytes()
         self._memory = memory
         self._sessions: dict[bytes, IncomingSession[ExecutionT]] = {}
-        # Returns the session with this id, or None. This is the dictionary's own method for speed,
-        # because every call uses it.
+        # `get(session_id)` returns the session or None. Every call needs this lookup, so `get` is
+        # the dictionary's own method and not a slower wrapper.
         self.get: Final = self._sessions.get
 
     def __len__(self) -> int:

@@ -51,7 +51,7 @@ class Invocation(msgspec.Struct, frozen=True):
         arguments: tuple[Any, ...] | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> "Invocation":
-        """Return a copy with other arguments or metadata."""
+        """Return a copy of the invocation with different arguments or metadata."""
         return msgspec.structs.replace(
             self,
             arguments=self.arguments if arguments is None else arguments,
@@ -60,10 +60,11 @@ class Invocation(msgspec.Struct, frozen=True):
 
 
 Proceed = Callable[[Invocation], Awaitable[Any]]
-"""Passes a call on and returns its result. For a stream, returns None when the stream ends."""
+"""A function that runs the next interceptor, or the call itself, and returns the result. If the
+result is a stream, the function returns None when the stream ends."""
 
 Interceptor = Callable[[Invocation, Proceed], Awaitable[Any]]
-"""Runs around calls. The first of several interceptors is the outermost."""
+"""A function that wraps each call. In a list of interceptors, the first is the outermost."""
 
 
 def chained(interceptors: Sequence[Interceptor], innermost: Proceed) -> Proceed:
@@ -86,15 +87,15 @@ def _around(interceptor: Interceptor, inner: Proceed) -> Proceed:
         try:
             return await inner(invocation)
         except (SystemExit, KeyboardInterrupt) as error:
-            # The interceptor may run this in a task (`asyncio.wait_for`), where these exceptions
-            # would end the event loop.
+            # Wrap these exceptions. The interceptor may run `proceed` in a separate task
+            # (`asyncio.wait_for` does), where they would end the event loop.
             raise Raised(error) from error
 
     return lambda invocation: interceptor(invocation, proceed)
 
 
 class Connection(Protocol):
-    """What a stub makes its calls on: one connection, several, or one with interceptors.
+    """The interface through which a stub makes calls, to one server or to several.
 
     Parameters and exceptions are described at `liferaft.rpc.client.connection.ClientConnection`.
     """
@@ -112,7 +113,7 @@ class Connection(Protocol):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether a call is running, or an object is passed by reference."""
+        """Whether a call is running, or either end holds a reference to an object of its peer."""
 
     @property
     def takes_values(self) -> bool:
@@ -254,7 +255,7 @@ class InterceptedConnection:
         time_left: float | None,
         metadata: Mapping[str, str] | None = None,
     ) -> DeferredStream:
-        """See `Connection`. For interceptors the call ends with its stream."""
+        """See `Connection`. An interceptor's `proceed` returns only when the stream has ended."""
 
         def begin(follow: Follow) -> Awaitable[Any]:
             def send(invocation: Invocation) -> Awaitable[None]:

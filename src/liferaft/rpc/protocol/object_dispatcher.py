@@ -64,8 +64,8 @@ logger = logging.getLogger("liferaft.rpc")
 logger.addFilter(make_printable)
 
 BLOCKED_THREADS_MAX: Final = 256
-"""Threads that may exist in addition to `Memory.streams_max`. A generator that blocks keeps its
-thread after the client has cancelled the stream."""
+"""The number of stream threads allowed beyond `Memory.streams_max`. The margin is needed because a
+blocked generator keeps its thread even after the client has cancelled the stream."""
 
 
 class ServedInterceptors:
@@ -125,7 +125,7 @@ class ServedInterceptors:
 
 
 class _Execution(Job, eq=False, kw_only=True):
-    """A running call. Its reply goes to the connection on which its latest copy arrived."""
+    """A running call. If the client resends the call, the reply uses the newest connection."""
 
     dispatcher: "ObjectDispatcher"
     request: Request
@@ -274,7 +274,7 @@ class ObjectDispatcher:
         self._admit(session, is_resumed=False)
 
     def _admit(self, session: bytes, *, is_resumed: bool) -> None:
-        # Stored, because getting the running loop is a system call in Python 3.11.
+        # Cache the loop's clock, because `get_running_loop` makes a system call in Python 3.11.
         self._clock = asyncio.get_running_loop().time
         self._sessions.admit(session, is_resumed=is_resumed, now=self._clock())
 
@@ -331,7 +331,8 @@ class ObjectDispatcher:
         function, is_async = target.functions[method]
         job = _Notification(signature.prepare(function, values), None, name=method)
         if notification.metadata or target.contexts:
-            # The job does not continue the chain, because no call waits for a one-way call.
+            # Use the call chain only to choose the context. `job.chain` stays empty, because the
+            # sender does not wait for a one-way call and so cannot deadlock on it.
             job.context = target.context_for(call_chain.take_from(notification.metadata))
         interface = target.interfaces.get(method)
         if self._interception is not None and interface is not None:

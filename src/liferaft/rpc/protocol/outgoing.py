@@ -82,26 +82,28 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     deadline: float | None
     waiter: WaiterT
     sent_count: int = 0
-    # The client has cancelled the call, but needs the reply to update its reference counts. The
-    # server must not start the call any more.
+    # True if the client has cancelled the call but still needs the reply to update its reference
+    # counts. Resent copies have no time left, so the server does not start them.
     is_given_up: bool = False
-    # When the call was first sent over the current connection, and whether the server has confirmed
-    # its arrival.
+    # When the call was first sent over the current connection.
     begun_at: float = -math.inf
+    # Whether the server has confirmed with a `Working` frame that it received the call.
     has_arrived: bool = False
     sent_at: float = 0.0
     interval: float = 0.0
     resend_at: float = 0.0
     made_at: float = 0.0
-    # A call with streams is given up when nothing was received from the server for `silence_max`
-    # seconds, counted from `made_at` at the earliest.
+    # The flow control state of the call's streams, if it has any.
     streams: "CallStreams | None" = None
-    on_progress: Callable[[], None] | None = None  # belongs to the driver, as `waiter` does
+    # The driver sets this function, and calls it when a stream of the call has received a frame.
+    on_progress: Callable[[], None] | None = None
+    # A call with streams fails if the server sends nothing for this many seconds. Silence before
+    # `made_at` is not counted.
     silence_max: float | None = None
     # The references in the arguments, if the method has any; the driver releases them if the call
     # is not delivered.
     exported: list[int] | None = None
-    # Set if the call goes to a referenced object instead of the connection's.
+    # The name of the called object if it was passed by reference; None for the main object.
     object_name: str | None = None
 
     def end(self, received_at: float) -> float:
@@ -149,7 +151,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
 
     @property
     def has_references(self) -> bool:
-        """Whether an argument is a reference, or the called object is."""
+        """Whether an argument or the called object itself was passed by reference."""
         return self.object_name is not None or bool(self.exported)
 
     @property
@@ -172,7 +174,7 @@ class OutgoingSession(Generic[WaiterT]):
     def acked_below(self) -> int:
         """The lowest number without a reply. Calls with lower numbers are never resent."""
         pending = self.pending
-        # `pending` keeps the order of numbers, so its first key is the lowest.
+        # Calls are inserted in ascending order, so the first key is the lowest call number.
         self._acked_below = next(iter(pending)) if pending else self.next_number
         return self._acked_below
 
@@ -187,7 +189,7 @@ class OutgoingSession(Generic[WaiterT]):
         return call
 
     def take_over(self, call: PendingCall[WaiterT]) -> None:
-        """Continue a call of another session in this one, under the next number."""
+        """Move a call from a different session into this one, and give it the next number."""
         call.number, call.begun_at = self.next_number, -math.inf
         self.next_number += 1
         self.pending[call.number] = call
@@ -219,15 +221,16 @@ class Liveness:
     """Tracks how long a server has left calls or pings unanswered. Times are the event loop's."""
 
     def __init__(self, timing: Timing) -> None:
-        # `begun_at` is when the connection was opened. `received_at` is when it last received a
-        # frame, initially `begun_at`. `any_received_at` also covers earlier connections.
+        # Three times: when the current connection was opened (`begun_at`), when it last received
+        # data (`received_at`), and when any connection last received data (`any_received_at`).
         self.begun_at = self.received_at = self.any_received_at = 0.0
         self._timing = timing
         self._pinged_at = 0.0
         # When the first call or ping after an idle period was sent.
         self._asked_at = 0.0
-        # When a part of a large frame last arrived, and whether sent data still waits in a buffer.
+        # When a part of a large frame last arrived.
         self._bytes_at = -math.inf
+        # Whether the transport has paused sending because its write buffer is full.
         self._is_sending_paused = False
 
     def begin(self, now: float) -> None:
@@ -244,16 +247,16 @@ class Liveness:
         self.received_at = self.any_received_at = self._bytes_at = now
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
-        """Record whether sent data still waits in a buffer, and restart the silence timer."""
+        """Record whether the transport's write buffer is full, and restart the silence timer."""
         self._is_sending_paused = is_paused
         self._asked_at = self._pinged_at = now
 
     def is_congested(self, now: float) -> bool:
-        """Whether a repeated call would wait in a buffer, or a large reply is arriving."""
+        """Whether to delay resends: the write buffer is full, or a large reply is arriving."""
         return self._is_sending_paused or now - self._bytes_at < LARGE_REPLY_GAP_MAX
 
     def ask(self, now: float) -> None:
-        """Record a request to an idle server, unless an earlier one is still unanswered."""
+        """Start the silence timer for a request, unless an earlier request has started it."""
         if self._asked_at <= self.received_at:
             self._asked_at = now
 
@@ -273,10 +276,12 @@ class Liveness:
             return math.inf, math.inf
         timing, since = self._timing, max(self.received_at, self._pinged_at)
         if is_busy:
-            # An idle server may have been silent for long because it was not asked.
+            # Do not count silence from before the request was sent: an idle server has no reason to
+            # send anything.
             silent_since = max(self.received_at, self._asked_at, arrives_at)
             return since + timing.ping_busy, silent_since + timing.silence_busy_max
-        # One ping may be lost, so the next ones follow at the short interval.
+        # If the last ping is unanswered, it may have been lost, so ping again at the shorter
+        # interval.
         pause = timing.ping_busy if self._pinged_at > self.received_at else timing.ping_idle
         return since + pause, self.received_at + timing.silence_idle_max
 
@@ -293,7 +298,7 @@ class State(enum.Enum):
 
     @property
     def is_bound(self) -> bool:
-        """Whether the current server has to answer the calls that were sent."""
+        """Whether the handshake is complete, even if the server is about to stop."""
         return self is State.BOUND or self is State.LEAVING
 
 
@@ -317,7 +322,7 @@ class Reassignable(OutcomeUnknown):
 
 
 def is_refusal(frame: wire.Reply | wire.Failure) -> bool:
-    """Return whether the server refused a copy of a call that another server might accept."""
+    """Return whether the frame refuses a call for a temporary reason, such as overload."""
     if not isinstance(frame, wire.Failure) or frame.kind != "liferaft":
         return False
     return frame.type_name in {"Overloaded", "NoLeader", "Refused"}
@@ -338,7 +343,8 @@ def copy_error(error: LiferaftError) -> LiferaftError:
     return copied
 
 
-# Used for every call, and looking up a member of an enumeration is slow in Python 3.11.
+# These aliases exist for speed: every call checks the state, and looking up an enum member is slow
+# in Python 3.11.
 _DOWN: Final = State.DOWN
 _BOUND: Final = State.BOUND
 _LEAVING: Final = State.LEAVING
@@ -354,7 +360,7 @@ Smaller differences may be noise, because the two clocks are not read at the sam
 
 
 class OutgoingCalls(Generic[WaiterT]):
-    """The calls to one object, and to objects that it refers to, until each has its reply."""
+    """Tracks the unanswered calls to one remote object and to the references that it returns."""
 
     def __init__(
         self,
@@ -394,16 +400,17 @@ class OutgoingCalls(Generic[WaiterT]):
         self._metadata = metadata  # sent with every call
         self._stream_sign = -1 if calls_back else 1
         self._suspended = suspended
-        # Value of `suspended` before the oldest unanswered call was made, or earlier.
+        # The value of `suspended()` when a call was last added to an empty session. A larger value
+        # later shows that the machine was suspended since then.
         self._suspended_before = 0.0
         self.disconnect: Disconnect | None = None
-        # `epoch` counts how many times the server has forgotten all references. `has_forgotten` is
-        # set each time, and the driver resets it.
+        # How many times the server has forgotten all references.
         self.epoch = 0
+        # Set whenever `epoch` increases. The driver resets the flag.
         self.has_forgotten = False
         self.is_durable = False
-        # Set by the driver when new calls go to a different connection. This connection then stays
-        # LEAVING.
+        # The driver sets this flag when new calls go to a different connection. After a reconnect,
+        # the state is then LEAVING instead of BOUND.
         self.is_draining = False
         self._asked = object_name
         self._signatures = signatures
@@ -441,7 +448,7 @@ class OutgoingCalls(Generic[WaiterT]):
         object_name: str | None = None,
         exported: list[int] | None = None,
     ) -> PendingCall[WaiterT]:
-        """Add a call and send it if the connection is bound. Raises what encoding raises.
+        """Add a call, and send it if the connection is bound. Encoding errors propagate.
 
         If `arguments` is a tuple, it is encoded here together with the frame. Large buffers in it
         are not copied and must not change before the reply. A call with `streams` is given up when
@@ -524,7 +531,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._leave_when_done()
 
     def take_over(self, call: PendingCall[WaiterT], now: float) -> None:
-        """Continue a call that another session left unanswered and that may run twice."""
+        """Resend an idempotent call that was left unanswered in a different session."""
         self.session.take_over(call)
         if self.state is State.BOUND:
             self._send_call(call, self.round_trip.interval, now)
@@ -543,7 +550,7 @@ class OutgoingCalls(Generic[WaiterT]):
     # Timers.
 
     def deadline(self) -> float | None:
-        """Return when `time_passed` must be called next. It may be a little early."""
+        """Return when `time_passed` must be called next; the time may be earlier than needed."""
         return self._due
 
     def _next_due(self) -> float | None:
@@ -588,7 +595,7 @@ class OutgoingCalls(Generic[WaiterT]):
     # Sending.
 
     def _is_sending(self, call: PendingCall[WaiterT]) -> bool:
-        """Return whether the call belongs to the current server and is repeated there."""
+        """Return whether the call should be sent, or resent, to the current server."""
         if self.state is State.LEAVING:
             return call.sent_count > 0
         return self.state is State.BOUND
@@ -613,7 +620,8 @@ class OutgoingCalls(Generic[WaiterT]):
         )
         call.frame = with_outline(call.frame, outline)
         if len(call.frame) > self.frame_bytes_max and not call.sent_count:
-            # The call was accepted before the server announced its frame limit.
+            # The call passed the first size check, but the server has since announced a lower frame
+            # limit.
             self.answer(call, too_large(call.method.name, call.frame, self.frame_bytes_max))
             return
         self.outgoing.append(call.frame)
@@ -631,8 +639,8 @@ class OutgoingCalls(Generic[WaiterT]):
         if call is None:
             return
         if call.sent_count > 1 and is_refusal(frame):
-            # This copy was refused, but an earlier one may still be executed, by another server
-            # or later. So this is not the outcome, and the call is sent again.
+            # The server refused this copy of the call, but an earlier copy may still be executed.
+            # Reporting "not executed" could be wrong, so resend the call instead.
             call.interval = min(2 * call.interval, RESEND_CAP)
             call.resend_at = now + call.interval
             return
@@ -648,8 +656,9 @@ class OutgoingCalls(Generic[WaiterT]):
         if call is not None:
             call.has_arrived = True
             if call.interval < WORKING_INTERVAL:
-                # The call was repeated too early, and the next ones would be too. Then no call
-                # would be sent only once, and the round-trip time could never be measured.
+                # The call was resent while the server was still executing it, so lengthen the
+                # resend interval. Otherwise every call would be resent, and resent calls give no
+                # round-trip samples.
                 self.round_trip.was_too_short()
             call.interval = WORKING_INTERVAL
             call.resend_at = now + WORKING_INTERVAL
@@ -686,7 +695,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._send_handshake(now)
 
     def attached(self, now: float) -> None:
-        """Continue over another connection whose handshake was done elsewhere."""
+        """Resend the pending calls over a new connection that needs no handshake (callbacks)."""
         self.state = State.BOUND
         self._liveness.begin(now)
         for call in list(self.session.pending.values()):
@@ -694,7 +703,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._due = self._next_due()
 
     def connection_lost(self, reason: LiferaftError) -> None:
-        """Record the reason. The calls wait for the next connection."""
+        """Record why the connection ended. Pending calls wait for the next connection."""
         self.state = State.DOWN
         self.outgoing.clear()
         if not self.is_failure_permanent:
@@ -717,8 +726,9 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def receive(self, frame: wire.Frame, now: float) -> None:
         """Process an answer or a frame of the handshake; see `core.RpcProtocol`."""
-        # After a session has expired, the rest of a socket read belongs to the old session, whose
-        # numbers the new one uses again.
+        # Ignore frames in state DOWN. After a session has expired, the remaining frames of the same
+        # socket read belong to the old session, and their call numbers could match calls of the new
+        # session.
         if self.state is not _DOWN:
             _HANDLERS[type(frame)](self, frame, now)
 
@@ -727,7 +737,11 @@ class OutgoingCalls(Generic[WaiterT]):
         self._liveness.bytes_received(now)
 
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
-        """Record whether sent data waits in a buffer; the transport then detects a dead peer."""
+        """Record whether the transport's write buffer is full.
+
+        While it is full, no pings are sent, and the transport is responsible for detecting a dead
+        server.
+        """
         self._liveness.set_sending_paused(now, is_paused=is_paused)
         self._due = self._next_due()
 
@@ -804,7 +818,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._handshake_interval = min(2 * self._handshake_interval, RESEND_CAP)
         self._due = self._next_due()
 
-    # Frames of the server.
+    # Handlers for the frames that the server sends.
 
     def _welcome(self, frame: wire.Welcome, now: float) -> None:
         if self.state is not State.GREETING:
@@ -823,7 +837,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._send_handshake(now)
 
     def _server_restarted(self) -> None:
-        """End the calls that were sent: the new process does not know them."""
+        """Fail the sent calls that are unsafe to repeat: the restarted server has lost them."""
         self._bound_incarnation = None
         self.forget()
         for call in list(self.session.pending.values()):
@@ -870,7 +884,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._session_expired(frame.message, now)
 
     def _session_expired(self, message: str, now: float) -> None:
-        """Start a new session over another connection, because the server does not know this one.
+        """Reconnect with a new session, because the server has forgotten the current session.
 
         A call that was made within the last `CERTAIN_WITHIN` seconds was not executed, and is sent
         again in the new session. Resending would be unsafe if the server could execute one copy of
@@ -932,7 +946,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._leave_when_done()
 
     def _leave_when_done(self) -> None:
-        """Move to another server once the one that stops has answered all calls."""
+        """Disconnect from a stopping server once it has answered all calls sent to it."""
         if self.state is State.LEAVING and not any(
             call.sent_count for call in self.session.pending.values()
         ):

@@ -26,7 +26,7 @@ RELEASE_OBJECT: Final = "#0"
 
 
 class Releases(Protocol):
-    """The interface with which each end releases references of the other."""
+    """The interface with which one end tells its peer which references it no longer uses."""
 
     async def release(self, dropped: list[tuple[int, int]]) -> None:
         """Release references: pairs of a reference number and how many times it was received."""
@@ -44,7 +44,10 @@ CLIENT_LEASE: Final = 30.0
 
 
 class Target(NamedTuple):
-    """The methods that may be called, and for each its function and whether it runs on the loop.
+    """An object that can be called: the signatures and implementations of its methods.
+
+    `functions` maps each method name to its function and to whether that function runs on the event
+    loop.
 
     `interfaces` has the interface of each method. Internal methods, which interceptors do not see,
     have none. `contexts` maps the chain id of each running call that passed this object as an
@@ -76,7 +79,8 @@ class Exported:
         found: dict[str, tuple[Callable[..., Any], bool]] = {}
         for name, method in interface.methods.items():
             function = self.value if interface.is_function else getattr(self.value, name)
-            # A function that is declared to return an awaitable is often a lambda.
+            # Trust the declaration of an async callback. Users often pass a lambda that returns a
+            # coroutine, and inspection cannot recognize such a lambda as async.
             is_async = (interface.is_function and method.is_async) or runs_on_loop(
                 function, is_declared_async=method.is_async
             )
@@ -132,7 +136,7 @@ class ReferenceTable:
 
     @property
     def is_empty(self) -> bool:
-        """Whether neither end holds a reference of the other."""
+        """Whether neither end holds a reference to an object of its peer."""
         return not self._exports and not self._imports
 
     # Sending references.
@@ -174,23 +178,24 @@ class ReferenceTable:
             raise
 
     def add_context(self, numbers: list[int], call_id: str) -> None:
-        """Let the calls of these objects run in copies of the current context; see `Target`."""
+        """Make callbacks to these objects run in copies of the current context; see `Target`."""
         context = contextvars.copy_context()
         for exported in filter(None, map(self._exports.get, numbers)):
             contexts = exported.target.contexts
             contexts.pop("", None)
             contexts[call_id] = context
-            # With concurrent calls, a callback without a chain could get the wrong user's context.
+            # Set the fallback context only if no other running call has passed this object.
+            # Otherwise a callback without a call chain could run in the context of the wrong user.
             if len(contexts) == 1:
                 contexts[""] = context
 
     def remove_context(self, numbers: list[int], call_id: str) -> None:
-        """Undo `add_context` for a call that has ended. The last context of each object stays."""
+        """Undo `add_context` for a call that has ended, but keep the fallback context (key "")."""
         for exported in filter(None, map(self._exports.get, numbers)):
             exported.target.contexts.pop(call_id, None)
 
     def take_back(self, numbers: list[int]) -> None:
-        """Stop counting references that did not reach the other end."""
+        """Decrement the counts of references that never reached the peer."""
         self.release([(number, 1) for number in numbers if number > 0])
 
     def release(self, dropped: list[tuple[int, int]]) -> None:
@@ -342,7 +347,7 @@ class ReferenceTable:
             return stub
 
     def _collected(self, count: "_Count", target: ReferenceTarget) -> None:
-        """Count a stub that was deleted; called by the garbage collector, in any thread."""
+        """Record that a stub was deleted; called by the garbage collector, in any thread."""
         with self._lock:
             held = self._imports.get((count.number, target))
             if held is not None and held() is None:
@@ -370,7 +375,10 @@ class _Count:
 
 
 def _identity(value: object) -> object:
-    """Return a key that is equal for the same object; each access creates a new bound method."""
+    """Return a key that identifies an object.
+
+    `id` is not enough for bound methods, because Python creates a new one at each attribute access.
+    """
     if isinstance(value, types.MethodType):
         return (id(value.__self__), id(value.__func__))
     return id(value)

@@ -31,7 +31,7 @@ WORKING_INTERVAL: Final = 2.0
 
 
 def travel_time(frame: CallFrame) -> float:
-    """Return how many seconds longer a frame may take than a small one."""
+    """Return the extra seconds to allow for transferring a large frame; 0 for a small frame."""
     return 0.0 if len(frame) <= LARGE_BYTES else len(frame) / LARGE_BYTES_PER_SECOND
 
 
@@ -54,7 +54,8 @@ class RoundTrip:
             self._variation = seconds / 2
             self._is_measured = True
         interval = self._smoothed + 4 * self._variation
-        # Not `max`: this runs for every reply, and most round trips are short.
+        # Clamp the interval. This line runs for every reply, so it uses a comparison, which is
+        # faster than calling `max`.
         self.interval = RESEND_MIN if interval < RESEND_MIN else min(interval, RESEND_MAX)
 
     def was_too_short(self) -> None:

@@ -97,7 +97,7 @@ class StreamReader(AsyncIterator[Any]):
         return self._take()
 
     async def some(self, count_max: int) -> list[Any]:
-        """Return the items that have arrived, at least one; an empty list at the end."""
+        """Wait for an item, and return up to `count_max` items; [] if the stream has ended."""
         try:
             return [await self.__anext__(), *self.ready(count_max - 1)]
         except StopAsyncIteration:
@@ -141,7 +141,7 @@ async def send_all(
 ) -> None:
     """Send the items of an iterator as fast as the reader accepts them, until either end closes.
 
-    Raises what the iterator raises. The iterator is always closed.
+    Exceptions of the iterator propagate. The iterator is always closed.
     """
     try:
         while not sender.is_closed:
@@ -200,7 +200,7 @@ class StreamedCall:
         return tuple(rest)
 
     def flush(self) -> None:
-        """Send at the end of this loop iteration, so that small items share a frame."""
+        """Schedule sending for the next loop iteration, so that small items share a frame."""
         if not self._is_flush_due and not self.outcome.done():
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
@@ -219,7 +219,7 @@ class StreamedCall:
     async def ended(self) -> None:
         """Wait until the call has ended; raises its exception.
 
-        Cancelling this does not end the call.
+        Cancelling the wait does not end the call.
         """
         await asyncio.wait([self.outcome])
         self.is_over()
@@ -261,7 +261,7 @@ class StreamedCall:
                 raise  # this task is being ended; the iterator has not failed
             if not isinstance(error, Exception | asyncio.CancelledError):
                 logger.exception("an argument iterator of %s raised", self.method.name)
-            # The code that made the call gets the exception of its own iterator.
+            # Store the iterator's exception, so that the call raises it in the calling code.
             self._failure = error
             if not self.outcome.done():
                 self._cancel_call()
@@ -305,7 +305,10 @@ class ResultStream(AsyncIterator[Any]):
         return f"<stream of {self._call.method.name}>"
 
     async def __anext__(self) -> Any:
-        """Return the next item; raises what the method raised, once its items were taken."""
+        """Return the next item.
+
+        If the remote method failed, its exception is raised after all earlier items have been read.
+        """
         try:
             return await self._reader.__anext__()
         except StopAsyncIteration:
@@ -315,7 +318,7 @@ class ResultStream(AsyncIterator[Any]):
             raise
 
     async def some(self) -> list[Any]:
-        """Return the items that have arrived, at least one; an empty list at the end."""
+        """Wait for an item, and return a batch of items; [] if the stream has ended."""
         return await self._reader.some(ITEMS_AT_ONCE_MAX)
 
     def ready(self) -> list[Any]:
@@ -343,7 +346,8 @@ class BlockingStream(Iterator[Any]):
     """A `ResultStream` for blocking code: use `for`, and `close` to end it early."""
 
     def __init__(self, stream: ResultStream, bridge: LoopRunner, stub: object) -> None:
-        self._stub = stub  # the event loop may end when the stub is deleted
+        # Keep the stub alive, because deleting it may end the background event loop.
+        self._stub = stub
         self._stream = stream
         self._bridge = bridge
         self._items: list[Any] = []
@@ -352,7 +356,10 @@ class BlockingStream(Iterator[Any]):
         return repr(self._stream)
 
     def __next__(self) -> Any:
-        """Return the next item; raises what the method raised, once its items were taken."""
+        """Return the next item.
+
+        If the remote method failed, its exception is raised after all earlier items have been read.
+        """
         if not self._items:
             self._items = self._bridge.run(self._stream.some())[::-1]
         if not self._items:
@@ -487,7 +494,7 @@ class ServedStreams:
         return False
 
     def _flush_soon(self) -> None:
-        """Send at the end of this loop iteration, so that small items share a frame."""
+        """Schedule sending for the next loop iteration, so that small items share a frame."""
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
@@ -583,7 +590,7 @@ class _ReadAhead(AsyncIterator[Any]):
         self._outcome: BaseException | None = None
 
     async def __anext__(self) -> Any:
-        """Return the next item, encoded in its thread."""
+        """Return the next item, which the worker thread has already encoded."""
         while not self._ready:
             if self._outcome is not None:
                 raise self._outcome
@@ -635,7 +642,7 @@ class StartedStream(Protocol):
     async def ended(self) -> None:
         """Wait until the call has ended; raises its exception.
 
-        Cancelling this does not end the call.
+        Cancelling the wait does not end the call.
         """
 
     def cancel(self) -> None:
@@ -646,7 +653,8 @@ Tasks = dict["asyncio.Future[Any]", None]
 """Tasks that a connection must cancel when it is closed."""
 
 Follow = Callable[[Callable[[], StartedStream]], Awaitable[None]]
-"""Starts a call, passes its items on, and returns when it has ended, or raises its exception."""
+"""A function that starts a streaming call, passes the items to the reader, and waits until the call
+has ended. If the call fails, the function raises the call's exception."""
 
 
 def not_repeatable() -> ConfigurationError:
@@ -702,7 +710,7 @@ def spawn(work: Callable[[], Awaitable[Any]], tasks: Tasks) -> "asyncio.Future[A
 def _ended(
     items: "asyncio.Future[Any]", is_closed: Callable[[], bool], call: "asyncio.Future[Any]"
 ) -> None:
-    """Tell a reader that has no items yet how the call ended."""
+    """Pass the call's outcome to the reader if the call ended before its stream was started."""
     error: BaseException | None = None
     if not call.cancelled():
         error = call.exception()
@@ -716,7 +724,7 @@ def _ended(
         )  # an interceptor returned a result itself, or the reader has closed the stream
     else:
         items.set_exception(error)
-        items.exception()  # marks it as retrieved; the reader raises it, if there is one
+        items.exception()  # avoids asyncio's "never retrieved" warning if there is no reader
 
 
 class DeferredStream(AsyncIterator[Any]):
@@ -758,7 +766,7 @@ class DeferredStream(AsyncIterator[Any]):
         raise StopAsyncIteration
 
     async def some(self) -> list[Any]:
-        """Return the items that have arrived, at least one; an empty list at the end."""
+        """Wait for an item, and return a batch of items; [] if the stream has ended."""
         try:
             first = await anext(self)
         except StopAsyncIteration:
@@ -771,7 +779,7 @@ class DeferredStream(AsyncIterator[Any]):
         return found
 
     async def _finish(self) -> None:
-        """Wait for the interceptors, and raise their exception, which replaces that of the call."""
+        """Wait for the interceptors. An exception from them replaces the call's own exception."""
         await asyncio.wait([self._call])
         if not self._call.cancelled():
             self._call.result()

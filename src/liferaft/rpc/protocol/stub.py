@@ -62,13 +62,13 @@ class StubCore:
 
     @classmethod
     def connect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
-        """Connect on the background loop; raises what `Connection.wait_bound` does."""
+        """Connect on the background loop; raises the exceptions of `Connection.wait_bound`."""
         connection = new_connection()
         return cls(connection, _open_on_bridge(connection), new_connection)
 
     @classmethod
     async def aconnect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
-        """Connect on the running loop; raises what `Connection.wait_bound` does."""
+        """Connect on the running loop; raises the exceptions of `Connection.wait_bound`."""
         check_process()
         connection = new_connection()
         await _open(connection)
@@ -81,7 +81,8 @@ class StubCore:
 
     def _use(self, connection: Connection, runner: LoopRunner) -> None:
         self.connection = connection
-        # Makes a call from a thread without a task on the loop, if the connection supports it.
+        # The connection's fast path for blocking calls, which creates no asyncio task; None if the
+        # connection has no such path.
         self._call_from_thread: Callable[..., Any] | None = getattr(
             connection, "call_from_thread", None
         )
@@ -177,7 +178,7 @@ class StubCore:
         return BlockingStream(runner.run(start()), runner, self)
 
     def notify(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
-        """Send a one-way call from this thread, before any later call."""
+        """Send a one-way call, and wait until the loop has queued it, to keep calls in order."""
         runner = self._runner_for(method)
         runner.do(functools.partial(self.connection.notify, method, self._encoded(method, values)))
 
@@ -195,8 +196,8 @@ class StubCore:
         self, method: MethodSignature, values: tuple[Any, ...]
     ) -> tuple[Any, ...] | msgspec.Raw:
         """Return the arguments, encoded in this thread if the connection accepts that."""
-        # The buffers of a one-way call are copied now, because it has no reply that shows when they
-        # were sent.
+        # Copy the buffers of a one-way call now. Without a reply, the user cannot know when it is
+        # safe to modify them again.
         is_zero_copy = method.has_buffers and not method.is_oneway
         if self.connection.takes_values or method.has_references or is_zero_copy:
             return values
@@ -257,7 +258,8 @@ def _stub_deleted(connection: Connection, runner: LoopRunner) -> None:
 
 
 def _close_when_unused(connection: Connection, runner: LoopRunner) -> None:
-    # Streams, references and callbacks may outlive their stub: `connect(...).open_account()`.
+    # Keep the connection open while streams, references or callbacks use it. They can outlive the
+    # stub, as the result of `connect(...).open_account()` does.
     if connection.is_in_use:
         runner.loop.call_later(IN_USE_INTERVAL, _close_when_unused, connection, runner)
     else:
@@ -326,7 +328,8 @@ def _make_class(
         "__class__": property(lambda _: interface.cls),
         "__repr__": _repr,
         "__reduce_ex__": _refuse_pickling,
-        # Frameworks copy the objects that hold a stub. The copy refers to the same remote object.
+        # Copying a stub returns the same stub. Some frameworks copy objects that hold a stub, and a
+        # connection cannot be copied.
         "__copy__": lambda self: self,
         "__deepcopy__": lambda self, _: self,
         "__enter__": _enter,
@@ -347,7 +350,7 @@ def _make_class(
 
 
 def _signature_with_self(method: MethodSignature) -> inspect.Signature:
-    """Return the signature with evaluated annotations; a framework could not evaluate strings."""
+    """Return the signature with `self` and with evaluated annotations, for frameworks to read."""
     name = "_self" if "self" in method.signature.parameters else "self"
     own = inspect.Parameter(name, inspect.Parameter.POSITIONAL_ONLY)
     return method.signature.replace(parameters=[own, *method.signature.parameters.values()])
@@ -404,7 +407,8 @@ def _method_on_loop(method: MethodSignature) -> Callable[..., Any]:
 
 
 def _refuse_pickling(self: Any, _protocol: int) -> NoReturn:
-    # A pickle that could connect again would have to contain the token and the interceptors.
+    # Stubs cannot be pickled: to reconnect, the pickle would have to contain the secret token and
+    # the interceptors.
     raise InvalidArgument(
         f"cannot pickle {self!r}, because a stub has a connection: pass the address, and call"
         " liferaft.connect in the other process"

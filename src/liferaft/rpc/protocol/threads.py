@@ -47,7 +47,7 @@ class ThreadPool:
         return any(thread.is_alive() for thread in self._threads)
 
     def submit(self, function: Callable[[], ResultT]) -> Future[ResultT]:
-        """Run a function. Only one thread may call this method."""
+        """Queue a function for the pool. Always call this method from the same thread."""
         if len(self._threads) < min(len(self._unfinished) + 1, self._size):
             thread = threading.Thread(target=self._work, name=self._name, daemon=True)
             thread.start()
@@ -87,7 +87,7 @@ def complete(function: Callable[[], ResultT], future: Future[ResultT]) -> Future
 
 
 def as_failure(error: BaseException) -> BaseException:
-    """Return the exception of user code in a form that cannot be mistaken for a normal end."""
+    """Replace `StopIteration` and `StopAsyncIteration` with `RuntimeError`; keep other errors."""
     if not isinstance(error, StopIteration | StopAsyncIteration):
         return error
     # asyncio's futures reject StopIteration, and StopAsyncIteration would look like the end of a

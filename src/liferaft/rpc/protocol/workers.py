@@ -31,7 +31,7 @@ NESTED_MAX: Final = 256
 """Maximum number of additional threads for nested calls. The limit stops infinite recursion."""
 
 DEADLOCK_AFTER: Final = 1.0
-"""Seconds for which a nested call waits for a serial object.
+"""Seconds that a nested call waits for a busy `is_serial` object before it fails as a deadlock.
 
 The nested call is not refused at once, because the running call may have started it in a background
 task, which is not a deadlock.
@@ -109,14 +109,15 @@ class Workers:
         self._jobs: dict[Job, None] = {}
         self._pool = ThreadPool(self._threads, "liferaft-worker")
         self._additional: list[ThreadPool] = []
-        # The ids of the running calls that occupy a thread, or the whole object.
+        # The chain ids of the running calls that occupy a thread; with `is_serial`, of any running
+        # call.
         self._ids: set[str] = set()
         self._id_prefix = call_chain.new_id()
         self._id_numbers = itertools.count()
         self._nested: set[Job] = set()
         self._part_count = 0
         self._idle: asyncio.Future[None] | None = None
-        # Stored, because getting the running loop is a system call in Python 3.11.
+        # Cache the loop, because `get_running_loop` makes a system call in Python 3.11.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -246,7 +247,7 @@ class Workers:
                 result = awaited(result)
             outcome: CallFrame | BaseException = job.encode(await result)
         except asyncio.CancelledError as error:
-            # Not raised again: the task ends here, and no other task awaits it.
+            # Do not re-raise the cancellation: the task ends here, and no other task awaits it.
             outcome = job.interruption or error
         except BaseException as error:
             if asyncio.current_task(loop) is not job.handle:
@@ -331,7 +332,8 @@ class Workers:
                 )
             self._nested.add(job)
         elif not is_stream or self._threads == 1:
-            # With a single thread, the object may rely on that thread for its streams too.
+            # With `threads=1`, streams use the shared thread too, because the object may work only
+            # on that thread (like a SQLite connection).
             return self._pool
         pool = ThreadPool(1, "liferaft-worker")
         self._additional = [*(each for each in self._additional if each.is_alive), pool]
@@ -346,7 +348,7 @@ class Workers:
             )
             self.interrupt(job, UsageError(text))
 
-    # One timer for all deadlines: most calls end long before their deadline.
+    # Deadlines. All jobs share one timer, because most calls end long before a timer would fire.
 
     def _watch(self, deadline: float, loop: asyncio.AbstractEventLoop) -> None:
         if self._timer is not None:
@@ -387,7 +389,8 @@ def _run_blocking(job: Job, time_left: float | None) -> _Outcome:
     ambient.set_time_left(time_left)
     cancellation.executing(job)
     try:
-        # In a list, so that `encode` gets the only reference to the result.
+        # Keep the result in a list and pop it, so that `encode` gets the only reference to it.
+        # `buffers.encode_reply` can then avoid a copy.
         result = [job.function()]
         if inspect.isawaitable(result[0]):
             return _Unfinished(result[0])

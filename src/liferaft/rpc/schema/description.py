@@ -30,7 +30,7 @@ from liferaft.rpc.wire.values import PublicTypes, public_value
 
 
 class Plain(msgspec.Struct, frozen=True, tag="plain"):
-    """A type without parts, by its name: "int", "str", "datetime", "Any", "None" ..."""
+    """A type without type arguments, identified by a name such as "int", "datetime" or "Any"."""
 
     name: str
     constraints: dict[str, Any] = {}
@@ -65,7 +65,7 @@ class Union(msgspec.Struct, frozen=True, tag="union"):
 
 
 class Literal(msgspec.Struct, frozen=True, tag="literal"):
-    """Any one of these values."""
+    """A `typing.Literal` type, which allows only the listed values."""
 
     values: list[bool | int | str | None]
 
@@ -91,7 +91,7 @@ class Function(msgspec.Struct, frozen=True, tag="function"):
 
 
 class Stream(msgspec.Struct, frozen=True, tag="stream"):
-    """A stream of items, and whether they are awaited."""
+    """A stream type: `AsyncIterator[item]` if `is_async`, otherwise `Iterator[item]`."""
 
     item: "Type"
     is_async: bool
@@ -315,7 +315,7 @@ class _TypeDescriber:
         while key in self._keys.values():
             number += 1
             key = f"{name}~{number}"
-        # Stored before its fields are described, because a class may contain itself.
+        # Store the key before describing the fields, because a field may refer to its own class.
         self._keys[cls] = key
         self.classes[key] = describe_class(name, info)
         return key

@@ -101,7 +101,7 @@ def interface_class(description: Description, *, is_async: bool = False) -> type
 
 
 def _in_form(description: Description, *, is_async: bool) -> Description:
-    """Return the description with only awaited, or only blocking, methods and streams."""
+    """Return the description with all methods and streams made async, or all made blocking."""
     replace = msgspec.structs.replace
 
     def stream(described: Any) -> Any:
@@ -287,7 +287,7 @@ def _make_enum(described: EnumDescription) -> type[enum.Enum]:
 
 
 def _make_fields(described: FieldsDescription, hints: Mapping[str, Any]) -> Any:
-    """Return a class whose fields are `Any` until `hints` has their types."""
+    """Create a class with fields of type `Any`. The calling code sets the real types later."""
     for field in described.fields:
         _identifier(field.name)
     name = _class_name(described.name)
@@ -445,7 +445,7 @@ _MODULES: Final[Mapping[str, str]] = {
     "Decimal": "decimal",
     "UUID": "uuid",
 }
-"""The modules of the names that the source imports."""
+"""For each name that generated source may use, the module from which it is imported."""
 
 _HEADS: Final[Mapping[str, str]] = {
     "dataclass": "",
@@ -469,8 +469,9 @@ class _Writer:
 
     def __init__(self, description: Description) -> None:
         self._description = description
-        # Defaults are written with the names of these classes, which must be the names that the
-        # module defines. Otherwise a server could make the module call any function.
+        # Rename each class to the name that the generated module defines for it. Default values
+        # appear in the source as constructor calls, so a class name chosen by a malicious server
+        # could otherwise call any function.
         self._classes = Classes(
             {
                 key: msgspec.structs.replace(each, name=_python_name(key))
@@ -641,7 +642,8 @@ class _Writer:
         is_forward = any(is_reference or is_quoted for _, is_reference in _names_in(described))
         if not is_forward:
             return text
-        # The text of a `Literal` comes from the server, and must not end the string.
+        # The values of a `Literal` come from the server. Escape their quotes and backslashes, so
+        # that they cannot end the quoted annotation and inject code.
         return repr(text) if '"' in text or "\\" in text else f'"{text}"'
 
     def _unquoted(self, described: Type) -> str:
@@ -748,7 +750,7 @@ def _parts_of(described: Type) -> Iterable[Type]:
 
 def _docstring(text: str) -> str:
     """Return the text as a string literal with triple quotes, with special characters escaped."""
-    # A quote before another quote, or at the end, could close the literal.
+    # Escape quotes that could close the literal early: three in a row, or at the end of the text.
     escaped = re.sub(r'"(?=""|"?\Z)', r'\\"', text.replace("\\", "\\\\"))
     # Unprintable characters are escaped, because some of them end a line or a file.
     pieces = (each if each == "\n" or each.isprintable() else _escaped(each) for each in escaped)
@@ -761,9 +763,10 @@ def _escaped(character: str) -> str:
 
 
 def _python_name(key: str) -> str:
-    """Return a key as an identifier: `Page[int]` as `Page_int`."""
+    """Convert a class key to an identifier; for example, `Page[int]` becomes `Page_int`."""
     name = re.sub(r"\W+", "_", unicodedata.normalize("NFKC", key)).strip("_")
-    # A default that precedes its class would otherwise call the built-in, such as `open`.
+    # Rename a class that is named like a built-in function, such as `open`. Otherwise a default
+    # value that uses the class before its definition would call the built-in.
     is_builtin = name.islower() and hasattr(builtins, name)
     return f"{name}_" if keyword.iskeyword(name) or is_builtin else name
 

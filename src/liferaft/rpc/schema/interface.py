@@ -52,7 +52,7 @@ _STREAMS: Mapping[Any, bool] = {
     abc.AsyncIterable: True,
     abc.AsyncGenerator: True,
 }
-"""Annotations of streams, and whether their items are awaited."""
+"""Maps each type that declares a stream to whether that stream is async."""
 
 
 def oneway(method: MethodT) -> MethodT:
@@ -118,7 +118,7 @@ class StreamType(typing.NamedTuple):
 
 
 class ItemCodec:
-    """Encodes and decodes the items of one stream: of a `parameter`, or else of the result."""
+    """The codec for the items of a stream parameter, or of the result if `parameter` is None."""
 
     def __init__(self, method: str, parameter: str | None, stream: StreamType) -> None:
         self.where = f"{method} -> return" if parameter is None else f"{method}({parameter})"
@@ -180,13 +180,15 @@ class MethodSignature:
         self.text = text
         self.signature = signature
         self.arguments = arguments
-        # Whether an argument, or the result, may be a large buffer: see buffers.py.
+        # Whether an argument may be a large buffer that is sent without a copy; see `wire.buffers`.
         self.has_buffers = has_buffers
+        # Whether the result may be a large buffer.
         self.returns_buffers = returns_buffers
         self.result = result
         self.decode_result = result.decode
         self.is_async = is_async
-        # A method that is not async may return an async iterator, which is awaited item by item.
+        # Whether the call itself must be awaited. For a `def` method that returns an async
+        # iterator, `is_async` is True but `is_awaited` is False.
         self.is_awaited = is_async if is_awaited is None else is_awaited
         self.is_oneway = hasattr(function, ONEWAY)
         self.is_idempotent = hasattr(function, IDEMPOTENT)
@@ -330,7 +332,8 @@ class TypeWriter:
         try:
             annotation = self._public.of(annotation)
             known = msgspec.inspect.type_info(annotation)
-            # The decoder checks more than `type_info`, such as the place of a constraint.
+            # Build a decoder only to validate the annotation. It finds errors that `type_info`
+            # misses, such as a constraint on a type that does not support it.
             msgspec.msgpack.Decoder(annotation)
         except (TypeError, ValueError, NameError, RecursionError) as error:
             raise UnsupportedType(str(error)) from error
@@ -415,7 +418,7 @@ class TypeWriter:
         taken = sum(1 for other in self._names.values() if other.partition("~")[0] == name)
         if taken:
             name = f"{name}~{taken + 1}"
-        # Stored before its fields are written, because a class may contain itself.
+        # Store the name before writing the fields, because a field may refer to its own class.
         self._names[cls] = name
         self._definitions[name] = write_body()
         return name
@@ -469,7 +472,8 @@ def _reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
     parameters = _parameters(where, function, hints)
     if "return" not in hints:
         raise InterfaceError(f"{where}: the return type is not annotated")
-    # Write the signature first, because its error names the parameter that has an unsupported type.
+    # Build the signature text before the codecs. Both steps reject unsupported types, but only this
+    # step names the parameter in its error.
     writer = TypeWriter(_write_target)
     text = _method_text(where, name, parameters, hints["return"], writer) + writer.definitions()
     result_items, argument_items = _streams(where, parameters, hints["return"])
@@ -699,8 +703,8 @@ def _constructor_classes(exception: type[BaseException]) -> list[type]:
     """
     found: list[type] = []
     for owner in exception.__mro__:
-        # Unusable annotations can be ignored. If a value then cannot be sent, it is replaced, and a
-        # note on the exception says so.
+        # Ignore annotations that cannot be resolved or sent. If an attribute later has such a
+        # value, the client gets a substitute value, and a note on the exception explains that.
         with contextlib.suppress(NameError, TypeError):
             for hint in typing.get_type_hints(vars(owner).get("__init__")).values():
                 with contextlib.suppress(UnsupportedType):
@@ -718,8 +722,8 @@ def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
         for name, hint in getattr(owner, "__annotations__", {}).items():
             single = type("Single", (), {"__annotations__": {name: hint}})
             names = {**vars(owner), **getattr(inspect.getmodule(owner), "__dict__", {})}
-            # Libraries import some names only for type checkers. Such an attribute is sent like one
-            # without annotation.
+            # The annotation may use a name that is imported only under `TYPE_CHECKING`. In that
+            # case, treat the attribute as unannotated.
             with contextlib.suppress(NameError, AttributeError, TypeError):
                 hints |= typing.get_type_hints(single, names, include_extras=True)
     fields = {

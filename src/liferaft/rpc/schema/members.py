@@ -30,7 +30,7 @@ SPECIAL_METHODS: Final = frozenset(
         "aiter",
     )
 )
-"""The special methods that are served like public ones."""
+"""The special ("dunder") methods that clients can call, despite their leading underscores."""
 
 AWAITABLES: Final = (abc.Awaitable, abc.Coroutine)
 
@@ -65,7 +65,8 @@ class Method(NamedTuple):
     """A method of an interface class."""
 
     function: Callable[..., Any]
-    """A function with the method's signature (including `self`), docstring and marks."""
+    """A function with the method's signature (including `self`), its docstring, and the attributes
+    that decorators such as `idempotent` have set."""
     hints: dict[str, Any]
     """The resolved annotations. For an awaitable result, "return" is the awaited type."""
     is_async: bool
@@ -143,7 +144,8 @@ def refusal_of(member: object) -> str | None:
             f" method, {_LEAVE_OUT}"
         )
     for layer in layers_of(member):
-        # Both decorators of contextlib copy the generator's annotation, which looks like a stream.
+        # Detect `@contextmanager` and `@asynccontextmanager`. They keep the generator's `Iterator`
+        # annotation, so the method would be mistaken for a stream.
         code = getattr(layer, "__code__", None)
         is_of_contextlib = getattr(layer, "__globals__", None) is vars(contextlib)
         if is_of_contextlib and code is not None and "contextmanager." in code.co_qualname:
@@ -164,7 +166,8 @@ def layers_of(member: Any) -> list[Any]:
 
 def _first_overload(owner: type, name: str, member: Any) -> Any:
     """Return the first overload of a method, or the method itself if it has none."""
-    # In a Protocol, the member is only a placeholder. `get_overloads` needs just these two names.
+    # An overloaded method of a Protocol has no implementation to pass to `get_overloads`. That
+    # function reads only `__module__` and `__qualname__`, so pass an object with these attributes.
     named: Any = types.SimpleNamespace(
         __module__=owner.__module__, __qualname__=f"{owner.__qualname__}.{name}"
     )
@@ -196,7 +199,7 @@ def _has_annotations(layer: object) -> bool:
 
 
 def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[..., Any]:
-    """Return a plain function with the signature and marks of a callable that is not one."""
+    """Represent any callable as a plain function with its signature and decorator attributes."""
     member = layers[0]
     # Compute the signature of the bound method. None is a placeholder for `self`.
     bound = member

@@ -19,10 +19,10 @@ from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.records import is_record
 
 Replace = Callable[["ReferenceTarget", Any], Any]
-"""Called with the declared type of each reference and its value; returns the replacement."""
+"""A function that takes a reference's declared type and value, and returns its replacement."""
 
 Walk = Callable[[Any, Replace], Any]
-"""Returns a copy of a value in which the references are replaced."""
+"""A function that copies a value and applies a `Replace` function to each reference in it."""
 
 CACHED_CLASSES_MAX: Final = 1_024
 """Maximum number of cached interfaces.
@@ -46,7 +46,8 @@ class ReferenceTarget:
         self.name = name
         self.interface_class = interface_class
         self.is_function = is_function
-        # Represents the target where `interface.TypeWriter` writes types as text.
+        # A placeholder class that replaces this reference type in annotations, so that
+        # `interface.TypeWriter` can recognize the reference.
         self.marker = type(name, (Marker,), {"target": self})
 
     @staticmethod
@@ -60,7 +61,7 @@ class ReferenceTarget:
 
 
 class Marker(Opaque):
-    """Base of the classes that represent references where types are written as text."""
+    """Base class of the placeholders that replace reference types in annotations."""
 
     target: ReferenceTarget
 

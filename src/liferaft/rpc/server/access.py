@@ -16,7 +16,7 @@ from liferaft.rpc.protocol.dispatch import Roles
 logger = logging.getLogger("liferaft.rpc")
 
 TOKEN_CHARACTERS_MIN: Final = 16
-"""Shorter tokens can be guessed. `new_token` makes 43 characters."""
+"""Minimum length of a token, so that it cannot be guessed. `new_token` returns 43 characters."""
 TOKEN_CHARACTERS_MAX: Final = 4_096
 
 
@@ -105,7 +105,7 @@ def _read(path: Path) -> dict[str, list[str]]:
     except OSError as error:
         raise ConfigurationError(f"the tokens in {path} cannot be read: {error.strerror}") from None
     except msgspec.DecodeError:
-        # The decoder's message might contain a part of a token.
+        # Hide the decoder's message, because it might quote a part of a token.
         text = f'{path} holds no tokens: write {{"token": ["role", ...], ...}} as JSON'
         raise ConfigurationError(text) from None
 

@@ -27,7 +27,8 @@ from liferaft.transport.address import Address
 from liferaft.transport.base import Network
 
 OWN_CALL_DRAIN: Final = 5.0
-"""Seconds in which a method that has stopped its own server can still send its reply."""
+"""If a method stops its own server, the server waits up to this many seconds for clients to receive
+their replies."""
 
 
 class CalleeStub:
@@ -153,7 +154,8 @@ class CalleeStub:
         serve_directory(server)
         for name, dispatcher in list(self._dispatchers.items()):
             if dispatcher.session_count:
-                # After a restart clients start new sessions, so the old ones are dropped.
+                # The server is being restarted. Replace the dispatcher to drop the sessions of the
+                # previous run.
                 self._dispatchers[name] = self._makers[name]()
             server.host(name, self._dispatchers[name])
         await server.start()
@@ -164,10 +166,11 @@ class CalleeStub:
     async def astop(self, *, drain: float = 0.0) -> None:
         """Stop the server; may be called again.
 
-        With `drain`, in seconds, new clients are refused at first. Connected clients receive the
-        replies to their running calls and move to another address, so that no call is lost when
-        servers are restarted one after the other. Then all connections are closed. Cancelling
-        `astop` closes the connections at once.
+        If `drain` is above 0, the server first refuses new clients and waits up to `drain` seconds
+        for the connected clients to leave. Connected clients receive the replies to their running
+        calls and move to another address, so that no call is lost when servers are restarted one
+        after the other. Then all connections are closed. Cancelling `astop` closes the connections
+        at once.
         """
         runner = self._runner
         if runner is None or runner.is_gone:
@@ -232,7 +235,7 @@ class CalleeStub:
         runner.check()
         if any(each.workers.is_own_call for each in self._dispatchers.values()):
             stop = functools.partial(self.stop, drain=drain or OWN_CALL_DRAIN)
-            # Not a daemon thread, so that the process does not exit before the reply is sent.
+            # Use a non-daemon thread, so that the process does not exit before the reply is sent.
             threading.Thread(target=contextvars.Context().run, args=(stop,), daemon=False).start()
             return
         if not self._take(runner):

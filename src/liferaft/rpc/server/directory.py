@@ -15,7 +15,8 @@ from liferaft.rpc.schema.interface import Interface, idempotent
 from liferaft.rpc.server.server import Server
 
 DIRECTORY_OBJECT: Final = "_directory"
-"""Name of the directory. Names that begin with "_" are never chosen by default."""
+"""The object name of the directory. Because the name begins with "_", the server never selects the
+directory for a client that gives no object name."""
 
 
 class Directory(Protocol):

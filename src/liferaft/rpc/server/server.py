@@ -48,12 +48,14 @@ from liferaft.transport.base import Listener, Network, Transport
 logger = logging.getLogger("liferaft.rpc")
 
 WARNINGS_MAX: Final = 20
-"""Maximum number of warnings between two sweeps. The sweep logs how many were omitted."""
+"""Maximum number of warnings about clients per `SWEEP_INTERVAL`. Further warnings are only counted,
+and the count is logged."""
 INCARNATION_BYTES: Final = 16
 LEAVING_INTERVAL: Final = 0.2
-"""Seconds between two `Leaving` frames, because a connection may lose some of them."""
+"""Seconds between the `Leaving` frames of a draining server. The server repeats the frame because
+it may be lost."""
 RETURN_WITHIN: Final = 5.0
-"""Seconds in which a client that lost its connection comes back, if it is alive.
+"""Seconds for which a draining server waits for a disconnected client to reconnect.
 
 A client gives up on a silent connection after three seconds.
 """
@@ -68,7 +70,8 @@ REJECT_WITHIN: Final = 0.1
 A graceful TLS close waits for the client, but the server needs the file descriptor back.
 """
 RESERVED_MAX: Final = 64
-"""Connections in addition to those of clients: for handshakes, and reserved objects."""
+"""The maximum number of extra connections, beyond `Limits.connections_max`, that the server allows
+for handshakes and for reserved objects."""
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -116,7 +119,7 @@ class Server:
         self._transports: dict[ServedConnection, None] = {}
         # Connections that have not bound an object yet, the oldest first.
         self._greeting: dict[ServedConnection, None] = {}
-        # Connections that count as clients, and their maximum number.
+        # The connections that count towards the client limit, `_clients_max`.
         self._clients: dict[ServedConnection, None] = {}
         self._clients_max = self.limits.connections_max
         self._reserved_max = min(RESERVED_MAX, self._clients_max)
@@ -186,7 +189,7 @@ class Server:
             self._clients_max = room - self._reserved_max
 
     async def drain(self, timeout: float) -> None:  # noqa: ASYNC109 - not an error when it is up
-        """Refuse new clients, tell the others to leave, and wait until they have.
+        """Refuse new clients, ask the connected clients to leave, and wait until they are gone.
 
         The running calls of connected clients are answered first. A client that lost its connection
         may come back for its replies. Returns after `timeout` seconds at the latest.
@@ -242,7 +245,7 @@ class Server:
             await transport.wait_closed()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine in a task that ends with the server at the latest."""
+        """Run a coroutine in a task that is cancelled when the server stops."""
         task = self.loop.create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
@@ -284,7 +287,7 @@ class Server:
         self._connection_ended.set()
 
     def count_client(self, served: "ServedConnection", name: str) -> None:
-        """Count the connection as a client's, unless the object `name` is reserved.
+        """Count the connection towards the client limit, unless the object `name` is reserved.
 
         Raises `Overloaded` if there are too many clients.
         """
@@ -317,7 +320,7 @@ class Server:
             self._clients.pop(served, None)
 
     def warn(self, peer: str, what: str) -> None:
-        """Log a violation by a client, up to `WARNINGS_MAX` between two sweeps."""
+        """Log a client's protocol violation, at most `WARNINGS_MAX` times per `SWEEP_INTERVAL`."""
         self._warnings += 1
         if self._warnings <= WARNINGS_MAX:
             logger.warning("%s: %s; its connection is closed", ascii(peer), ascii(what))
@@ -381,7 +384,8 @@ async def _wait_at_most(event: asyncio.Event, seconds: float) -> None:
 
 
 NAME_CHARACTERS_MAX: Final = 255
-"""Maximum length of an object's name, because the answer repeats it."""
+"""Maximum length of the object name in a `Bind`. The server echoes the name in its answer, so the
+length must be limited."""
 TEXT_SHOWN_MAX: Final = 1_000
 """Maximum number of characters of a client's signature in an error message."""
 
@@ -440,7 +444,7 @@ class ServedConnection:
         self.received_at = self._server.loop.time()
 
     def sending_paused(self) -> None:
-        """See `Receiver`. The transport reads nothing meanwhile, and resumes by itself."""
+        """See `Receiver`. The transport stops reading from the client until sending resumes."""
         self.is_paused = True
 
     def sending_resumed(self) -> None:
@@ -492,7 +496,7 @@ class ServedConnection:
         if len(frame.object) > NAME_CHARACTERS_MAX:
             raise ProtocolError(f"the name of an object with {len(frame.object)} characters")
         if frame.object in self._binding:
-            return  # a repetition; the first one is being answered
+            return  # a duplicate `Bind`; the original is still being processed
         self._binding.add(frame.object)
         self._server.spawn(self._admit(frame))
 
@@ -510,7 +514,8 @@ class ServedConnection:
                 return
             if difference is None:
                 self._server.count_client(self, name)
-                # A late copy of the `Bind` must not open a session that was forgotten meanwhile.
+                # Treat a duplicate `Bind` as a resumption, so that it cannot reopen a session that
+                # has expired meanwhile.
                 is_resumed = frame.is_resumed or asked in self._protocol.bound
                 await dispatcher.admit(
                     self._protocol.session, is_resumed=is_resumed, send=self.send
@@ -538,7 +543,7 @@ class ServedConnection:
             self.send(encode(wire.Leaving()))
 
     def _callback_answered(self, frame: wire.Frame, _now: float) -> None:
-        # One of the bound objects has made the call, and the others ignore the frame.
+        # The frame does not say which object made the callback, so pass it to every bound object.
         assert self._protocol.session is not None
         for dispatcher in self._protocol.session_dispatchers:
             dispatcher.answered(self._protocol.session, frame)

@@ -30,7 +30,8 @@ from liferaft.rpc.wire.frames import Reply
 from liferaft.transport.frames import Gathered
 
 LARGE_BYTES: Final = 256 * 1024
-"""Smaller buffers are copied, because that is cheaper than the additional system calls."""
+"""Minimum size of a buffer that is sent without a copy. For smaller buffers, a copy is cheaper than
+the additional system calls."""
 
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 _PLACEHOLDER: Final = b"\xc4\x10\x9f\x1c\x83\x5e\x27\xb1\x60\x0a\xd2\x4b\x95\xee\x38"
@@ -66,7 +67,7 @@ class LargeFrame(Gathered):
 
 
 CallFrame = bytes | LargeFrame
-"""A frame as it is sent."""
+"""An encoded frame: plain bytes, or a `LargeFrame` that refers to uncopied buffers."""
 
 
 def outline_of(frame: CallFrame) -> bytes:
@@ -147,7 +148,7 @@ class _LargeBuffer:
         self._array = array
 
     def head(self, offset: int) -> bytes:
-        """Return the bytes before the data, for this position in the frame."""
+        """Return the buffer's MessagePack header. The header starts at `offset` in the frame."""
         if self._array is None:
             return b"\xc6" + len(self.data).to_bytes(4, "big")
         return array_head(self._array, offset)
@@ -199,7 +200,7 @@ def _is_unshared(array: Any) -> bool:
     if isinstance(owner, memoryview):
         owner = owner.obj
     if isinstance(owner, bytes | msgspec.Raw):
-        return True  # it came from an argument of the call
+        return True  # the data is immutable, like that of a received argument
     if not is_array(owner) or not owner.flags.owndata:
         return False
     owns_data = owner is array
@@ -212,7 +213,7 @@ def _is_unshared(array: Any) -> bool:
 
 
 def _count_references() -> int:
-    """Return the number of references to a result that the method has not kept."""
+    """Measure the reference count that `_is_unshared` sees for an unshared result."""
 
     def is_unshared(value: object) -> int:
         return sys.getrefcount(value)

@@ -30,10 +30,11 @@ RETRY_AFTER_MAX: Final = 3600.0
 
 _decoder: Final[msgspec.msgpack.Decoder[Frame]] = msgspec.msgpack.Decoder(Frame)
 _PATH: Final = re.compile(r"(.*) - at `\$\[(\d+)\]([^`]*)`", re.DOTALL)
-"""The position that msgspec appends to its message.
+"""Matches the position of the invalid value, which msgspec appends to its error messages.
 
 The last match is used, because the message of a
-user's class may end in the same way."""
+user's class may end in the same way.
+"""
 
 encode = converters.encode
 
@@ -66,7 +67,7 @@ def decode_frame(data: bytes) -> Frame:
 
 
 class ArgumentsCodec:
-    """The arguments of one method, as the array of all its parameters in their order."""
+    """The codec for a method's arguments, which are sent as an array in parameter order."""
 
     def __init__(self, method: str, names: Sequence[str], types: Sequence[Any]) -> None:
         self._method = method
@@ -101,14 +102,17 @@ class ArgumentsCodec:
     ) -> tuple[Any, ...]:
         """Decode the arguments; raises `InvalidArgument` with the name of the parameter.
 
-        `check` gets valid data, and may refuse it with a `msgspec.ValidationError`.
+        After decoding has succeeded, `check` is called with the encoded data. It may reject the
+        data by raising `msgspec.ValidationError`.
         """
         try:
             arguments: tuple[Any, ...] = self._codec.decode(data)
             if check is not None:
                 check(data)
         except MemoryError:
-            raise  # The arguments may be valid, and other replicas may execute the command.
+            # Do not report a lack of memory as `InvalidArgument`. This replica would then reject a
+            # valid command that other replicas execute, and their states would diverge.
+            raise
         except (msgspec.ValidationError, converters.Mismatch) as error:
             raise InvalidArgument(self._with_parameter_name(str(error))) from error
         except Exception as error:  # the constructor of a user's class may raise anything
@@ -138,7 +142,7 @@ class ArgumentsCodec:
 
 
 class ResultCodec(ValueCodec):
-    """The result of one method."""
+    """The codec for the result of one method."""
 
     def __init__(self, method: str, hint: Any) -> None:
         super().__init__(hint)

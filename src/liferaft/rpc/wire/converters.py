@@ -68,7 +68,7 @@ _COLLECTIONS: Final[dict[Any, type]] = {
     frozenset: frozenset,
     tuple: tuple,
 }
-"""Annotations of collections, and the class that the receiver gets."""
+"""Maps each collection annotation to the class of the value that the receiver gets."""
 
 
 class UnsupportedType(Exception):
@@ -103,12 +103,13 @@ class Converter:
     name: str
     """The name of the type in error messages and in the tags of unions."""
     outline: Any
-    """The wire type without its contents: enough to see whether a union is ambiguous."""
+    """The wire type without item or field types, such as `list` for `list[int]`. It is used to
+    check whether the decoder can tell the members of a union apart."""
     parts: Sequence["Converter"] = ()
     plain: frozenset[type] = frozenset()
     """Values of exactly these classes need no check, so containers do not call `pack` for them."""
     is_native = True
-    """Whether msgspec supports the annotation, provided that it supports the parts."""
+    """Whether msgspec supports this type directly. Item and field types are checked separately."""
     needs_trial = False
     """Whether the sender must decode each value as a trial, to see that it arrives unchanged."""
 
@@ -125,7 +126,7 @@ class Converter:
         return value
 
     def are_plain(self, values: Collection[Any]) -> bool:
-        """Return True if no value needs `pack`. This runs no Python code for each value."""
+        """Return True if no value needs `pack`. For speed, the loop over the values runs in C."""
         return self.plain.issuperset(map(type, values))
 
     def wire_type(self) -> Any:
@@ -157,7 +158,7 @@ def reachable(roots: Iterable[Converter]) -> list[Converter]:
 
 
 class _Scalar(Converter):
-    """A type without parts. msgspec checks its `constraints`."""
+    """Converts a type without items or fields. msgspec checks its `constraints`."""
 
     def __init__(self, hint: Any, compiler: "Compiler", constraints: Sequence[Any]) -> None:
         super().__init__(_constrained(hint, constraints), compiler)
@@ -205,14 +206,15 @@ class _Scalar(Converter):
 def _pack_time(value: dt.datetime | dt.time) -> Any:
     zone, offset = value.tzinfo, value.utcoffset()
     if zone is None and value.fold and isinstance(value, dt.datetime):
-        # `datetime.now()` gives such values in the hour that repeats when summer time ends.
+        # Preserve `fold=1`. `datetime.now()` sets it during the hour that repeats when daylight
+        # saving time ends.
         return Ext(ZONED_TIME_EXTENSION, f"{value.isoformat()}[{_FOLD}]".encode())
     if zone is None or zone is dt.UTC:
         return value
     if offset is None:
         raise Mismatch(f"the time zone {zone} has no UTC offset for this value: use a `datetime`")
-    # A MessagePack timestamp would arrive in UTC, with a different hour and possibly a different
-    # day.
+    # Send the value as text to keep its UTC offset. A MessagePack timestamp would arrive in UTC,
+    # with a different hour and possibly a different day.
     text, key = value.isoformat(), getattr(zone, "key", None)
     if isinstance(value, dt.datetime) and key is not None and key in _zones():
         return Ext(ZONED_TIME_EXTENSION, f"{text}[{key}]".encode())
@@ -280,7 +282,8 @@ class _Items(Converter):
             value = tuple(value)
         if not self._item.are_plain(value):
             value = _convert_items(repeat(self._item.pack), value)
-        # The order of a set depends on the process, and replicas must store the same bytes.
+        # Sort sets. Their iteration order differs between processes, but replicas must store the
+        # same bytes.
         return tuple(sorted(value, key=encode)) if is_set else value
 
     def unpack(self, value: Any) -> Any:
@@ -295,7 +298,8 @@ class _Items(Converter):
 
     def _wire_type(self) -> Any:
         item = self._item.wire_type()
-        # A tuple can be the key of a dictionary, and accepts items that are not hashable.
+        # Decode sets and tuples as tuples. Unlike a list, a tuple can be a dictionary key; unlike a
+        # set, it accepts unhashable items.
         cls, arguments = (list, (item,)) if self._cls is list else (tuple, (item, ...))
         return _constrained(types.GenericAlias(cls, arguments), self._constraints)
 
@@ -409,7 +413,7 @@ class _Record(Converter):
         self._names = frozenset(field.name for field in layout.fields)
         options = dict(layout.options)
         self.outline = msgspec.defstruct(self.name, [], **options)
-        # The keys of a TypedDict need not be identifiers.
+        # Replace field names that a Struct cannot have: a TypedDict key can be any string.
         self._slots = [
             field.name if field.name.isidentifier() and field.name[:2] != "__" else f"field_{index}"
             for index, field in enumerate(layout.fields)
@@ -424,10 +428,11 @@ class _Record(Converter):
         )
         self._struct = compiler.adapt(self._struct, layout)
         self._has_wire_types = False
-        # If the class runs user code, undeclared attributes are not refused here: the same code may
-        # set them at the receiver. The trial decoding compares these attributes.
+        # Whether `pack` must reject attributes that are not fields. Classes with code such as
+        # `__post_init__` are exempt, because that code may recreate the attributes at the receiver.
+        # For them, the sender decodes the value once and compares the attributes.
         self._has_dict = bool(layout.cls.__dictoffset__) and not layout.runs_user_code
-        # Registered before its fields are compiled, because a class may contain itself.
+        # Register this converter before compiling the fields, which may refer to their own class.
         compiler.records[hint] = self
         self.parts = [compiler.compile_field(hint, f.name, f.hint) for f in layout.fields]
         self._fields = [
@@ -482,7 +487,8 @@ class _Record(Converter):
 
     @functools.cached_property
     def _has_columns(self) -> bool:
-        # Checking a recursive class level by level would exhaust the memory on a cyclic value.
+        # `are_plain` checks many records at once, field by field. Exclude recursive classes: for a
+        # cyclic value, that check would exhaust the memory.
         return self.is_native and self._layout.cls is not dict and self not in reachable(self.parts)
 
     def are_plain(self, values: Collection[Any]) -> bool:
@@ -507,7 +513,7 @@ class _Record(Converter):
 
 
 def _make_struct(name: str, fields: list[Any], namespace: dict[str, Any], **options: Any) -> Any:
-    # Without `eq`, instances are hashable, so all of them can be dictionary keys.
+    # `eq=False` makes instances hashable by identity, so that they can be dictionary keys.
     return msgspec.defstruct(name, fields, namespace=namespace, kw_only=True, eq=False, **options)
 
 
@@ -522,8 +528,8 @@ class _Union(Converter):
         self._members: list[Converter] = []
         for member in members:
             self._members += member._members if isinstance(member, _Union) else [member]  # noqa: SLF001
-        # Sorted, so that `A | B` and `B | A` have the same tags. Codecs are last, because they also
-        # accept subclasses.
+        # Sort the members, so that `A | B` and `B | A` have the same tags. Members with a custom
+        # codec come last, because they also accept subclasses.
         self._members.sort(key=lambda each: (isinstance(each, _Custom), each.name, str(each.hint)))
         self.parts = self._members
         self.name = " | ".join(member.name for member in members)
@@ -537,7 +543,8 @@ class _Union(Converter):
             ]
         self.plain = frozenset().union(*(part.plain for part in self.parts))
         self._present = [part for part in self.parts if part.hint not in _ABSENT]
-        # The member with the exact class comes first: an `int` also matches `float`.
+        # For each class of value, the union members to try, in order. The exact class comes first,
+        # because an `int` would also match `float`.
         self._candidates = {
             member.hint: [part, *(other for other in self._present if other is not part)]
             for member, part in zip(self._members, self.parts, strict=True)
@@ -625,7 +632,7 @@ class _Tagged(Converter):
 
 
 class _Custom(Converter):
-    """A class with a codec."""
+    """Converts instances of a class by calling its custom codec."""
 
     is_native, outline = False, Any
 
@@ -639,9 +646,9 @@ class _Custom(Converter):
         if not isinstance(value, codec.cls):
             raise self._mismatch(value)
         encoded = _call(codec.encode, value)
-        # A codec may restore subclasses: the codec of `Path` gets and returns a `PosixPath`. The
-        # codecs of model fields have the class `object`, and the trial decoding of the model checks
-        # their values.
+        # Accept an instance of a subclass only if decoding restores that subclass, as the codec of
+        # `Path` does for `PosixPath`. Skip this check for pydantic field codecs (`cls` is
+        # `object`), because the sender decodes and compares the whole model.
         is_subclass = codec.cls not in (type(value), object)
         if is_subclass and type(_call(codec.decode, encoded)) is not type(value):
             raise self._mismatch(value, codec.cls)
@@ -679,7 +686,7 @@ _STANDARD_CODECS: Final[dict[type, CustomCodec]] = {
 
 
 class Untyped(Converter):
-    """`Any`. A value of a type that MessagePack does not have is sent with the name of its type.
+    """Converts values annotated as `Any`. Types that MessagePack lacks are sent with a name.
 
     The receiver accepts only the names of some standard types, of classes with a codec, and of the
     compiler's `known` classes.
@@ -730,7 +737,8 @@ class Untyped(Converter):
         return self._named(cls.__name__, self._compile(cls)[0].pack(value))
 
     def _pack_key(self, key: Any) -> Any:
-        # msgspec decodes an array in a key as a tuple, so a tuple needs no name here.
+        # A tuple that is a dictionary key needs no type name, because msgspec decodes such keys as
+        # tuples anyway.
         return tuple(map(self._pack_key, key)) if type(key) is tuple else self.pack(key)
 
     def _named(self, name: str, packed: Any) -> Any:
@@ -870,7 +878,8 @@ class Compiler:
                 converter = _Scalar(dt.datetime, self, ())
                 converter.is_native = False
                 return converter
-            # pydantic resolves the strings in a recursive alias only as part of that alias.
+            # Treat a forward reference as `Any`. It comes from a recursive type alias, and pydantic
+            # cannot resolve it outside of that alias.
             codec = model_field_codec(Any if isinstance(hint, str | typing.ForwardRef) else hint)
             if codec is not None:
                 return _Custom(hint, self, codec)

@@ -26,7 +26,8 @@ class CustomCodec(NamedTuple):
         try:
             return typing.get_type_hints(self.encode, include_extras=True).get("return", Any)
         except (NameError, TypeError):
-            # Libraries often import the names in their annotations only for type checkers.
+            # The annotation cannot be resolved, for example because it uses a name that is imported
+            # only under `TYPE_CHECKING`.
             return Any
 
 

@@ -43,7 +43,11 @@ _BUILT_IN: Final[Mapping[str, type[BaseException]]] = {
 
 
 class _Details(msgspec.Struct, omit_defaults=True):
-    """`Failure.details`. In `exceptions` and `groups`, a key of digits is a position in `args`."""
+    """The contents of `Failure.details`.
+
+    In `exceptions` and `groups`, a numeric key is an index into the exception's `args`. Any other
+    key is an attribute name.
+    """
 
     attributes: dict[str, msgspec.Raw] = {}
     notes: list[str] = []
@@ -168,7 +172,8 @@ class _Writer:
         try:
             return msgspec.Raw(msgspec.msgpack.encode(value, order="deterministic"))
         except ENCODING_ERRORS:
-            # Memory addresses differ between replicas.
+            # Send the value's `repr` without memory addresses, because all replicas must produce
+            # the same reply.
             return msgspec.Raw(encode(_sendable(_ADDRESS.sub("", repr(value)))))
 
     def _add_nested(self, key: str, value: Any, details: _Details) -> bool:
@@ -201,7 +206,8 @@ def _is_validation_error(cls: type) -> bool:
 
 def _args_of(error: Any) -> tuple[Any, ...]:
     if _is_validation_error(type(error)):
-        # Only the text shows whether the model has `hide_input_in_errors`.
+        # Respect the model's `hide_input_in_errors`. The error does not expose that setting, so
+        # check whether its message shows the input.
         lines = error.errors(include_input="input_value=" in str(error))
         return error.title, sys.modules["pydantic_core"].to_json(lines, fallback=str).decode()
     return tuple(error.args)
@@ -212,7 +218,7 @@ def _create_validation_error(cls: Any, title: str, encoded: str) -> Any:
     lines = msgspec.json.decode(encoded)
     for line in lines:
         line.setdefault("input", None)
-        if "url" not in line:  # Only pydantic's own kinds of errors have one.
+        if "url" not in line:  # Only pydantic's own error types have a URL.
             line["type"] = custom(line["type"], line["msg"], line.get("ctx"))
     return cls.from_exception_data(title, lines)
 
@@ -222,11 +228,12 @@ def _slots_of(cls: type) -> dict[str, Any]:
     return {
         name: slot
         for owner in cls.__mro__
-        # The attributes of a group are read-only, and its `args` have the same values.
+        # Skip the attributes of `BaseExceptionGroup`: they are read-only, and `args` has the same
+        # values.
         if owner not in (BaseException, BaseExceptionGroup)
         for name, slot in vars(owner).items()
         if isinstance(slot, types.MemberDescriptorType)
-        # `AttributeError.obj` is often the served object itself.
+        # Do not send `AttributeError.obj`, which is often the served object itself.
         and (owner, name) != (AttributeError, "obj")
     }
 
@@ -234,7 +241,8 @@ def _slots_of(cls: type) -> dict[str, Any]:
 def _attributes_of(error: BaseException) -> dict[str, Any]:
     found = dict(vars(error))
     for name, slot in _slots_of(type(error)).items():
-        # A built-in attribute that was never set reads as None. Setting it would change the text.
+        # Skip built-in attributes that are None, which means that they were never set. Setting one
+        # to None at the receiver would change `str(error)`.
         absent = None if slot.__objclass__.__module__ == "builtins" else msgspec.UNSET
         if (value := getattr(error, name, absent)) is not absent:
             found[name] = value
@@ -286,12 +294,13 @@ def _recreate(
             attributes[name] = field.decode(value)
     error = _create(cls, args, attributes)
     if text_of(error) != failure.message:
-        # The server's text came from a subclass, or from a value that was replaced.
+        # Make `str(error)` return the server's message. The two differ if the server raised a
+        # subclass, or replaced a value that it could not send.
         error = _create_with_text(cls, args, attributes | {_TEXT: failure.message})
     if _CAUSE in nested:
         object.__setattr__(error, _CAUSE, nested[_CAUSE])
     vars(error)[_TRACEBACK] = failure.traceback
-    # Python prints notes below the local traceback.
+    # Add the remote traceback as a note, which Python prints below the local traceback.
     if failure.traceback:
         details.notes.append(_TRACEBACK_TITLE + failure.traceback.rstrip())
     if details.notes:
@@ -331,7 +340,8 @@ def _subclass_with_text(cls: type) -> type:
         "__module__": cls.__module__,
         "__qualname__": cls.__qualname__,
         "__str__": lambda self: vars(self)[_TEXT],
-        # Needed by `copy` and process pools, which cannot find this class by its name.
+        # `copy` and process pools need `__reduce__`, because this generated class cannot be found
+        # by its name.
         "__reduce__": lambda self: (
             _create_with_text,
             (cls, self.args, _attributes_of(self) | vars(self)),

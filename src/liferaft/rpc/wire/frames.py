@@ -72,7 +72,7 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 EXPIRED: Final = "expired"
-"""Code of `Unbound` and kind of `Failure`: the server does not know the session any more."""
+"""The value of `Unbound.code` or `Failure.kind` if the server no longer knows the session."""
 
 
 class Unbound(msgspec.Struct, frozen=True, array_like=True, tag=5):
@@ -129,7 +129,7 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, tag=8):
     traceback: str
     fields: msgspec.Raw
     details: msgspec.Raw = NOTHING
-    """The other attributes, the notes and the cause of a declared exception."""
+    """The unannotated attributes, the notes and the cause of a declared exception."""
 
 
 class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
@@ -194,7 +194,7 @@ class Leaving(msgspec.Struct, frozen=True, array_like=True, tag=16):
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Items of a stream of call `number`; both ends send these.
+    """Carries a batch of stream items for the call `number`. Client and server both send it.
 
     The number is negative for a call that the server made. `channel` is 0 for the result, or the
     position of a parameter, from 1. `sequence` is the number of items in all earlier chunks of the

@@ -22,14 +22,14 @@ NESTING_MAX: Final = 256
 """Frames with at most this many levels are always accepted; deeper ones may be refused."""
 
 _READABLE_MAX: Final = 600
-"""Maximum depth of a frame that may still be accepted: Python 3.11 can read this many levels when
-it is 400 calls deep."""
+"""Frames with more levels than this are always refused. Python 3.11 can decode this many levels
+even if 400 function calls are already on the stack."""
 
 _SPARE_LEVELS: Final = 400
 _HAS_ONE_STACK: Final = sys.version_info < (3, 12)
-"""Whether calls in Python and in extensions count towards the same limit."""
+"""Whether Python calls and recursion in C extensions count towards the same recursion limit."""
 _HAS_FIXED_LIMIT: Final = sys.version_info < (3, 14)
-"""Whether the limit is the same in every thread."""
+"""Whether the decoder's recursion limit is the same in every thread."""
 
 _CONTAINERS: Final = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 _OTHERS: Final = bytes(sorted(set(range(256)) - set(_CONTAINERS)))
@@ -38,10 +38,11 @@ _COUNTED_BYTES_MAX: Final = 16 * 1024
 """Up to this size, counting the bytes that may start a container is the fastest check."""
 
 _COPIED_BYTES_MAX: Final = 1024 * 1024
-"""Above this size, copying the frame is slower than 400 function calls."""
+"""For frames above this size, the check uses up its stack margin with nested calls
+(`_skip_at_depth`). That is faster than copying the frame to prepend containers (`_spare`)."""
 
 _VALUES_MAX: Final = 48
-"""Maximum number of values that are checked one by one.
+"""Maximum number of values that `_has_few_values` examines.
 
 Checking this many takes about as long as letting msgspec skip over the frame. A typical call with
 one long argument has half as many values.
@@ -77,7 +78,7 @@ def is_deeper_than(data: memoryview, levels: int) -> bool:
 
 
 def _is_deep_by_the_limit(data: bytes) -> bool:
-    """Return whether skipping over `data` overflows the stack if a safety margin is used up."""
+    """Return whether parsing `data` comes within a safety margin of the recursion limit."""
     try:
         if len(data) > _COPIED_BYTES_MAX and _HAS_ONE_STACK:
             _skip_at_depth(data, _SPARE_LEVELS)
@@ -92,7 +93,7 @@ def _is_deep_by_the_limit(data: bytes) -> bool:
 
 @functools.cache
 def _spare() -> bytes:
-    """Return nested containers that use up the stack except for the allowed levels."""
+    """Return a prefix of nested arrays that leaves only the allowed depth for the frame."""
     if _HAS_ONE_STACK:
         return b"\x91" * _SPARE_LEVELS
     readable, unreadable = 0, 1 << 20

@@ -141,7 +141,7 @@ def _dataclass_layout(cls: Any, hint: Any) -> Layout:
         raise TypeError(f"{cls.__name__} has an `InitVar`, whose value its instances do not keep")
 
     def create(values: dict[str, Any]) -> Any:
-        # Like msgspec, this does not call `__init__`, which may not accept all fields.
+        # Bypass `__init__`, which may not accept all fields. msgspec does the same.
         record = object.__new__(cls)
         for field in fields:
             value = values.get(field.name, field.default)
@@ -174,7 +174,7 @@ def _attrs_layout(cls: Any, hint: Any) -> Layout:
     caches_hash = hash_code is not None and _CACHED_HASH in hash_code.co_names
 
     def create(values: dict[str, Any]) -> Any:
-        # `__init__` would apply the converters of the fields a second time.
+        # Bypass `__init__`, which would run the attrs converters of the fields a second time.
         record = object.__new__(cls)
         if caches_hash:
             object.__setattr__(record, _CACHED_HASH, None)
@@ -214,7 +214,8 @@ def _attrs_layout(cls: Any, hint: Any) -> Layout:
 
 
 def _typed_dict_layout(cls: Any, hint: Any) -> Layout:
-    # `__required_keys__` does not reflect these marks if the annotations are strings.
+    # Read `Required` and `NotRequired` from the resolved annotations. `__required_keys__` ignores
+    # them if the annotations are strings.
     marks: dict[Any, bool] = {
         typing_extensions.Required: True,
         typing_extensions.NotRequired: False,
@@ -257,7 +258,8 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
     cls.model_rebuild()
     declared, extra = cls.model_fields, cls.model_config.get("extra")
     fields = [
-        # pydantic does not validate defaults, so None can be the default for any type.
+        # Allow None for a field whose default is None. pydantic does not validate defaults, so any
+        # field can have that default.
         Field(
             name,
             f.annotation | None if f.default is None else f.annotation,
@@ -295,7 +297,7 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
 
 
 def _validate(cls: Any, values: dict[str, Any]) -> Any:
-    """Create a model. An error names the field, which pydantic does only for a `ValueError`."""
+    """Create a model, and name the field if a validator raises `AttributeError` or `TypeError`."""
     try:
         return cls.model_validate(values, by_name=True, by_alias=False)
     except (AttributeError, TypeError) as error:
@@ -329,7 +331,8 @@ def model_field_codec(hint: Any) -> CustomCodec | None:
         return adapter.dump_python(value, mode="json", round_trip=True, warnings=False)
 
     def decode(encoded: Any) -> Any:
-        # pydantic accepts only the member itself for `Literal[Color.RED]`, not its value.
+        # Look up the enum member first: for `Literal[Color.RED]`, pydantic accepts the member but
+        # not its value.
         choices = typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ()
         return adapter.validate_python(next((c for c in choices if encode(c) == encoded), encoded))
 

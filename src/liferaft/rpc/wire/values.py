@@ -79,7 +79,8 @@ class ValueCodec:
         except Exception:
             raise
         except BaseException as error:
-            # A `SystemExit` of a validator would end the event loop that has received the value.
+            # Convert exceptions such as a validator's `SystemExit`, which would otherwise end the
+            # receiver's event loop.
             raise Mismatch(f"decoding the value raised {type(error).__name__}") from error
 
     def _decode(self, data: msgspec.Raw | bytes) -> Any:
@@ -87,8 +88,8 @@ class ValueCodec:
             try:
                 return self._decode_directly(data)
             except msgspec.ValidationError as error:
-                # Try the wire type only for a bool or an extension. It accepts nothing else that
-                # the annotation rejects.
+                # Fall back to the slower wire type decoder only if a bool or a MessagePack
+                # extension was rejected. That decoder would reject any other invalid value too.
                 if "got `bool`" not in str(error) and "got `ext`" not in str(error):
                     raise
         value = self._decode_wire_type(data)
@@ -97,7 +98,7 @@ class ValueCodec:
         return self._converter.unpack(value)
 
     def _pack_with_trial(self, value: Any) -> Any:
-        """Pack a value, and decode it once: validators and `__post_init__` may change it."""
+        """Pack a value, and check that it decodes unchanged despite validators or other hooks."""
         packed = self._converter.pack(value)
         data = encode(packed)
         try:
@@ -126,8 +127,10 @@ def _compare(sent: Any, received: Any, path: str) -> None:
     if sent is received or (cls in (str, int, float) and sent == received):
         return
     if arrays.is_array(sent) or (cls is type(received) and codec_of(cls) is not None):
-        return  # These need not support `==`.
-    # pydantic's `==` compares the whole state and is faster, but it raises if a field is an array.
+        # Do not compare arrays or values with a custom codec, which may not support `==`.
+        return
+    # Try pydantic's `==` first, because it is faster. It raises `ValueError` if a field is an
+    # array; then compare field by field.
     with contextlib.suppress(ValueError):
         if is_model(cls) and sent == received:
             return
@@ -152,7 +155,7 @@ def _are_both_nan(*values: Any) -> bool:
 
 
 def _parts_of(value: Any) -> dict[str, Any] | None:
-    """Return the parts of a value by their position, or None if `==` compares such values."""
+    """Return a value's items or fields by path; None if the value is compared with `==`."""
     cls: Any = type(value)
     if isinstance(value, str | bytes | bytearray | memoryview | msgspec.UnsetType | None):
         return None
@@ -182,7 +185,8 @@ class JsonCodec:
 
     @functools.cached_property
     def _decoder(self) -> msgspec.json.Decoder[Any]:
-        # Not made in advance: msgspec can encode more unions as JSON than it can decode.
+        # Create the decoder on first use. msgspec can encode some unions as JSON that it cannot
+        # decode, and result types need only encoding.
         return msgspec.json.Decoder(self._wire_type)
 
 
