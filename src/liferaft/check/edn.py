@@ -11,10 +11,10 @@ from typing import Final
 from liferaft.check.history import HistoryError
 
 DEPTH_MAX: Final = 64
-"""Limit for nested values: more than histories need, and less than Python's stack allows."""
+"""Maximum nesting depth of a value. It prevents the recursive parser from overflowing the stack."""
 
 DIGITS_MAX: Final = 1000
-"""Limit for the length of a number. Python refuses to parse 4,300 digits and more."""
+"""Limit for the length of a number. Python refuses integers with more than 4,300 digits."""
 
 _SPACE: Final = re.compile(r"[\s,]*")
 _ATOM: Final = re.compile(r'[^\s,\[\](){}"]+')

@@ -16,10 +16,11 @@ These rules make the search small without changing its result. A rule ignores a 
 if the search also examines one that is at least as good:
 
 1. *Neutral operations.* An operation in `must` that is legal and leaves the state unchanged becomes
-   optional, because it can get its place here. If it is linearized explicitly later, it gets that
-   place instead.
+   optional, because it can be placed at the current point of the order. The search may still
+   linearize it explicitly at a later point.
 2. *Overwritten operations.* When an operation that overwrites the state is linearized, all pending
-   operations that are always legal become optional: each can get its place just before it.
+   operations that are always legal become optional: they can be placed just before the overwriting
+   operation, which hides their effect.
 3. *Dominance.* A configuration is ignored if another one with the same position and state differs
   only in operations that are optional in that other configuration. By rule 1, every order that
   completes the ignored configuration also completes the other one.
@@ -30,15 +31,16 @@ if the search also examines one that is at least as good:
    no other operation needs the state after it, then no overwriting operation is linearized next at
    the same position. Without the first operation the same state is reached, with no fewer optional
    operations, and that configuration is examined too.
-6. *The returning operation is not overwritten.* It can be linearized now, and the overwriting one
-   after its return.
+6. *The returning operation is not overwritten.* Rule 2 does not apply to the returning operation.
+   The search can linearize it now, and the overwriting operation after the return.
 7. *Equal operations.* Of two operations of the same class, the one that returns first is linearized
    first, unless it is optional and the other is not. Exchanging them changes no result and leaves
    more time for the other. An operation that never returns comes last.
 8. *Last chance.* An optional operation that is about to return is either left out or linearized
   now. This gives two configurations, and the operation is in `must` of the second.
 9. *Dead end.* An operation that can be left out is not linearized if it leads to the model's dead
-   end. Every operation that is legal there is legal in all states, until one overwrites the state.
+   end. That state cannot help: every operation that is legal in it is legal in all other states
+   too, and only an overwriting operation can leave it.
 10. *Independent operations.* If two operations can be linearized in either order with the same
   final state, neither overwrites it, and no operation needs the state between them, then only one
   order is examined. An operation that can also come after the returning one is postponed.
@@ -63,7 +65,7 @@ class Node(NamedTuple):
     must: int
     can: int
     is_unobserved: bool
-    """Whether rule 5 applies to the next operation."""
+    """Whether no operation needs `state`, so the next operation must not overwrite it (rule 5)."""
     is_last_chance: bool
     """Whether the returning operation is in `must` only because of rule 8."""
     parent: "Node | None"
@@ -81,15 +83,16 @@ class Option(NamedTuple):
     is_overwrite: bool
     is_always_legal: bool
     earlier_twins: int
-    """The operations of the same class that return before it (rule 7)."""
+    """Bit mask of the operations of the same class that return before `operation` (rule 7)."""
     neutral: int
-    """The pending operations that leave `target` unchanged (rule 1)."""
+    """Bit mask of the pending operations that leave `target` unchanged (rule 1)."""
     observers: int
-    """The neutral operations that rule 2 would not make optional. They need this state."""
+    """Bit mask of the operations in `neutral` that are not legal in every state. These operations
+    may need the state `target`."""
 
 
 class Expansion:
-    """Computes the configurations that follow from another one."""
+    """Computes the successors of a configuration, using the rules in the module docstring."""
 
     def __init__(self, problem: Problem) -> None:
         self.problem = problem
@@ -98,6 +101,7 @@ class Expansion:
         self.solution: Node | None = None
         """The configuration in which `final_operation` was linearized, or None."""
         self.final_operation = -1
+        """The last operation that the search linearized explicitly in the solution, or -1."""
         self._automaton = problem.automaton
         self._moves = problem.automaton.moves
         self._class_of = problem.automaton.class_of
@@ -117,7 +121,10 @@ class Expansion:
         return found
 
     def after_returning(self, node: Node) -> list[Node]:
-        """Linearize the returning operation, and return the successors with the best one last."""
+        """Linearize the returning operation, and return the successor configurations.
+
+        The successor that is furthest along in the history is at the end of the list.
+        """
         position, state, must, can, is_unobserved, is_last_chance, _, _ = node
         level = self.problem.levels[position]
         assert level is not None
@@ -155,8 +162,9 @@ class Expansion:
         """Return False if a cheap test shows that `after_others` would find no successor."""
         level = self.problem.levels[node.position]
         assert level is not None
-        # By rule 5, no other operation comes before one that is always legal, unless an operation
-        # needs the state between them, or the other one does not overwrite it.
+        # Suppose that the returning operation is always legal. By rule 5, it is worth linearizing a
+        # different operation first only if some pending operation changes the state without
+        # overwriting it, or needs a particular state.
         return not level.is_always_legal or bool(
             node.can & level.others | node.must & ~level.always_legal
         )
@@ -164,7 +172,8 @@ class Expansion:
     def after_others(self, node: Node) -> list[Node]:
         """Try to linearize each pending operation other than the returning one.
 
-        Return the successors, with the best one last.
+        Return the successor configurations. Those for the operation that returns soonest are at the
+        end of the list, because `BestFirst` breaks ties in favour of the last one added.
         """
         position, state, must, can, is_unobserved, _, _, _ = node
         level = self.problem.levels[position]
@@ -275,7 +284,7 @@ class Expansion:
         if last_class == class_number or self._overwrites[last_class]:
             return False
         if node.must != parent.must & ~self.problem.bits[last]:
-            return False  # an operation needed the state between them
+            return False  # a third operation needed the state between the two
         between = self._automaton.after(parent.state, class_number)
         return between != ILLEGAL and self._automaton.after(between, last_class) == target
 

@@ -15,10 +15,10 @@ UNPLACEABLE_MAX: Final = 20
 """Limit for the number of operations in `Violation.unplaceable`."""
 
 STEPS_MAX: Final = 5_000
-"""The step limit of the search for further unplaceable operations."""
+"""Maximum number of search steps spent on finding more unplaceable operations after the first."""
 
 STATES_MAX: Final = 5
-"""Limit for the number of possible states that are described."""
+"""Maximum number of states in `Violation.states`."""
 
 
 class Violation(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,8 +35,8 @@ class Violation(msgspec.Struct, frozen=True, kw_only=True):
     """
     unplaceable: tuple[int, ...]
     """Operations that do not fit into any legal order. The first is the earliest one to return.
-    Each further one does not fit even if those listed before it are left out. The list may be
-    incomplete, because the search for it has a step limit."""
+    Each later operation in the list still does not fit when all earlier ones are removed from the
+    history. The list may be incomplete, because the search for it has a step limit."""
     states: tuple[str, ...]
     """The states that the object could have when the first of `unplaceable` returned, at most
     `STATES_MAX` of them."""
@@ -99,7 +99,7 @@ def _returning(search: Search, node: Node) -> int:
 
 
 def _more(search: Search, dead_ends: list[Node]) -> list[int]:
-    """Return further operations that no order allows, after the previous ones were left out."""
+    """Find more unplaceable operations: skip each one that is found, and continue the search."""
     found: list[int] = []
     steps = STEPS_MAX
     while len(found) < UNPLACEABLE_MAX - 1:

@@ -24,13 +24,13 @@ class Unknown(enum.Enum):
 
 
 UNKNOWN: Final = Unknown.UNKNOWN
-"""The result of an operation that did not return. Every possible result is accepted."""
+"""The result of an operation that did not return. A model treats it as matching any result."""
 
 
 class Operation(msgspec.Struct, frozen=True):
     """One operation of one process.
 
-    Leave out operations that were certainly not executed.
+    A history must not contain operations that are known not to have been executed.
     """
 
     process: int | str

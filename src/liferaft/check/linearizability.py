@@ -19,7 +19,7 @@ from liferaft.check.problem import Problem
 from liferaft.check.search import Search, order_to
 
 STEPS_FIRST: Final = 64
-"""Steps for each object in the first round. The number doubles in each round."""
+"""Number of search steps for each object in the first round. The number doubles in each round."""
 
 STEPS_MAX: Final = 512
 """Steps between two checks of the time limit. With the models of `models`, a step takes about 50
@@ -44,7 +44,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     object_count: int
     """Number of independent objects."""
     configuration_count: int
-    """Number of configurations that were stored, a measure of the work."""
+    """Number of configurations that the search stored. It shows how much work the check took."""
     seconds: float
     memory_bytes: int
     """Upper estimate of the memory of the search."""
@@ -64,7 +64,8 @@ def check(
     """Check whether the operations are linearizable for an object that behaves like the model.
 
     `timeout` is in seconds. It is checked between steps of the model, so a slow step can exceed it.
-    `memory_bytes` limits the memory of the search, without the operations. None means no limit.
+    `memory_bytes` limits the memory of the search; the history itself is not counted. None means no
+    limit.
 
     Raises `HistoryError` if the model does not know an operation, and `ModelError` if the model
     violates one of its traits.
@@ -73,7 +74,7 @@ def check(
 
 
 class _Check:
-    """One call of `check`."""
+    """The state of one call of `check`: the search for each object, and the limits."""
 
     def __init__(
         self,

@@ -19,7 +19,7 @@ from liferaft.check.values import frozen
 class Trait(enum.Flag):
     """Properties of an operation. A wrong declaration makes the result of a check invalid.
 
-    The search verifies the traits of the steps that it computes, and raises `ModelError`.
+    The search raises `ModelError` if a step that it computes contradicts a declared trait.
     """
 
     NONE = 0
@@ -43,8 +43,8 @@ class Model(ABC):
     functions."""
 
     uses_process: ClassVar[bool] = True
-    """Whether `step` uses `operation.process`, as the model of a lock does. False makes the search
-    faster."""
+    """Whether `step` uses `operation.process`, as the model of a lock does. Set it to False if
+    `step` ignores the process, because that makes the search faster."""
 
     @abstractmethod
     def initial(self) -> Hashable:
@@ -70,11 +70,11 @@ class Model(ABC):
         )
 
     def traits(self, operation: Operation) -> Trait:
-        """Return the traits of the operation; `Trait.NONE` is always correct."""
+        """Return the traits of the operation; `Trait.NONE` is a safe default for any operation."""
         return Trait.NONE
 
     def specialize(self, operations: Sequence[Operation]) -> tuple["Model", Sequence[Operation]]:
-        """Return an equivalent model for these operations, and the operations in its form.
+        """Return an equivalent model for these operations, and the operations converted for it.
 
         The returned model may merge states and arguments that no sequence of these operations can
         distinguish. The number and the order of the operations stay the same.
@@ -84,8 +84,8 @@ class Model(ABC):
     def restore(self, order: Sequence[Operation]) -> Sequence[int]:
         """Return the positions of these operations in a legal order of the original model.
 
-        Needed only if `specialize` returns a model that also accepts other orders. The new order
-        contains the same operations with the same results.
+        Override this method only in a specialized model that accepts orders which the original
+        model rejects. The new order contains the same operations with the same results.
         """
         return range(len(order))
 
@@ -93,8 +93,9 @@ class Model(ABC):
         """Return a state in which every legal operation is also legal in all other states.
 
         This condition does not apply to operations that only read. Only an operation that
-        overwrites the state may lead from this state to a different one. `UNKNOWN` means that there
-        is no such state, which is always correct.
+        overwrites the state may lead from this state to a different one. Return `UNKNOWN` if the
+        model has no dead-end state. Any model may return `UNKNOWN`: it can make the search slower,
+        but never changes the result.
         """
         return UNKNOWN
 

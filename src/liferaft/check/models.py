@@ -25,7 +25,8 @@ class _Unseen:
 
 
 UNSEEN: Final = _Unseen()
-"""Represents all values that no operation of the history can distinguish."""
+"""A placeholder for any value that no operation in the history observes. Using one placeholder for
+all such values reduces the number of states."""
 
 
 class Register(Model):
@@ -55,7 +56,7 @@ class Register(Model):
         return UNKNOWN if self._seen is None or self._has_refusals else UNSEEN
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation with comparable values."""
+        """Return the operation with its argument and result made hashable by `exact`."""
         return accepted(
             self, operation, argument=exact(operation.argument), result=exact(operation.result)
         )
@@ -131,7 +132,7 @@ class CasRegister(Register):
         return Trait.READS_ONLY if truth_of(operation.result) is False else Trait.NONE
 
     def _merge_argument(self, operation: Operation) -> Operation:
-        """Also replace the new value of a cas if it is unseen. Keep the expected value."""
+        """Like `Register._merge_argument`, but also for the value that a cas writes."""
         if operation.function != "cas":
             return super()._merge_argument(operation)
         old, new = cast(tuple[object, object], operation.argument)
@@ -168,7 +169,7 @@ class KeyValue(Model):
         self._initial = exact(initial)
         self._answers = answers
         self._texts = texts
-        """The results that are strings, sorted; empty if there are no appends."""
+        """The strings that gets returned, sorted. Empty if the history contains no append."""
         self._has_deleted_key = has_deleted_key
 
     def initial(self) -> Hashable:
@@ -248,7 +249,8 @@ class KeyValue(Model):
         return msgspec.structs.replace(operation, argument=self._merge_unseen(operation.argument))
 
     def _merge_unseen(self, value: object) -> Hashable:
-        # A get that returns None may have observed "".
+        # Never replace None or "": `step` treats them as equal, so a get that returned one of them
+        # may have observed the other.
         if value in (None, "") or self._answers is None or value in self._answers:
             return value
         text = str(value)
@@ -416,7 +418,7 @@ class Queue(Model):
     def specialize(self, operations: Sequence[Operation]) -> tuple[Model, Sequence[Operation]]:
         """Return the faster `_Unordered` model if no value is enqueued twice.
 
-        This model fixes the order of concurrent enqueues when they are linearized, and a wrong
+        `Queue` itself fixes the order of concurrent enqueues when they are linearized, and a wrong
         order shows only when the values are dequeued, much later. The search would try all orders.
         """
         enqueued = [each.argument for each in operations if each.function == "enqueue"]
@@ -440,8 +442,8 @@ class _Unordered(Model):
 
     Operations that did not return: an enqueue whose value was never dequeued can be left out, and
     everything else stays legal. A dequeue can only have removed a value that no other dequeue
-    returned. Of these, the value whose enqueue returned first blocks every value that another one
-    blocks, so this is the best one to remove.
+    returned. Among those values, the model removes the one whose enqueue returned first, because it
+    blocks every dequeue that any of the others would block.
     """
 
     functions: ClassVar[tuple[str, ...]] = ("enqueue", "dequeue")
@@ -453,7 +455,7 @@ class _Unordered(Model):
         """When the enqueue of each value returned."""
         self._invoked: dict[Hashable, float] = {}
         for place, value in enumerate(initial):
-            # Initial values come before all operations, in their order.
+            # Treat the initial values as if they were enqueued one by one before the history began.
             self._invoked[value] = self._returned[value] = _EARLIEST + place
         for each in operations:
             if each.function == "enqueue":
@@ -499,7 +501,8 @@ class _Unordered(Model):
         """Move the enqueues into first-in, first-out order, as the class docstring describes."""
         dequeued: list[Hashable] = []
         moments: list[tuple[float, float, int]] = []
-        """For each operation a time, and its rank among operations of the same time."""
+        """The sort key of each operation: the time at which it takes effect, and two
+        tie-breakers."""
         empty_before: dict[Hashable, tuple[float, float]] = {}
         enqueue_places: dict[Hashable, int] = {}
         now, last_empty = float(_EARLIEST), (float(_EARLIEST), 0.0)
@@ -517,7 +520,7 @@ class _Unordered(Model):
                 last_empty = (now, place + 0.5)
             moments.append((now, float(place), 0))
             state = after
-        # Initial values have no enqueue, and come first.
+        # Initial values have no enqueue operation. The key -1 sorts them first.
         remaining = sorted(
             cast(frozenset[Hashable], state), key=lambda value: enqueue_places.get(value, -1)
         )
@@ -637,7 +640,7 @@ class TodoList(Model):
         return Trait.ALWAYS_LEGAL if operation.result is UNKNOWN else Trait.NONE
 
     def describe_state(self, state: Hashable) -> str:
-        """Return the number of items, and the last ones."""
+        """Return a text with the number of items and the last five items."""
         items = cast(tuple[tuple[int, str, str, str], ...], state)
         last = ", ".join(
             f"{number}: {text!r}{' done' if done_by else ''}"

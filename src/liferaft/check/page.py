@@ -48,7 +48,7 @@ class _Scene(msgspec.Struct, frozen=True):
     """The position of each operation of the prefix in the legal order, counted from 1."""
     unplaceable: frozenset[int]
     first: int | None
-    """The first operation that no order allows."""
+    """The index of the first operation that does not fit into any legal order."""
     stopped_at: float | None
     """When the operation `first` returned."""
 
@@ -67,7 +67,8 @@ def render_page(verdict: Verdict, operations: Sequence[Operation], title: str) -
         "explanation": "\n".join(_explanation(verdict.violation, operations)),
         "rows": "\n".join(_rows(scene, operations)),
     }
-    # Replace all placeholders in one pass, so that text with braces is not replaced again.
+    # Replace all placeholders in one pass, so that `{{...}}` in text from the history is not
+    # mistaken for a placeholder.
     return re.sub(r"\{\{(\w+)\}\}", lambda place: parts[place[1]], _part("page.html"))
 
 
@@ -83,7 +84,8 @@ def neighbourhood(
     def distance(index: int) -> tuple[bool, float, int]:
         operation = operations[index]
         returned_at = operation.returned_at
-        # An operation that never returned is near to everything after it, so use its start.
+        # If the operation never returned, measure from its invocation. Otherwise its distance to
+        # every later time would be 0.
         end = operation.invoked_at if returned_at is None else returned_at
         apart = max(operation.invoked_at - around, around - end, 0)
         return (index not in unplaceable, apart, index)

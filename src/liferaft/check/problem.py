@@ -16,13 +16,14 @@ from liferaft.check.model import Model, ModelError, Trait
 from liferaft.check.values import typed
 
 ILLEGAL: Final = -1
-"""The target of a step that is not legal."""
+"""Used in place of the next state's number when an operation is not legal in a state."""
 
 STATE_BYTES: Final = 420
-"""Memory of a state in addition to its value: its number, two table entries, its dictionary."""
+"""Estimated overhead of one state in `Automaton`, in bytes. It covers the state's number, two table
+entries and its dictionary in `moves`, but not the state's value."""
 
 MOVE_BYTES: Final = 110
-"""Memory of a remembered step: an entry of a sparse dictionary, and two numbers."""
+"""Estimated bytes for one cached step in `Automaton.moves`: a dictionary entry and two integers."""
 
 
 class Automaton:
@@ -36,13 +37,13 @@ class Automaton:
     moves: list[dict[int, int]]
     """The steps computed so far: `moves[state][class_number]` is the next state."""
     class_of: list[int]
-    """The class of each operation."""
+    """The class number of each operation. Equal operations have the same class number."""
     traits: list[Trait]
     """The traits of each operation."""
     class_traits: list[Trait]
-    """The traits of each class."""
+    """The traits of each class of equal operations, indexed by class number."""
     dead_end: int
-    """The number of the model's dead end, or `ILLEGAL` if it has none."""
+    """The number of the state that `Model.dead_end` returns, or `ILLEGAL` if there is none."""
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
         self._model = model
@@ -149,7 +150,7 @@ INVOKED_WITHOUT_RETURN: Final = 1
 RETURNED: Final = 2
 
 OPERATION_BYTES: Final = 1200
-"""Memory of an operation: two events, its numbers, and its share of the levels."""
+"""Estimated bytes for one operation in a `Problem`, including its two `Event`s and its `Level`."""
 
 ALWAYS_LEGAL: Final = Trait.ALWAYS_LEGAL | Trait.OVERWRITES
 
@@ -164,7 +165,11 @@ class Event(NamedTuple):
 
 
 class Level(NamedTuple):
-    """The situation just before a return. Sets of operations are masks of their bits."""
+    """A returning operation, and the operations that are pending just before it returns.
+
+    `always_legal` and `others` are sets stored as integers: an operation is in the set if its bit
+    (see `Problem.bits`) is 1.
+    """
 
     operation: int
     bit: int
@@ -172,7 +177,8 @@ class Level(NamedTuple):
     is_overwrite: bool
     is_always_legal: bool
     pending: tuple[int, ...]
-    """The pending operations that return later, by the number of their bit; -1 for none."""
+    """`pending[i]` is the pending operation that uses bit `i`, or -1 if that bit is free.
+    Operations that never return are not listed."""
     no_return_count: int
     """How many operations that never return were invoked before this return."""
     always_legal: int
@@ -190,14 +196,15 @@ class Candidate(NamedTuple):
     is_overwrite: bool
     is_always_legal: bool
     earlier_twins: int
-    """The bits of candidates of the same class that return before this one."""
+    """Bit mask of the candidates of the same class that return before this one."""
 
 
 class Problem:
     """The input of the search. It does not change.
 
     The search identifies an operation by a number, and `indexes[number]` is its position in the
-    given history. Reads that never returned are left out, because every result would be possible.
+    given history. Reads that never returned are left out, because they have no effect and no result
+    to check.
     """
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
@@ -215,13 +222,14 @@ class Problem:
             number for number, is_return in order if self.operations[number].returned_at is None
         ]
         self.bits, self.width = self._give_bits(order)
-        """The bit of each operation, and the number of bits that returning operations share."""
+        """`bits[number]` is the bit that represents an operation in a bit mask. The lowest `width`
+        bits are reserved for operations that return."""
         self.bit_count = self.width + len(self.no_return)
         self.returns_at: dict[int, int] = {}
         """The position of the return event of each operation that returned."""
         self.events: list[Event] = []
         self.levels: list[Level | None] = []
-        """The level of each return event; None for other events."""
+        """One item for each event: a `Level` for a return, or None for an invocation."""
         self._lay_out(order)
 
     @property
@@ -259,7 +267,7 @@ class Problem:
         return candidates
 
     def _give_bits(self, order: Sequence[tuple[int, bool]]) -> tuple[list[int], int]:
-        """Return the bit of each operation, and the number of bits that returning ones share."""
+        """Assign a bit to each operation, and return the values for `bits` and `width`."""
         bits = [0] * len(self.operations)
         free: list[int] = []
         width = 0
@@ -276,7 +284,7 @@ class Problem:
         return bits, width
 
     def _lay_out(self, order: Sequence[tuple[int, bool]]) -> None:
-        """Create the events and levels."""
+        """Fill `events`, `levels` and `returns_at` from the ordered invocations and returns."""
         pending = [-1] * self.width
         always_legal = others = no_return_count = 0
         for number, is_return in order:

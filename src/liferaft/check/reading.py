@@ -1,8 +1,9 @@
 """`read_history`: read a history from JSON lines, EDN maps or a Jepsen log.
 
-The format is detected. Each line is an event: a process invokes a function, or the call ends with
-"ok", "fail" or "info" (unknown). The order of the lines is the order of the events. Timestamps are
-ignored, because clocks can disagree. Values are parsed and never evaluated.
+The reader detects the format from the contents. Each line is an event: a process invokes a
+function, or the call ends with "ok", "fail" or "info" (unknown). The order of the lines is the
+order of the events. Timestamps are ignored, because clocks can disagree. Values are parsed and
+never evaluated.
 """
 
 import re
@@ -16,7 +17,7 @@ from liferaft.check.edn import DEPTH_MAX, decode_line, read_value
 from liferaft.check.history import HistoryError, Operation
 
 LINE_BYTES_MAX: Final = 1 << 20
-"""Limit for a line, so that a binary file is not read completely."""
+"""Maximum length of a line. Without it, a large file with no newlines would be read into memory."""
 
 EventType = Literal["invoke", "ok", "fail", "info"]
 
@@ -219,7 +220,7 @@ def _jepsen_event(process: str, kind: str, rest: str, line: int) -> Event:
     )
 
 
-# All formats: from fields to events, and from events to operations.
+# Helpers shared by the formats. They convert parsed fields to events, and events to operations.
 
 
 def event_of(fields: Mapping[str, object], *, line: int) -> Event | None:

@@ -66,7 +66,7 @@ class HistoryRecorder:
     def invoke(
         self, process: int | str, function: str, value: object = None, *, key: Hashable = None
     ) -> None:
-        """Record that a process is about to call a function. Call this method first.
+        """Record an invocation. Call this method before the client sends its request.
 
         Raises `HistoryError` if the previous call of the process has not ended, or if a value
         cannot be written as JSON.

@@ -5,8 +5,8 @@ linearization quickly if there is one, because most choices do not matter. *Brea
 all configurations before a return, then those before the next one. It proves quickly that there is
 no linearization, because it can drop every configuration that another one dominates.
 
-Each strategy is complete, and they share no state. So either can be dropped to save memory, and the
-answer of the other is still correct.
+Each strategy can find the answer alone, and stores its own configurations. So either can be dropped
+to save memory, and the answer of the other is still correct.
 
 `order_to` returns the order of operations that a search has found.
 """
@@ -27,8 +27,9 @@ number, the search detects only exact duplicates. Each comparison takes 0.1 micr
 ASSUMPTION_COST: Final = 50
 """The cost, in events, that best-first search assigns to linearizing an unanswered operation.
 
-Doing so uses up an operation that a later result may need. Measured with 10 clients, values from 0
-to 4 and 0.5 % unanswered operations: a cost of 0 took ten times as long, and 1,000 twice as long.
+Each such operation can be linearized only once, and the search may need it to explain a later
+result. In a test with 10 clients, values from 0 to 4 and 0.5 % unanswered operations, the search
+took ten times as long with a cost of 0, and twice as long with a cost of 1,000.
 """
 
 STEPS_ALONE_PER_EVENT: Final = 2
@@ -38,8 +39,8 @@ That is usually enough for a linearizable history."""
 STEPS_ALONE_MIN: Final = 1000
 
 NODE_BYTES: Final = 520
-"""Maximum memory of a configuration without the digits of its two sets: the node, its entry in a
-list and a dictionary, and its entry in a queue."""
+"""Upper estimate of the bytes for one configuration: the `Node` and its entries in a list, a
+dictionary and a queue. `Search` adds the size of the bit masks `must` and `can`."""
 
 
 class BestFirst:
@@ -56,8 +57,9 @@ class BestFirst:
         self._known: dict[tuple[int, int], list[tuple[int, int]]] = {}
         self._overflow: set[tuple[int, int, int, int]] = set()
         self._heap: list[tuple[int, int, Node, bool]] = []
-        """(cost, number, node, whether the returning operation was tried). The number decreases
-        with each push, so the newest of the entries with equal cost is popped first."""
+        """The configurations still to examine, each as (cost, number, node, whether the returning
+        operation was tried). The number decreases with each push, so the newest of the entries with
+        equal cost is popped first."""
         self._number = 0
         self._push(expansion.begin())
 
@@ -129,7 +131,7 @@ class BreadthFirst:
         self.position = -1
         self._expansion = expansion
         self._waiting: dict[int, dict[int, list[Node]]] = {}
-        """Configurations that no other dominates, by position and state."""
+        """The non-dominated configurations at later positions, by position and state."""
         self._here: dict[int, list[Node]] = {}
         """The non-dominated configurations at the current position, to compare with new ones."""
         self._queue: deque[Node] = deque()
@@ -146,7 +148,7 @@ class BreadthFirst:
                 return False
             node = queue.popleft()
             if not any(other is node for other in self._here[node.state]):
-                continue  # a configuration that was added later dominates it
+                continue  # a configuration that was added later dominates this node
             if expansion.has_others(node):
                 for child in expansion.after_others(node):
                     self._add(child)
@@ -204,7 +206,7 @@ class Search:
         self._strategies: deque[BestFirst | BreadthFirst] = deque([BestFirst(self.expansion)])
         """The remaining strategies, in the order in which they run next."""
         self._is_alone = True
-        """Whether breadth first has not started yet."""
+        """True while best-first search runs alone, before breadth-first search is added."""
         self._steps_left_alone = STEPS_ALONE_PER_EVENT * len(problem.events) + STEPS_ALONE_MIN
         self._node_bytes = NODE_BYTES + 8 * (problem.bit_count // 30 + 1)
 
@@ -268,19 +270,20 @@ def order_to(problem: Problem, node: Node | None, *, final_operation: int = -1) 
 
 
 class _Replay:
-    """Applies operations in the given order, and finds the places of the others."""
+    """Builds the full order: replays the explicitly linearized operations and inserts the rest."""
 
     def __init__(self, problem: Problem) -> None:
         self._problem = problem
         self._state = 0
         self._pending: dict[int, bool] = {}
-        """The pending operations that return later, and whether they still need a place."""
+        """Maps each pending operation that will return to whether it still needs a place in the
+        order."""
         self._taken: list[int] = []
         self._neutral: dict[int, list[int]] = {}
         """Operations that changed nothing, by the number of operations linearized before them."""
         self._hidden: dict[int, list[int]] = {}
-        """Operations whose effect the next linearized operation overwrites. In the order they come
-        after the neutral ones."""
+        """Operations whose effect the next linearized operation overwrites. The keys are as in
+        `_neutral`. For each key, these operations are placed after the neutral ones."""
 
     def run(self, taken: list[tuple[int, int]], stop: int) -> list[int]:
         waiting = list(reversed(taken))

@@ -62,7 +62,7 @@ def frozen(value: object) -> object:
 
 
 def exact(value: object) -> object:
-    """Return the value frozen, and with `Truth` instead of booleans. 1 and 1.0 stay equal."""
+    """Like `frozen`, but also replace booleans with `Truth`. 1 and 1.0 stay equal."""
     if isinstance(value, bool):
         return Truth.TRUE if value else Truth.FALSE
     if isinstance(value, str | int | float):

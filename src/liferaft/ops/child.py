@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Self
 
 TERMINATE_TIMEOUT = 5.0
-"""Seconds from SIGTERM until a child is killed."""
+"""Seconds that `stop` waits after SIGTERM before it sends SIGKILL."""
 
 
 class ChildProcess:
@@ -43,7 +43,7 @@ class ChildProcess:
                     stdin=PIPE,
                     stdout=PIPE,
                     stderr=stderr,
-                    preexec_fn=os.setpgrp,  # uvloop has no process_group=0
+                    preexec_fn=os.setpgrp,  # uvloop does not support `process_group=0`
                 )
             )
 

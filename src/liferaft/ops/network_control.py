@@ -27,7 +27,7 @@ class ConnectionControl(Protocol):
     async def cut(
         self, *, peers: list[str] | None = None, outgoing: bool = True, incoming: bool = True
     ) -> None:
-        """Drop all frames in the given directions, while connections seem open.
+        """Drop all frames in the given directions, without closing the connections.
 
         With `peers`, this affects only connections that this process has opened to these addresses.
         To stop the frames on connections that the peers have opened, call `cut` on those peers too.
@@ -45,7 +45,7 @@ class ConnectionControl(Protocol):
 
 
 class _Cut(msgspec.Struct, frozen=True):
-    """The affected connections: all if `peers` is None, otherwise those opened to these peers."""
+    """The arguments of one call of `cut`. If `peers` is None, all connections are cut."""
 
     peers: tuple[Address, ...] | None
     outgoing: bool

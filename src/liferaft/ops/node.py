@@ -20,10 +20,11 @@ from liferaft.transport.system import SystemNetwork
 
 
 class NodeOptions(msgspec.Struct, frozen=True):
-    """A node and the objects that it serves, by name, in their initial state.
+    """The arguments of `serve_node`.
 
-    `leak` has the faults for the node's outgoing frames, drawn from `seed`. `control` is the
-    address of its `ConnectionControl`, or empty for none.
+    `objects` maps names to the objects to serve, in their initial state. `leak` sets the faults for
+    outgoing frames, and `seed` makes them reproducible. `control` is the address of the node's
+    `ConnectionControl`, or empty for none.
     """
 
     config: NodeConfig

@@ -78,8 +78,9 @@ class LocalCluster:
     """Nodes n1, n2, ... as processes on the loopback interface.
 
     `objects` are the objects to serve, as for `liferaft node --object`. `directory` contains the
-    nodes' data and logs (n1.log, ...); by default it is temporary. `leak` has the faults for
-    outgoing frames, drawn from `seed`. `options` are additional options of `liferaft node`.
+    nodes' data and logs (n1.log, ...); by default it is temporary. `leak` sets the faults for
+    outgoing frames, and `seed` makes them reproducible. `options` are additional options of
+    `liferaft node`.
     """
 
     def __init__(
@@ -106,7 +107,8 @@ class LocalCluster:
         self._cluster_id = cluster_id
         self._segment_bytes = segment_bytes
         self._options = tuple(options)
-        # Unix socket paths have a short length limit, which a user's directory may exceed.
+        # Unix socket paths have a short length limit, which a path in `directory` may exceed. So
+        # the control sockets always go into a temporary directory.
         name = f"liferaft-{random_module.SystemRandom().randbytes(6).hex()}"
         self._scratch = Path(tempfile.gettempdir()) / name
         self.directory: Final = directory or self._scratch
@@ -214,7 +216,8 @@ class LocalCluster:
         assert not self.is_running(old), f"{old} is still running"
         new = f"n{len(self._peers) + 1}"
         if old in self._admins:
-            self._left.append(self._admins.pop(old))  # a request may still be under way
+            # Close the stub only in `stop`, because a request may still be using it.
+            self._left.append(self._admins.pop(old))
         self._children.pop(old, None)
         self.addresses[new] = self.addresses.pop(old)
         self.nodes = tuple(new if node == old else node for node in self.nodes)
@@ -238,7 +241,7 @@ class LocalCluster:
         outgoing: bool = True,
         incoming: bool = True,
     ) -> None:
-        """Isolate a node: drop all frames in the given directions, while connections seem open.
+        """Isolate a node: drop all frames in the given directions, without closing connections.
 
         Without `peers`, this affects all its connections, also those of clients. With `peers`, it
         affects only connections that this node has opened to them; to separate two nodes, call
@@ -280,7 +283,7 @@ class LocalCluster:
             with deadline(within):
                 return await (await self.admin(node)).status()
         except (ConnectionError, TimeoutError, OutcomeUnknown, RemoteError):
-            return None  # it is down, was restarted meanwhile, or is stopping
+            return None  # the node is down, has just restarted, or is stopping
 
     async def wait_leader(self, timeout: float = 30.0) -> NodeStatus:  # noqa: ASYNC109 - its error
         """Wait until a majority follows a leader, and return the leader's status.
@@ -305,9 +308,9 @@ class LocalCluster:
         return [status for status in found if status is not None]
 
     async def stop(self) -> None:
-        """Stop all processes, and remove the temporary directory unless it is to be kept.
+        """Stop all processes, and remove the temporary directory unless `keep` was called.
 
-        May be called again.
+        It is safe to call this method more than once.
         """
         for admin in (*self._admins.values(), *self._left):
             await api.aclose(admin)

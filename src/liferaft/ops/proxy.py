@@ -38,7 +38,7 @@ _RESET_AT_CLOSE: Final = struct.pack("ii", 1, 0)
 
 
 class Conditions(msgspec.Struct, frozen=True, kw_only=True):
-    """The conditions for every connection; the defaults change nothing.
+    """The faults that a `ByteProxy` applies to every connection. By default there are none.
 
     Raises `ConfigurationError` if a value is out of range.
     """
@@ -54,7 +54,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True):
     is_cut_down: bool = False
     """Hold back all bytes from the target to clients."""
     is_refusing: bool = False
-    """Reset new connections."""
+    """Whether the proxy resets each new connection instead of forwarding it."""
 
     def __post_init__(self) -> None:
         for name in ("delay", "jitter", "bytes_per_second"):
@@ -155,7 +155,7 @@ class ByteProxy:
         return len(found)
 
     def status(self) -> ProxyStatus:
-        """Return the status."""
+        """Return the connection and byte counters, and the current conditions."""
         return ProxyStatus(
             conditions=self.conditions,
             connections_open=len(self._connections),
@@ -197,7 +197,7 @@ class ByteProxy:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 target_reader, target_writer = await self._connect()
         except (OSError, TimeoutError):
-            _reset(writer)  # without the proxy, the client would also see no server
+            _reset(writer)  # the target is unreachable, so make the client's connection fail too
             return
         connection = _Connection(self, (reader, writer), (target_reader, target_writer), number)
         self._connections[connection] = None
@@ -221,7 +221,7 @@ class _Connection:
 
     def __init__(self, proxy: ByteProxy, client: Ends, target: Ends, number: int) -> None:
         self._writers = (client[1], target[1])
-        seed = f"{proxy._seed} {number}"  # noqa: SLF001 - of the same module
+        seed = f"{proxy._seed} {number}"  # noqa: SLF001 - the class is in this module
         self._pipes = (
             _Pipe(proxy, "up", client[0], target[1], Random(f"{seed} up")),
             _Pipe(proxy, "down", target[0], client[1], Random(f"{seed} down")),
@@ -273,7 +273,7 @@ class _Pipe:
         self._writer = writer
         self._random = random
         self._loop = asyncio.get_running_loop()
-        # Buffered data with the time at which it may be sent; empty data marks the end.
+        # Buffered chunks as (earliest time to send, data). Empty data marks the end of the stream.
         self._held: deque[tuple[float, bytes]] = deque()
         self._held_bytes = 0
         self._changed = asyncio.Event()
@@ -344,7 +344,7 @@ class _Pipe:
         return conditions.is_cut_up if self._direction == "up" else conditions.is_cut_down
 
     async def _wait(self, seconds: float | None = None) -> None:
-        """Wait until something has changed, or for the given number of seconds."""
+        """Wait until the buffer or the conditions change, but for at most `seconds`."""
         self._changed.clear()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
@@ -446,7 +446,7 @@ class FrameProxy:
 
 
 class _Side:
-    """The receiver of one connection, which forwards its frames to the other one."""
+    """Forwards frames in one direction: from the client to the target, or the reverse."""
 
     def __init__(self, other: Transport, ended: asyncio.Event) -> None:
         self._other = other
@@ -496,7 +496,7 @@ class ProxyControl(Protocol):
         """
 
     async def cut(self, *, up: bool = True, down: bool = True) -> None:
-        """Forward nothing in these directions, while connections seem open."""
+        """Stop forwarding in the given directions, without closing the connections."""
 
     async def heal(self) -> None:
         """Undo every `cut`."""

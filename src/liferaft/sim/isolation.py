@@ -56,7 +56,8 @@ def run_isolated(
 
 def _run_forked(seed: int, options: SimulationOptions) -> SimulationResult | SimulationFailed:
     def run() -> None:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C ends it without a traceback
+        # Let Ctrl-C end the child process without a traceback.
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
         try:
             sender.send(run_seed(seed, options))
         except SimulationFailed as failure:

@@ -9,7 +9,7 @@ import msgspec
 from liferaft.errors import ConfigurationError
 
 PROFILES: Final = ("mixed", "network", "process", "disk", "clock", "calm")
-"""Selections of fault types; "calm" has no faults."""
+"""The names of the fault profiles. Each selects the kinds of faults to inject; "calm" has none."""
 
 
 class FaultStep(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     invariants: tuple[str, ...] = ()
 
     def kept(self, schedule: Sequence[FaultStep]) -> tuple[FaultStep, ...]:
-        """Return the steps that are to be executed."""
+        """Return the steps of the fault schedule that `keep` selects."""
         if self.keep is None:
             return tuple(schedule)
         return tuple(step for step in schedule if step.number in self.keep)

@@ -60,7 +60,7 @@ class SimulationResult(msgspec.Struct, frozen=True):
 
 
 class SimulationFailed(LiferaftError):
-    """A property was violated.
+    """A simulated run violated a checked property, such as election safety.
 
     `violation` describes the failure. `command` repeats the run; it is empty if the failure did not
     occur again with the same seed. `steps` has the number and the time of each fault.
@@ -99,7 +99,7 @@ class TraceDigest:
         self._waiting = bytearray()
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
-        """Add the start of a node."""
+        """Add a starting node's id, term and last log index to the digest."""
         del now
         self.add((node_id, core.current_term, core.last_index))
 
@@ -111,11 +111,11 @@ class TraceDigest:
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
-        """Add one turn of one node."""
+        """Add a batch of events that a node processed, and its effects, to the digest."""
         self.add((now, node_id, core.role, events, effects))
 
     def add(self, fact: object) -> None:
-        """Add any other value that msgspec can encode."""
+        """Add a value to the digest. msgspec must be able to encode it."""
         self._waiting += self._encode(fact)
         if len(self._waiting) >= _BUFFER_BYTES:
             self._flush()
@@ -134,15 +134,16 @@ PROGRESS_SECONDS: Final = 30.0
 """Virtual seconds within which a cluster must work again after the last fault has ended."""
 
 WATCH_INTERVAL: Final = 0.5
-"""Virtual seconds between two checks of the replicas by the workload."""
+"""Virtual seconds between calls of `Workload.check_now`, which checks the replicas."""
 
 NEW_SESSION_PROBABILITY: Final = 0.01
-"""Probability that a client starts a new session before a step, so that old sessions expire."""
+"""Probability that a client starts a new session before its next call. This exercises the expiry of
+abandoned sessions."""
 
 
 GARBAGE_THRESHOLD: Final = 100_000
-"""Allocations between two garbage collections. A run makes millions of objects, and hardly any of
-them are in reference cycles.
+"""Allocations between two garbage collections. The value is high because a run creates millions of
+objects, and hardly any of them are in reference cycles.
 """
 
 

@@ -154,7 +154,8 @@ SECONDS_AFTER = 1.0
 starts."""
 
 OnTry = Callable[[int, SimulationFailed], None]
-"""Called after each run with the number of runs, and the shortest failure so far."""
+"""A callback that `shrink` calls after each attempt. It receives the number of attempts and the
+failure of the shortest failing run so far."""
 
 
 def shrink(
@@ -178,7 +179,7 @@ def shrink(
 
 
 class _Shrinker:
-    """The state of a search: the shortest failing run so far."""
+    """Tries smaller variants of a failing run, and keeps the smallest one that still fails."""
 
     def __init__(
         self,
@@ -199,7 +200,7 @@ class _Shrinker:
         self._on_try = on_try
 
     def drop_steps(self, numbers: list[int]) -> None:
-        """Remove as many steps as possible, first in large groups and then in smaller ones."""
+        """Remove as many faults as possible, first in large groups and then in smaller ones."""
         kept = numbers
         pieces = 1
         while kept:

@@ -1,7 +1,8 @@
 """Actions at an exact moment of a run, such as a crash right after a node commits an entry.
 
-A `Trigger` waits for a turn of a node whose events and effects fulfil a condition (a `Moment`). It
-acts right after the node has processed the events, before the effects are executed.
+A `Trigger` has a condition (a `Moment`) and an action. The condition is checked at each turn of a
+node, that is, for each batch of events. If it holds, the action runs right after the node has
+processed the events, before the effects are executed.
 """
 
 import asyncio
@@ -62,13 +63,13 @@ def turns_after(moment: Moment, turns: int) -> Moment:
 
 
 SECONDS_MAX: Final = 2.0
-"""Virtual seconds after which a trigger is dropped if its moment does not come."""
+"""Virtual seconds after which a trigger is dropped if its condition has not become true."""
 
 
 class Trigger:
-    """Acts right after the first turn of a node for which `is_due` returns true.
+    """Calls `act` once, as soon as `is_due` returns true for a node's events and effects.
 
-    `fired` is set when it has acted, when it is replaced, or when the node has ended.
+    `fired` is set after `act` was called, when the trigger is replaced, or when the node has ended.
     """
 
     def __init__(
@@ -88,7 +89,10 @@ class Triggers:
         self._waiting: dict[NodeId, Trigger] = {}
 
     def arm(self, node_id: NodeId, trigger: Trigger) -> None:
-        """Make `trigger` wait for a turn of the node, replacing the node's previous trigger."""
+        """Register `trigger` for a node, replacing any trigger that the node already has.
+
+        The trigger's condition is checked each time the node has processed a batch of events.
+        """
         before, self._waiting[node_id] = self._waiting.get(node_id), trigger
         if before is not None:
             before.fired.set()
@@ -109,7 +113,7 @@ class Triggers:
             trigger.fired.set()
 
     def turn(self, node_id: NodeId, events: Sequence[Event], effects: Sequence[Effect]) -> None:
-        """Check one turn of a node, and act if it is the one that its trigger waits for."""
+        """Fire the node's trigger if its condition holds for these events and effects."""
         trigger = self._waiting.get(node_id)
         if trigger is not None and trigger.is_due(events, effects):
             del self._waiting[node_id]

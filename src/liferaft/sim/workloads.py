@@ -55,7 +55,7 @@ from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
 
 CALL_TIMEOUT: Final = 3.0
-"""Default deadline of a call, in seconds. After it, the outcome of a command is unknown."""
+"""Default timeout of a call, in seconds. If a command times out, its outcome is unknown."""
 
 
 class Client:
@@ -72,7 +72,7 @@ class Client:
 
     @property
     def now(self) -> float:
-        """The true time in seconds, which is the same for all clients."""
+        """The event loop's time in seconds, which is the same for all clients."""
         return running_loop().true_time
 
     def stub(self, object_name: str, interface: type) -> Any:
@@ -323,7 +323,7 @@ class BuiltinWorkload:
         except LiferaftError as error:
             client.failed(error)
             if not isinstance(error, (DeadlineExceeded, OutcomeUnknown)):
-                return  # refused, so certainly not executed
+                return  # the put was not executed, so leave it out of the history
         self._note(client, key, ("put", value, None), invoked_at, returned_at)
 
     async def _get(self, client: Client) -> None:
@@ -331,7 +331,7 @@ class BuiltinWorkload:
         try:
             await self._call_get(client, store, _key(client.random.randrange(KEYS)))
         except LiferaftError as error:
-            client.failed(error)  # the history needs only reads with a result
+            client.failed(error)  # a failed read has no effect, so the history omits it
 
     async def _call_get(self, client: Client, store: AsyncKeyValue, key: bytes) -> None:
         invoked_at = client.now
@@ -372,8 +372,8 @@ def _short(value: bytes | None) -> str | None:
 
 
 RETRY_INTERVAL: Final = 0.1
-"""Virtual seconds between two attempts of the step in `check_end`. The caller limits the total
-time."""
+"""Virtual seconds that `UserWorkload.check_end` waits before it retries an unanswered call. The
+caller limits the total time."""
 
 Step = Callable[[Any, random_module.Random], Awaitable[None]]
 Invariant = Callable[[Any], object]

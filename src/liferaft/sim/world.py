@@ -238,7 +238,7 @@ class World:
         violation.
         """
         if node_id not in self.down:
-            return False  # another task has started it meanwhile, or is stopping it
+            return False  # the node is already running, is stopping, or must stay down
         node = self._make_node(node_id)
         starting = running_loop().create_task(node.start(), context=self.machines[node_id].context)
         self._starting[node_id] = starting
@@ -302,8 +302,8 @@ class World:
     def crash(self, node_id: NodeId, *, is_power_cut: bool = True) -> None:
         """Crash a node.
 
-        A power cut loses any part of the writes that were not synced; otherwise only the process
-        ends.
+        With `is_power_cut`, any part of the unsynced writes may be lost. Without it, only the
+        process ends, and its writes survive.
         """
         node = self.nodes.pop(node_id)
         if node.is_running:
@@ -397,7 +397,9 @@ class World:
     def _explain(self, node_id: NodeId, failure: LiferaftError) -> None:
         """Count a failure that an injected fault explains; report any other one as a violation."""
         if isinstance(failure, DiskFull):
-            return  # the disk was full before the node had a log; the node is started again
+            # Not a violation: the disk filled up before the node could create its log. The node is
+            # started again later.
+            return
         if self.damage.is_damaged(node_id) and isinstance(failure, StorageError):
             self.marks.hit("a node refuses a damaged disk")
         elif self.disks[node_id].failures and isinstance(failure, DiskFailed):
@@ -445,7 +447,7 @@ class World:
         return tuple(self._dead)
 
     def release_dead(self) -> None:
-        """Allow starts of all nodes again, and remove those that do not come back."""
+        """Undo every `keep_down`, but retire removed nodes that had `comes_back=False`."""
         for node_id, comes_back in list(self._dead.items()):
             del self._dead[node_id]
             if node_id in self.members.committed.retired:
@@ -460,7 +462,7 @@ class World:
         self.fault_log.violated()
         self.violations.append(violation)
 
-    # Faults at moments that are not known in advance.
+    # Crashing a node when a condition holds, and ending faults.
 
     async def crash_when(
         self,
@@ -542,7 +544,7 @@ class World:
         effects: Sequence[Effect],
     ) -> None:
         if self._start_counts[node_id] != life or node_id not in self.nodes:
-            return  # a remaining task of a crashed node
+            return  # ignore a task that is left over from before the node crashed
         core = driver.core
         try:
             self.safety.observe(node_id, core, events, effects)
@@ -618,7 +620,9 @@ class DiskDamage:
         ):
             return False
         if world.members.first.voters == (node_id,):
-            return False  # it would start as a cluster of one node
+            # This node was the only initial voter, so with an empty disk it would start a new
+            # cluster of its own.
+            return False
         is_safe = not self._damage and self._has_all_elsewhere(node_id)
         if is_safe:
             self._last_wiped = node_id

@@ -44,7 +44,7 @@ def local_cluster(
     """
     from liferaft.testing.local import LocalClusterFactory  # noqa: PLC0415 - not at load
 
-    # The nodes must find the modules of the test.
+    # Pass `sys.path` to the node processes, so that they can import the test's classes.
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(path for path in sys.path if path))
     with ExitStack() as stack:
         yield LocalClusterFactory(stack, tmp_path)

@@ -24,7 +24,8 @@ InterfaceT = TypeVar("InterfaceT")
 ResultT = TypeVar("ResultT")
 
 Objects = type | Mapping[str, type]
-"""A class, which is hosted under its own name, or classes by object name."""
+"""The objects to serve: one class, served under its class name, or a mapping of names to
+classes."""
 
 
 class RunningCluster:
@@ -120,7 +121,7 @@ class RunningCluster:
         self._run(self.local.cut(node))
 
     def heal(self, node: NodeId) -> None:
-        """End a `cut`."""
+        """Reconnect a node that `cut` has disconnected."""
         self._run(self.local.heal(node))
 
     def _run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
@@ -136,7 +137,7 @@ class RunningCluster:
 
 
 class LocalClusterFactory:
-    """The fixture `local_cluster`: a call starts a cluster."""
+    """The fixture `local_cluster`: call it to start a cluster."""
 
     def __init__(self, stack: ExitStack, directory: Path) -> None:
         self._stack = stack

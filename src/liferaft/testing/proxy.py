@@ -32,7 +32,7 @@ class LeakyProxy:
 
     @property
     def address(self) -> str:
-        """The address for clients."""
+        """The address on which the proxy listens. Connect clients to it."""
         return str(self._proxy.address)
 
     @property
@@ -71,7 +71,7 @@ class LeakyProxy:
 
 
 class LeakyProxyFactory:
-    """The fixture `leaky_proxy`: a call starts a proxy that stops with the test."""
+    """The fixture `leaky_proxy`: call it to start a proxy, which runs until the test ends."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack

@@ -27,10 +27,11 @@ from liferaft.sim.world import Settings, World
 ResultT = TypeVar("ResultT")
 
 Objects = type | Mapping[str, Callable[[], object]]
-"""A class, which is hosted under its own name, or functions that create the objects, by name."""
+"""The objects to serve: one class, served under its class name, or a mapping of names to functions
+that create the objects."""
 
 POLL_INTERVAL: Final = 0.01
-"""Virtual seconds between two checks of a condition on the nodes."""
+"""Virtual seconds between two polls in `wait_leader` and `wait_equal`."""
 
 
 class SimulatedCluster:
@@ -68,7 +69,7 @@ class SimulatedCluster:
             settings=settings,
             lease_clock_error=lease_clock_error,
         )
-        """The simulated world, for faults that this class has no method for."""
+        """The underlying `World`. Use it to inject faults that this class has no method for."""
 
     def __enter__(self) -> Self:
         try:
@@ -92,7 +93,7 @@ class SimulatedCluster:
         finally:
             self._runner.close()
 
-    # Running.
+    # Running coroutines and advancing virtual time.
 
     def run(self, main: Awaitable[ResultT] | Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Run a coroutine, or an async function without arguments, and return its result.
@@ -362,7 +363,7 @@ class SimulatedCluster:
 
 
 class SimulatedClusterFactory:
-    """The fixture `simulated_cluster`: a call starts a cluster."""
+    """The fixture `simulated_cluster`: call it to start a cluster."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack

@@ -60,7 +60,7 @@ SNAPSHOT_MARKS: Final = (
 )
 
 MarkDetector: TypeAlias = Callable[..., str | None]
-"""Returns the mark that an event, effect or message hits, or None."""
+"""A function that returns the coverage mark for an event, effect or message, or None."""
 
 
 def _answered(reply: InstallSnapshotReply) -> str | None:
@@ -172,20 +172,19 @@ MARKS: Final = (
     "a stopping leader transfers leadership",
     "running replicas compare as equal",
 )
-"""All marks, in the order of the summary."""
+"""The coverage marks other than those for membership and upgrades, in the order of the summary."""
 
 _MANY: Final = 10
 _FAR: Final = 50
 
 
 class _Writes(msgspec.Struct):
-    """The numbers (`Persist.mark`) of a node's latest writes since it started.
-
-    `overwriting` is the write that replaces entries whose own write is still under way; 0 for none.
-    """
+    """The numbers (`Persist.mark`) of a node's latest writes since it started."""
 
     newest: int = 0
+    """The number of the most recent write."""
     overwriting: int = 0
+    """The number of a write that replaces entries which an earlier write is still storing, or 0."""
 
 
 class _Before(msgspec.Struct, frozen=True):
@@ -215,7 +214,7 @@ class Coverage:
         self._cores = cores
 
     def hit(self, mark: str) -> None:
-        """Count a mark that is detected elsewhere; it must be one of the known marks."""
+        """Count one occurrence of a coverage mark. An unknown name fails an assertion."""
         assert mark in _KNOWN, mark
         self._hits[mark] += 1
 
@@ -239,7 +238,7 @@ class Coverage:
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
-        """Detect the marks of one turn."""
+        """Count the coverage marks that a node hit while it processed one batch of events."""
         del now
         before = self._before[node_id]
         for event in events:
@@ -254,7 +253,7 @@ class Coverage:
         self._compare(node_id, before, after, core)
         self._before[node_id] = after
 
-    # Events.
+    # Coverage marks that are detected in events.
 
     def _received(self, before: _Before, core: RaftCore, event: Received) -> None:
         look = _RECEIVED.get(type(event.message))
@@ -342,7 +341,7 @@ class Coverage:
         if core.current_term > before.last_term and stable_index > before.stable_index:
             self.hit("a write completes after its term was over")
 
-    # Effects.
+    # Coverage marks that are detected in effects.
 
     def _persist(self, before: _Before, _core: RaftCore, effect: Persist) -> None:
         before.writes.newest = effect.mark

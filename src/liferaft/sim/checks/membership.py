@@ -37,7 +37,7 @@ MEMBER_MARKS: Final = (
 
 
 class MembershipTracker:
-    """The latest configuration that any node knew as committed (`committed`), and its log index."""
+    """Tracks the latest configuration that any node has committed, and its log index."""
 
     def __init__(self, first: Configuration, hit: Callable[[str], None]) -> None:
         self.first: Final = first
@@ -55,7 +55,7 @@ class MembershipTracker:
 
     @property
     def are_settled(self) -> bool:
-        """Whether all membership changes that finish automatically have finished."""
+        """Whether no joint phase is in progress and no learner is waiting for promotion."""
         return not (self.committed.voters_outgoing or self.committed.promotions)
 
     @property
@@ -78,7 +78,7 @@ class MembershipTracker:
             self._joint_leader_crashed_at = configurations.latest_index
 
     def observe(self, node_id: NodeId, core: RaftCore, effects: Sequence[Effect]) -> None:
-        """Observe one turn of a node."""
+        """Record the configuration changes and leadership transfers among a node's effects."""
         for effect in effects:
             if type(effect) is ConfigurationChanged:
                 self._changed(node_id, effect)
@@ -141,7 +141,7 @@ class Programs:
 
     @property
     def newest(self) -> int:
-        """The highest level that is installed on any machine."""
+        """The highest protocol level that is installed on any machine."""
         return max(self._installed.values(), default=LEVEL)
 
     def added(self, node_id: NodeId) -> None:
@@ -153,14 +153,14 @@ class Programs:
         self._installed[node_id] = max(level, self._installed[node_id])
 
     def started(self, node_id: NodeId) -> int:
-        """Record the start of a node, and return the level of its program."""
+        """Record the start of a node, and return the protocol level that it supports."""
         self._run[node_id] = self._installed[node_id]
         if len(set(self._run.values())) > 1:
             self._hit("two program versions run in one cluster")
         return self._run[node_id]
 
     def check(self, configuration: Configuration) -> None:
-        """Check that every member supports the level that the cluster uses."""
+        """Check that every member supports the protocol level that the cluster uses."""
         level = configuration.level
         if level <= LEVEL:
             return

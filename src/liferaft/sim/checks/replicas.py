@@ -1,8 +1,8 @@
 """Finds the first command at which the replicas of a user's class differ, and the differing value.
 
-Real nodes compare digests once a minute, which is cheap but names only an attribute. A simulation
-has all replicas in one process. So it keeps a copy of the state before and after each command, and
-compares it with the state of each other node that executes the command.
+Real nodes compare digests once a minute, which is cheap but reveals only which attribute differs. A
+simulation has all replicas in one process. So it keeps a copy of the state before and after each
+command, and compares it with the state of each other node that executes the command.
 """
 
 import dataclasses
@@ -92,7 +92,9 @@ class ReplicaChecker:
         try:
             copy = pickle.dumps(state)  # a fast deep copy; these bytes never leave the process
         except (pickle.PicklingError, TypeError, AttributeError):
-            return  # possible for a class with a codec; the final comparison still runs
+            # A class with a custom codec may not support pickling. Skip this check; the replicas
+            # are still compared at the end of the run.
+            return
         if (entry.index, moment) not in self._copies:
             self._copies[entry.index, moment] = node_id, copy
             self._copies_bytes += len(copy)
@@ -152,7 +154,8 @@ def _command_text(entry: Entry) -> str:
 def _decoded(raw: msgspec.Raw) -> object:
     try:
         return msgspec.msgpack.decode(raw)
-    except (msgspec.DecodeError, TypeError):  # keys that are hashable only with their declared type
+    # Without the declared type, a dictionary key may decode to an unhashable value.
+    except (msgspec.DecodeError, TypeError):
         return bytes(raw)
 
 
@@ -185,10 +188,12 @@ def _is_equal(one: object, other: object) -> bool:
     if isinstance(one, (set, frozenset)):
         return one == other
     try:
-        # Unlike ==, the encoding includes the order of dictionaries, and NaN equals NaN.
+        # Compare encodings instead of using ==, so that the order of dictionary keys matters and
+        # NaN equals NaN.
         return msgspec.msgpack.encode(one) == msgspec.msgpack.encode(other)
     except (TypeError, OverflowError):
-        # Models and classes with a codec need the slower encoding that the nodes use.
+        # msgspec cannot encode this value directly, for example because it has a custom codec. Use
+        # the slower encoding that the nodes use for their state.
         return len({encoded_state("the object", SimpleNamespace(v=v)) for v in (one, other)}) == 1
 
 

@@ -32,7 +32,7 @@ because a broken rule may lead to a violation of the properties above only much 
   majorities.
 - *quorum*: a committed entry is stored by a majority of the voters; in a joint phase, by both
   majorities.
-- *members*: a node uses the configuration that its log or its snapshot names.
+- *members*: a node uses the configuration stored in its log or its snapshot.
 - *compacted*: a node drops only entries that its own snapshot covers.
 - *one term, one leader's role*: a leader steps down when it sees a later term.
 - *check-quorum*: a leader steps down when it has not received answers from a quorum for an election
@@ -180,47 +180,44 @@ class NodeHistory:
     """The checker's record of one node.
 
     The fields from `is_new_life` to `last_index` concern the time since the node's last start.
-
-    - `led_term`: the term in which the node last became leader.
-    - `members`, `members_index`: as a leader, the configuration at the end of its last turn, and
-      the index of its entry.
-    - `last_received`, `contact_until`: as a leader, the time of the last answer of each member, on
-      the node's clock, and the time until which the answers of a quorum count as recent.
-    - `asked`: for each read id, the highest index that any node knew as committed when the read
-      began.
-    - `votes`: the voters that granted a vote to this node, by term.
-    - `pending`: the writes that the node has begun and not yet reported as stored.
-    - `promised`, `stored`: the term and vote, and the terms of the entries from index 1, that it
-      reported as stored.
-    - `covered`: the last index of the newest snapshot that it reported as stored.
-    - `was_lost`: its disk was lost at least once, so the entries that it had acknowledged are not
-      known.
-    - `is_unknown`: its disk was lost, and it has not started since, so the content of the disk is
-      not known.
     """
 
     is_new_life: bool = True
+    """True from the node's start until its first batch of events has been checked."""
     hard_state: HardState = NOTHING
     role: Role | None = None
     led_term: int = 0
+    """The term in which the node last became leader."""
     members: Configuration | None = None
+    """For a leader: its configuration after the previous batch of events."""
     members_index: int = 0
+    """The log index of the configuration in `members`."""
     last_received: dict[NodeId, float] = field(default_factory=dict)
+    """For a leader: when each member last replied, on the leader's clock."""
     contact_until: float = 0.0
+    """For a leader: the time by which it must hear from a quorum again, or step down."""
     asked: dict[int, int] = field(default_factory=dict)
+    """For each read id, the highest commit index of any node when the read began."""
     votes: dict[int, set[NodeId]] = field(default_factory=dict)
+    """For each term, the voters that voted for this node."""
     commit_index: int = 0
     applied_index: int = 0
     last_index: int = 0
     pending: deque[Persist] = field(default_factory=deque)
+    """The writes that the node has begun and not yet reported as stored."""
     promised: HardState = NOTHING
+    """The latest term and vote that the node reported as stored."""
     stored: list[int] = field(default_factory=list)
+    """The term of each entry that the node reported as stored, starting at index 1."""
     covered: int = 0
+    """The last index of the newest snapshot that the node reported as stored."""
     was_lost: bool = False
+    """Whether the disk was ever lost. If so, `stored` may lack acknowledged entries."""
     is_unknown: bool = False
+    """Whether the disk's content is unknown: it was lost, and the node has not started since."""
 
     def begin_life(self) -> None:
-        """Reset everything that a crash loses."""
+        """Reset the fields that track the node's in-memory state, because the node is starting."""
         self.is_new_life = True
         self.hard_state, self.role, self.members = NOTHING, None, None
         self.commit_index = self.applied_index = self.last_index = 0
@@ -251,8 +248,8 @@ def note_events(node: NodeHistory, events: Sequence[Event], committed_index: int
     """
     has_stored = False
     for event in events:
-        # type() instead of isinstance(): a negative isinstance() of a Struct class costs four times
-        # as much, and this runs for every event.
+        # Use type() because this runs for every event. With a Struct class, an isinstance() call
+        # that returns False takes four times as long.
         if type(event) is Received:
             if type(event.message) is RequestVoteReply:
                 _note_vote(node, event.message)
@@ -295,7 +292,7 @@ def check_read(node_id: NodeId, node: NodeHistory, effect: ReadReady) -> None:
 
 
 def check_confirmed(node_id: NodeId, node: NodeHistory, state: RaftState, message: Message) -> None:
-    """Check that a message that was sent without waiting for a write confirms only stored data.
+    """Check that an immediately sent reply confirms only entries and votes that are on disk.
 
     Messages of an earlier term are not checked, because their entries may have been replaced.
     """
@@ -340,7 +337,7 @@ def check_kept(
     effects: Sequence[Effect],
     committed_terms: Sequence[int],
 ) -> None:
-    """Compare a node after its first turn with the data that it had reported as stored earlier.
+    """Check that a restarted node still has all data that it had reported as stored.
 
     Writes that were under way when it crashed, and writes of this turn, may replace entries from
     their first index on.
@@ -372,7 +369,7 @@ def check_kept(
         _check_log_kept(node_id, node, state.log, kept)
     node.pending.clear()
     if not any(write.hard_state for write in writes):
-        node.promised = state.hard_state  # as it was read from the disk
+        node.promised = state.hard_state  # this term and vote were read from disk
     base = state.log.base_index
     node.stored = [ANY_TERM] * base + terms_of(state.log)[: state.log.stable_index - base]
     node.applied_index = node.covered = covered
@@ -408,7 +405,7 @@ def _check_discarded_log(
 
 
 def _check_log_kept(node_id: NodeId, node: NodeHistory, log: RaftLog, kept: int) -> None:
-    """Compare a log with the first `kept` entries that were stored."""
+    """Check that the log still has the first `kept` entries that the node stored before a crash."""
     held, wanted = terms_of(log), node.stored[log.base_index : kept]
     if len(held) < len(wanted) or any(
         want not in (ANY_TERM, have) for want, have in zip(wanted, held, strict=False)
@@ -553,7 +550,8 @@ def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) ->
     if now < node.contact_until or not events:
         return
     contact = quorum_reached({**node.last_received, state.node_id: now}, state.configuration)
-    # Large entries take long to process, first on the leader and then on the followers.
+    # Allow extra time for processing large entries. Count it twice: once for the leader and once
+    # for the followers.
     work = 2 * work_seconds(state.log.tail_bytes)
     node.contact_until = contact + 2 * state.config.election_timeout + work
     if now >= node.contact_until:
@@ -580,7 +578,8 @@ class SafetyChecker:
         self._committed_terms: list[int] = []
         self._committed_in: dict[int, int] = {}
         self._matching = LogMatching()
-        # For each term, the terms of its leader's entries, from index 1 on.
+        # Maps each term to the log of that term's leader. A log is stored as the list of its
+        # entries' terms, starting at index 1.
         self._led_logs: dict[int, list[int]] = {}
         self._first_configuration = configuration
         self._are_members_due = False
@@ -656,7 +655,7 @@ class SafetyChecker:
         self, node_id: NodeId, node: NodeHistory, core: RaftCore, effects: Sequence[Effect]
     ) -> None:
         for effect in effects:
-            # type() instead of isinstance(), for speed; see `note_events`.
+            # Use type() because it is faster than isinstance(); see `note_events`.
             if type(effect) is Persist:
                 node.pending.append(effect)
                 if effect.entries:
@@ -678,7 +677,9 @@ class SafetyChecker:
         if isinstance(effect, RoleChanged) and effect.role == Leader.name:
             self._note_leader(node_id, effect.term)
         elif isinstance(effect, ConfigurationChanged):
-            self._are_members_due = True  # checked after the entry with the configuration
+            # Check the members only after all effects, because the `Persist` with the configuration
+            # entry may come later.
+            self._are_members_due = True
         elif isinstance(effect, RestoreSnapshot):
             check_restored(node_id, node, effect, self._committed_terms)
             self._are_members_due = True

@@ -1,4 +1,4 @@
-"""The disk of a simulated node from its start to its crash; after the crash it refuses all work.
+"""`Mount`: a wrapper for a simulated disk that rejects all operations once its node has crashed.
 
 The tasks of a crashed node still run to their end in the simulation. A real process cannot write
 after it has crashed, so `Mount` rejects the disk operations of these tasks. The disk itself, with

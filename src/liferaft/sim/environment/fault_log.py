@@ -1,7 +1,8 @@
 """A record of the faults in a run, the nodes that were down or paused, and the first violation.
 
 `sim.report.timeline` shows this record on the HTML page of a run. Nothing reads it during the run,
-so it does not influence the run. All times are true virtual time, in seconds.
+so it does not influence the run. All times are seconds on the event loop's clock, not on a node's
+clock.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,7 +19,7 @@ Condition = Literal["down", "paused"]
 
 
 class FaultSpan(msgspec.Struct):
-    """One step of the schedule. `end` is None while it lasts; `notes` name the affected nodes.
+    """One injected fault. `end` is None while it is active; `notes` name the affected nodes.
 
     `family` is network, process, disk, clock, or empty.
     """
@@ -52,7 +53,7 @@ def note(text: str) -> None:
 
 
 class FaultLog:
-    """The record of one run."""
+    """Records when faults were active and when nodes were down or paused during one run."""
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = lambda: running_loop().true_time
@@ -64,7 +65,7 @@ class FaultLog:
 
     @contextmanager
     def fault(self, number: int, kind: str, family: str) -> Iterator[None]:
-        """Record a fault that lasts as long as the block."""
+        """Record a fault as active for the duration of the `with` block."""
         span = FaultSpan(number, kind, family, self.now())
         self.faults.append(span)
         token = _fault.set(span)

@@ -1,7 +1,7 @@
 """A simulated `SystemDisk`: a disk in memory, with power failures and other faults.
 
 `FaultyDisk` implements `Disk` for tests and for the simulator. Everything random comes from one
-seed. It is as strict as POSIX allows:
+seed. The disk gives only the guarantees that POSIX requires:
 
 - Unsynced data can be lost in a power failure, in any part and in any order.
 - The creation, renaming or removal of a file can be lost until its directory is synced.
@@ -38,7 +38,7 @@ from liferaft.storage.disk import Disk, File, ResultT, read_fully, reject, resol
 Operation = Literal["read", "write", "sync"]
 
 DEFAULT_LATENCY = 0.001
-"""Seconds that a piece of work takes by default: the sync of a fast disk."""
+"""Default duration of one `FaultyDisk.run` call in seconds, about one sync on a fast disk."""
 
 
 class Inode:
@@ -76,7 +76,7 @@ class Resize:
 
 
 class Naming:
-    """A change of names in a directory that is not synced yet. None removes a name."""
+    """An unsynced creation, rename or removal of a file. A path mapped to None is removed."""
 
     def __init__(self, directory: str, names: dict[str, Inode | None]) -> None:
         self.owner = directory
@@ -110,12 +110,12 @@ class Volume:
         self._durable_names: dict[str, Inode] = {}
         self._random = random
         self._journal: list[Change | _Sync] = []
-        # Length of the journal when the work in progress began.
+        # The length of `_journal` at the last `begin_work`, or None if no work is in progress.
         self._work_start: int | None = None
 
     @property
     def is_busy(self) -> bool:
-        """Whether work is in progress."""
+        """Whether disk work is in progress: `begin_work` was called and the work has not ended."""
         return self._work_start is not None
 
     @property
@@ -134,7 +134,7 @@ class Volume:
         """Return the sum of all file sizes."""
         return sum(len(inode.content) for inode in self.names.values())
 
-    # Normal use.
+    # Writing and syncing.
 
     def begin_work(self) -> None:
         """Start work that a power failure can interrupt between any two of its steps."""
@@ -189,7 +189,7 @@ class Volume:
         for inode in self.names.values():
             inode.content[:] = inode.durable
 
-    # Changes from outside, durable at once.
+    # Direct access for tests and faults. These changes are durable without a sync.
 
     def image(self) -> dict[str, bytes]:
         """Return the files that are on stable storage, as a mapping from path to content."""
@@ -204,7 +204,7 @@ class Volume:
         self._durable_names = dict(self.names)
 
     def forget(self, path: str) -> Callable[[], None]:
-        """Remove a name, and return a function that restores it."""
+        """Remove a file from its directory, and return a function that restores it."""
         inode = self.inode(path)
         del self.names[path]
         self._durable_names.pop(path, None)
@@ -247,7 +247,7 @@ class Volume:
             _write(change.inode.durable, change)
 
     def _lose(self, change: Change) -> None:
-        """Keep an unsynced change completely, in part, or not at all."""
+        """Decide at random whether an unsynced change survives completely, partly or not at all."""
         fate = self._random.choice(("kept", "lost", "torn"))
         self.lost_changes += fate == "lost"
         self.torn_writes += fate == "torn" and isinstance(change, Write)
@@ -563,7 +563,7 @@ class FaultyDisk(Disk):
         self._is_stuck = True
 
     def unstick(self) -> None:
-        """Let work finish again."""
+        """Undo `stick`, so that the blocked disk operations complete."""
         self._is_stuck = False
         stuck, self._stuck = self._stuck, []
         for end in stuck:
@@ -623,7 +623,7 @@ class FaultyDisk(Disk):
             raise
         self.volume.sync(target)
 
-    # Content, as an operator or a test sees and changes it.
+    # Methods with which tests and faults inspect and change the files directly.
 
     def paths(self) -> list[str]:
         """Return the sorted paths of all files."""

@@ -142,7 +142,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._now_ready: deque[_Handle] = deque()
         self._paused: list[SimulatedMachine] = []
 
-    # The interface of asyncio.
+    # Methods that override those of asyncio's event loop.
 
     @override
     def time(self) -> float:
@@ -218,7 +218,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Keep an exception that no task handles, so that `run_simulated` raises it."""
         self.unhandled.append(context)
 
-    # The interface of the simulation.
+    # Additional methods that only the simulator uses.
 
     def call_at_true(
         self,
@@ -335,4 +335,4 @@ def run_simulated(main: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
 
 
 def _nothing() -> None:
-    """Replace a cancelled callback, so that its arguments can be freed."""
+    """Do nothing. A cancelled handle refers to this function, so its callback can be freed."""

@@ -8,7 +8,7 @@ By default, connections behave like TCP: they lose nothing and keep the order. W
 all frames in one direction while connections seem open, and new connections hang. When a host
 crashes, its peers notice this immediately (a reset) or not at all (half-open connections).
 
-Frames leave at the end of the sender's turn and arrive in turns of the receiver, so a paused host
+Sending and receiving run as callbacks on the sender's and the receiver's machine, so a paused host
 neither sends nor receives. The network does not interpret frames.
 """
 
@@ -48,7 +48,7 @@ class Conditions(msgspec.Struct, frozen=True):
     delay_min: float = 0.0005
     delay_max: float = 0.002
     long_delay: float = 0.0
-    """The probability of a delay that is ten times as long."""
+    """The probability that a frame's delay is multiplied by ten."""
     bytes_per_second: float = inf
     """The bandwidth of each connection in each direction. It applies only if nothing is lost or
     reordered.
@@ -63,7 +63,7 @@ class Conditions(msgspec.Struct, frozen=True):
 FAIR: Final = Conditions()
 
 PROGRESS_INTERVAL: Final = 0.1
-"""Seconds between progress reports for a frame that arrives slowly."""
+"""Seconds between calls of `Receiver.bytes_received` while a frame is arriving slowly."""
 
 
 def _described(conditions: Conditions) -> str:
@@ -75,7 +75,7 @@ def _described(conditions: Conditions) -> str:
 
 
 Undo = Callable[[], None]
-"""Undoes a fault. Calling it again has no effect."""
+"""A function that undoes a fault. Calling it again has no effect."""
 
 
 class NetworkStatistics(msgspec.Struct):
@@ -106,7 +106,7 @@ class SimulatedNetwork:
 
     @property
     def conditions(self) -> Conditions:
-        """The conditions that were set last and not undone."""
+        """The network conditions now in effect: the most recently set ones that were not undone."""
         return self._conditions[-1]
 
     def host(self, name: str, machine: SimulatedMachine | None = None) -> Network:
@@ -182,7 +182,7 @@ class SimulatedNetwork:
         for transport in self._transports.pop(name, []):
             transport.vanish(is_notified=self._random.random() < 0.5)
 
-    # Used by hosts and connections.
+    # Methods that the simulated hosts and connections call.
 
     async def wait_healed(self) -> None:
         """Wait until a cut ends. Until then, new connections hang."""
@@ -216,7 +216,7 @@ class SimulatedNetwork:
     def delay(self, source: str, target: str) -> float:
         """Draw the delay of a frame, in seconds."""
         conditions, draw = self.conditions, self._random
-        # Written out instead of uniform(), because it runs for every frame.
+        # This code runs for every frame, so it avoids the cost of calling `Random.uniform`.
         span = conditions.delay_max - conditions.delay_min
         delay = conditions.delay_min + span * draw.random()
         if conditions.long_delay and draw.random() < conditions.long_delay:
@@ -302,7 +302,7 @@ class _SimulatedListener:
         return self._address
 
     def accept(self, transport: "_SimulatedTransport") -> None:
-        """Pass the connection to the server, in a turn of the server's own machine."""
+        """Pass the connection to the server, in a callback that runs on the server's machine."""
         running_loop().call_soon(self._take, transport, context=transport.context)
 
     async def close(self) -> None:
@@ -380,7 +380,7 @@ class _SimulatedTransport:
             self.lose()
 
     def lose(self) -> None:
-        """Handle the loss of the peer."""
+        """Close this end of the connection, and report `ConnectionLost` to its receiver."""
         self._end(ConnectionLost(f"{self.peer} closed the connection"))
 
     def vanish(self, *, is_notified: bool) -> None:
@@ -400,7 +400,7 @@ class _SimulatedTransport:
     # Transmission.
 
     def _write(self) -> None:
-        """Send all frames of this turn."""
+        """Transmit all frames that `send` has queued since the last call."""
         frames, self._outbox = self._outbox, []
         if self._is_closed or not frames:
             return

@@ -34,7 +34,7 @@ BLOCK_BYTES: Final = 512
 IDENTITY: Final = f"{DATA}/identity"
 MOMENTS_MAX: Final = 100
 MOMENT: Final = 0.01
-"""Seconds between two checks whether a disk may be lost now."""
+"""Seconds between polls while waiting until the cluster can survive the loss of a disk."""
 
 REPAIR_SECONDS: Final = 1.5
 """The longest time until the operator repairs a disk, in seconds."""
@@ -44,7 +44,7 @@ def _failing(
     kind: str, operation: str, error: int
 ) -> Callable[[World, random_module.Random], Awaitable[None]]:
     async def fail(world: World, draw: random_module.Random) -> None:
-        """Let an operation fail once or twice: the node ends, and is restarted.
+        """Make a disk operation fail once or twice, so that the node stops and is restarted.
 
         Sometimes the power fails afterwards: everything that was reported as synced must still
         exist.
@@ -148,7 +148,9 @@ async def _overwritten_write(world: World, draw: random_module.Random) -> None:
     undo()
     await world.triggers.wait_fired(leader, trigger)
     await asyncio.sleep(draw.uniform(0.0, 0.1))
-    world.disk_latency_max[leader] = 0.3  # the write of the new entries must take long
+    # Slow the disk down, so that the new entries stay unstored for a while after the old write
+    # completes.
+    world.disk_latency_max[leader] = 0.3
     disk.unstick()
     await asyncio.sleep(draw.uniform(0.2, 0.6))
     world.reset_disk_latency(leader)
@@ -199,7 +201,7 @@ def _damaging(
 
 
 async def _has_closed_segments(world: World, node_id: NodeId, *, is_at_rest: bool) -> bool:
-    """Let the node begin a new segment, so that the end of the segments before it is confirmed.
+    """Restart the node so that it begins a new log segment; return whether closed segments exist.
 
     With `is_at_rest` the node is down when this returns.
     """
@@ -310,7 +312,7 @@ def _lost_name(world: World, node_id: NodeId, draw: random_module.Random) -> Cal
 
 
 async def _lost_disk(world: World, draw: random_module.Random) -> None:
-    """Lose everything but the identity file; without it the other nodes would refuse the node."""
+    """Delete all of a node's files except its identity file, which its peers need to accept it."""
     await _forget(
         world, draw, "lost disk", lambda node_id: {IDENTITY: world.disks[node_id].content(IDENTITY)}
     )
@@ -329,7 +331,8 @@ async def _old_copy(world: World, draw: random_module.Random) -> None:
         "old copy restored",
         lambda _: image,
         node_id,
-        # With an old configuration the node could elect itself, for example as the only voter.
+        # Skip the fault if the membership has changed since the copy was made. With an old
+        # configuration the node could elect itself, for example as the only voter.
         is_possible=lambda: world.members.index == taken_at,
     )
 

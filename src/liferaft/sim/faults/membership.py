@@ -36,14 +36,15 @@ CALL_SECONDS: Final = 3.0
 """Seconds to wait for a membership change before its outcome counts as unknown."""
 
 RETRY_SECONDS: Final = 3.0
-"""Seconds after which the operator gives up."""
+"""Seconds after which the simulated operator stops retrying a request."""
 
 Work = Callable[[NodeAdmin], Awaitable[bool]]
-"""Makes a request to the leader, and returns whether there was anything to request."""
+"""A function that sends an admin request to the leader. It returns False if it had nothing to
+do."""
 
 
 class Operator:
-    """Sends the requests of one step, from its own network address."""
+    """A simulated administrator that sends the admin requests for one step of the schedule."""
 
     def __init__(self, world: World, draw: Random) -> None:
         self._world = world
@@ -112,12 +113,13 @@ class Operator:
 
 
 MACHINES_MAX: Final = 8
-"""Maximum number of machines at a time. A run may always have two more than it started with."""
+"""Maximum number of machines at a time. For a large cluster, the limit is its initial size plus two
+instead."""
 
 Action = Callable[[World, Random], Awaitable[None]]
 
 
-# Actions without a fault.
+# Operator actions that inject no fault.
 
 
 async def _add(world: World, draw: Random) -> None:
@@ -338,7 +340,7 @@ async def _change_voters(world: World, draw: Random) -> None:
 
 
 async def _crash_at_change(world: World, draw: Random) -> None:
-    """Crash a node in a turn that belongs to a membership change."""
+    """Crash a node while it handles a membership change, a snapshot or a leadership transfer."""
     is_due = CHANGE_MOMENTS[draw.choice(tuple(CHANGE_MOMENTS))]
     leader = world.leader() if draw.random() < 0.4 else None
     node_id = leader or draw.choice(world.node_ids)
@@ -387,7 +389,8 @@ def draw_changes(seed: int, options: SimulationOptions, first_number: int) -> li
     among = tuple(ACTIONS if is_calm else KINDS)
     kinds = [kind for kind in among if draw.random() < 0.6] or list(among)
     if draw.random() < 0.7:
-        kinds.append("add a node")  # otherwise most nodes would soon be removed
+        # Add nodes more often, or removals would soon shrink the cluster to its minimum.
+        kinds.append("add a node")
     per_second = draw.uniform(0.3, 2.0)
     steps: list[FaultStep] = []
     at = draw.expovariate(per_second)

@@ -52,7 +52,7 @@ async def _halves(world: World, draw: random_module.Random) -> None:
 
 
 async def _ring(world: World, draw: random_module.Random) -> None:
-    """Let each node reach only its two neighbours; with three nodes, the ring is open."""
+    """Let each node reach only its two neighbours; three nodes form a chain instead of a ring."""
     world.counts["ring"] += 1
     nodes = draw.sample(world.node_ids, len(world.node_ids))
     neighbours = set(_between_neighbours(nodes, is_closed=len(nodes) > 3))

@@ -14,8 +14,8 @@ from liferaft.sim.triggers import Trigger
 from liferaft.sim.world import DISK_LATENCY_MIN, World
 
 DURING_WRITE_SHARE: Final = 0.5
-"""Proportion of power failures that wait for a write. Disks are idle most of the time, and only
-writes that are not synced can be lost.
+"""The fraction of power failures that are delayed until the disk is writing. Disks are idle most of
+the time, and only writes that are not synced can be lost.
 """
 
 WRITE_SECONDS_MAX: Final = 0.2
@@ -132,7 +132,7 @@ def _is_campaigning(world: World) -> bool:
 
 
 async def _crash_at_event(world: World, draw: random_module.Random) -> None:
-    """Crash a node after one of its next turns, before the effects of the turn are executed."""
+    """Crash a node after it processes a random batch of events, before it executes the effects."""
     node_id = draw.choice(world.node_ids)
     remaining = [draw.randint(1, 60)]
 

@@ -20,7 +20,7 @@ from liferaft.sim.options import PROFILES, FaultStep
 from liferaft.sim.world import World
 
 Fault = Callable[[World, random_module.Random], Awaitable[None]]
-"""Causes a fault for a while, then undoes it."""
+"""An async function that injects a fault, waits, and then undoes the fault."""
 
 FAMILIES: Final[Mapping[str, Mapping[str, Fault]]] = {
     "network": network.KINDS,
@@ -54,7 +54,7 @@ START_SECONDS: Final = 10.0
 assert tuple(_FAMILIES_OF) == PROFILES
 
 INTERVAL: Final = 0.45
-"""Average seconds between two steps. Most faults last longer, so that they overlap."""
+"""Average seconds between the starts of two faults. Most faults last longer, so they overlap."""
 
 
 def draw_schedule(seed: int, *, profile: str, seconds: float) -> tuple[FaultStep, ...]:
@@ -74,7 +74,7 @@ def draw_schedule(seed: int, *, profile: str, seconds: float) -> tuple[FaultStep
 
 
 class FaultInjector:
-    """Executes a schedule."""
+    """Injects each fault of a schedule into a `World` at the scheduled time."""
 
     def __init__(self, world: World, schedule: tuple[FaultStep, ...]) -> None:
         self._world = world
@@ -116,7 +116,8 @@ class FaultInjector:
         world.release_dead()
         for node_id in world.node_ids:
             world.repair(node_id)
-        # A node that ended by itself may still be stopping, or its supervisor may be starting it.
+        # Retry until all nodes run. A node that failed may still be stopping, and cannot be started
+        # until it has stopped.
         deadline = asyncio.get_running_loop().time() + START_SECONDS
         while missing := [node for node in world.node_ids if node not in world.nodes]:
             if world.violations:

@@ -31,7 +31,7 @@ async def _rolling_upgrade(world: World, draw: Random) -> None:
 
 
 async def _upgrade_without_one(world: World, draw: Random) -> None:
-    """Upgrade all nodes but one, which is down for longer than the leader waits for it."""
+    """Upgrade all nodes but one, and keep that node down for longer than `COMPLETE_WITHIN`."""
     world.counts["upgrade without one"] += 1
     level = world.programs.newest + 1
     waiting, others = _upgrade_order(world, draw)

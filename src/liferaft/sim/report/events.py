@@ -64,14 +64,14 @@ class TurnObserver(Protocol):
 
 
 class TracedMessage(msgspec.Struct, frozen=True, rename={"source": "from", "target": "to"}):
-    """A message. `entries` is the number of its entries."""
+    """A Raft message in the `--events` file. `entries` is the number of its entries."""
 
     type: str
     term: int
     source: NodeId
     target: NodeId
     entries: int = 0
-    logTerm: int = 0  # noqa: N815 - the names of the format
+    logTerm: int = 0  # noqa: N815 - etcd's trace format uses this name
     index: int = 0
     commit: int = 0
     vote: NodeId | None = None
@@ -80,7 +80,7 @@ class TracedMessage(msgspec.Struct, frozen=True, rename={"source": "from", "targ
 
 
 class Transition(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One line of the file."""
+    """One state change of a node, written as one line of the `--events` file."""
 
     name: str
     nid: NodeId
@@ -172,7 +172,7 @@ class TransitionRecorder:
 
 
 def traced_message(message: Message) -> TracedMessage:
-    """Return the fields of a message."""
+    """Convert a Raft message to its form in the `--events` file."""
     common = (type_of(message), message.term, message.source, message.target)
     if isinstance(message, RequestVote):
         return TracedMessage(

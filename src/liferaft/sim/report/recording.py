@@ -27,13 +27,13 @@ class Recording:
 
     @property
     def observers(self) -> tuple[TurnObserver, ...]:
-        """The observers that the run needs."""
+        """The observers to pass to the run. The tuple is empty if no file was requested."""
         if self._events is None and self._page is None:
             return ()
         return (TransitionRecorder(self._transitions.append),)
 
     def finish(self, summary: RunSummary) -> None:
-        """Write the files."""
+        """Write the event file and the HTML page, each only if it was requested."""
         if self._events is not None:
             encode = msgspec.json.Encoder().encode
             with self._events.open("wb") as file:

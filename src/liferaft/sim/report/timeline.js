@@ -1,6 +1,6 @@
 "use strict";
 // Draws one run. All data come from the element #data; every text reaches the page as text, never as
-// markup. Times are virtual seconds; positions are CSS pixels. Rows are arrays, named here once.
+// markup. Times are virtual seconds; positions are CSS pixels. The JSON rows become objects here.
 const run = JSON.parse(document.getElementById("data").textContent);
 const states = run.states.map(rows => rows.map(
   ([time, role, term, commit, log, vote]) => ({ time, role, term, commit, log, vote })));
@@ -64,27 +64,18 @@ function readColours() {
   colours = Object.fromEntries(names.map(name => [name, style.getPropertyValue(`--${name}`).trim()]));
 }
 
-/** A light tint for a term: neighbours differ clearly. */
+/** Returns a light background colour for a term. Consecutive terms get very different hues. */
 const termTint = term => `hsl(${(term * 137) % 360} 65% 50% / 0.10)`;
 
 // Layout.
 
-/** Gives each fault the highest row that is free for as long as it lasts, and for its label. */
-function packFaults(room) {
-  const ends = [];
-  for (const fault of faults) {
-    let row = ends.findIndex(free => free <= fault.begin);
-    if (row < 0) row = ends.push(0) - 1;
-    ends[row] = Math.max(fault.end, fault.begin + room);
-    fault.row = row;
-  }
-  return ends.length;
-}
-// A longer run leaves less room for labels until the user zooms in.
-let faultRows = Infinity;
-for (const share of [0.11, 0.05, 0.02, 0]) {
-  if (faultRows > FAULT_ROWS_MAX) faultRows = packFaults(end * share);
-}
+/** Puts each fault in the topmost row that has room for its bar and label. Returns the row count.
+*/ function packFaults(room) { const ends = []; for (const fault of faults) { let row =
+ends.findIndex(free => free <= fault.begin); if (row < 0) row = ends.push(0) - 1; ends[row] =
+Math.max(fault.end, fault.begin + room); fault.row = row; } return ends.length; } // Reserve less
+and less room for labels until the faults fit into FAULT_ROWS_MAX rows. let faultRows = Infinity;
+for (const share of [0.11, 0.05, 0.02, 0]) { if (faultRows > FAULT_ROWS_MAX) faultRows =
+packFaults(end * share); }
 
 function layOut() {
   width = Math.max(260, stage.clientWidth);
@@ -180,19 +171,13 @@ function drawLane(node) {
   line(gutter, top + lane - 3.5, width, top + lane - 3.5);
 }
 
-/** Calls `draw(state, left, right)` for each stretch within view in which `key` stays the same. */
-function eachStretch(node, key, drawStretch) {
-  const rows = states[node];
-  let at = Math.max(0, lastBefore(rows, view.from));
-  while (at > 0 && rows[at - 1][key] === rows[at][key]) at--;
-  while (at < rows.length && rows[at].time <= view.to) {
-    let next = at + 1;
-    while (next < rows.length && rows[next][key] === rows[at][key]) next++;
-    const stop = next < rows.length ? rows[next].time : end;
-    drawStretch(rows[at], Math.max(x(rows[at].time), gutter), Math.min(x(stop), width));
-    at = next;
-  }
-}
+/** Calls `drawStretch(state, left, right)` for each visible period in which `state[key]` is
+constant. */ function eachStretch(node, key, drawStretch) { const rows = states[node]; let at =
+Math.max(0, lastBefore(rows, view.from)); while (at > 0 && rows[at - 1][key] === rows[at][key])
+at--; while (at < rows.length && rows[at].time <= view.to) { let next = at + 1; while (next <
+rows.length && rows[next][key] === rows[at][key]) next++; const stop = next < rows.length ?
+rows[next].time : end; drawStretch(rows[at], Math.max(x(rows[at].time), gutter), Math.min(x(stop),
+width)); at = next; } }
 
 function drawTerms(node) {
   eachStretch(node, "term", (state, left, right) => {
@@ -217,7 +202,7 @@ function drawRoles(node) {
   });
 }
 
-/** The log's end as a line, and below it the commit index as steps. */
+/** Draws a node's last log index as a line, and its commit index as a filled area. */
 function drawCommits(node) {
   const bottom = laneTop(node) + lane - 8, room = lane - 20 - BAND - 28;
   const rows = states[node];
@@ -255,7 +240,7 @@ function drawCommits(node) {
   pen.lineWidth = 1;
 }
 
-/** Draws a node's other steps as labelled ticks, if the zoom level leaves room for them. */
+/** Draws a node's events other than messages as labelled ticks, if the zoom level leaves room. */
 function drawSteps(node) {
   const perPixel = (view.to - view.from) / (width - gutter);
   if (perPixel > 0.0012) return;
@@ -315,7 +300,7 @@ function arrowsOf(message) {
 }
 
 function* visibleMessages() {
-  // Most messages take less time than this. Slower ones are found by their arrival time.
+  // Scan from the start: a message sent before the visible range may arrive inside it.
   for (const message of messages) {
     if (message.sent > view.to) break;
     if (hidden.has(message.kind) || message.source < 0 || message.target < 0) continue;
@@ -456,25 +441,15 @@ function drawOverview() {
   }
 }
 
-/** Each node's name, and its state where the pointer is, or else at the right edge. */
-function drawGutter() {
-  const time = pointer && pointer.x >= gutter ? timeAt(pointer.x) : view.to;
-  pen.fillStyle = colours.ground;
-  pen.fillRect(0, OVERVIEW, gutter, height);
-  pen.textAlign = "left";
-  pen.fillStyle = colours.faint;
-  pen.fillText("faults", 8, OVERVIEW + AXIS + FAULT_ROW / 2);
-  run.nodes.forEach((name, node) => {
-    const top = laneTop(node);
-    pen.fillStyle = colours.ink;
-    pen.font = "bold 14px system-ui, 'DejaVu Sans', sans-serif";
-    pen.fillText(fitted(name, gutter - 14), 8, top + 12);
-    pen.font = "11px system-ui, 'DejaVu Sans', sans-serif";
-    pen.fillStyle = colours.faint;
-    const told = stateLines(node, time);
-    told.forEach((text, row) => pen.fillText(fitted(text, gutter - 12), 8, top + 30 + row * 14));
-  });
-}
+/** Draws each node's name and its state at the pointer's time (by default, at the end of the view).
+*/ function drawGutter() { const time = pointer && pointer.x >= gutter ? timeAt(pointer.x) :
+view.to; pen.fillStyle = colours.ground; pen.fillRect(0, OVERVIEW, gutter, height); pen.textAlign =
+"left"; pen.fillStyle = colours.faint; pen.fillText("faults", 8, OVERVIEW + AXIS + FAULT_ROW / 2);
+run.nodes.forEach((name, node) => { const top = laneTop(node); pen.fillStyle = colours.ink; pen.font
+= "bold 14px system-ui, 'DejaVu Sans', sans-serif"; pen.fillText(fitted(name, gutter - 14), 8, top +
+12); pen.font = "11px system-ui, 'DejaVu Sans', sans-serif"; pen.fillStyle = colours.faint; const
+told = stateLines(node, time); told.forEach((text, row) => pen.fillText(fitted(text, gutter - 12),
+8, top + 30 + row * 14)); }); }
 
 function stateLines(node, time) {
   const state = stateAt(node, time);
@@ -696,7 +671,7 @@ document.addEventListener("keydown", event => {
   KEYS[event.key]();
 });
 
-// The rest of the page.
+// The header, message filters, event list and legend.
 
 function fillHeader() {
   const bad = Boolean(run.violation);

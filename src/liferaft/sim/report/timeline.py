@@ -203,7 +203,7 @@ def _states(transitions: Iterable[Transition], position: dict[NodeId, int]) -> l
 def _steps(
     transitions: Iterable[Transition], position: dict[NodeId, int]
 ) -> list[list[tuple[float, str]]]:
-    """Return, for each node, its steps except sending and receiving."""
+    """Return each node's transitions as (time, name), omitting sent and received messages."""
     rows: list[list[tuple[float, str]]] = [[] for _ in position]
     for each in transitions:
         if each.msg is None:
@@ -266,7 +266,7 @@ def _fault_row(fault: FaultSpan, end: float, position: dict[NodeId, int]) -> Fau
 
 
 def _condensed(notes: Sequence[str], position: dict[NodeId, int]) -> list[str]:
-    """Return shorter notes: one for both directions of a connection, and one for all clients."""
+    """Shorten a fault's notes: merge the two directions of a cut, and group all clients as one."""
     condensed: list[str] = []
     for note in notes:
         source, arrow, target = note.partition(" → ")
