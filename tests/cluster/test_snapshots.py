@@ -132,10 +132,12 @@ async def test_a_fetch_continues_after_a_restart(
     assert min(asked) > 0
 
 
+@pytest.mark.parametrize("policy", [SnapshotPolicy(entries=20), SnapshotPolicy(log_bytes=2000)])
 async def test_a_full_disk_takes_no_snapshot_until_there_is_space(
+    policy: SnapshotPolicy,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    cluster = NodeCluster(1, policy=SnapshotPolicy(entries=20, ratio=0))
+    cluster = NodeCluster(1, policy=policy)
     await cluster.start()
     await cluster.write(10)
     disk = cluster.disks["n1"]

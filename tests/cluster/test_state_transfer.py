@@ -7,6 +7,7 @@ from typing import Protocol
 import pytest
 
 import liferaft
+from liferaft.cluster.state_transfer import StateTransfer
 from liferaft.errors import LiferaftError, Refused, RemoteError
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
@@ -335,7 +336,9 @@ def test_an_exit_in_a_command_is_a_result() -> None:
         assert cluster.nodes == tuple(sorted(cluster.world.nodes))
 
 
-def test_a_stale_read_does_not_see_a_part_of_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_stale_read_or_snapshot_sees_a_part_of_a_command(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with SimulatedCluster(Greedy, size=1) as cluster:
         make_poor(cluster, monkeypatch, "n1")
         with pytest.raises(LiferaftError):
@@ -343,6 +346,8 @@ def test_a_stale_read_does_not_see_a_part_of_a_command(monkeypatch: pytest.Monke
 
         with pytest.raises(Refused, match="incomplete"):
             cluster.run(cluster.stub(Greedy, reads="stale").count())
+        with pytest.raises(Refused, match="incomplete"):
+            list(machine(cluster, "n1").snapshot())
 
 
 @pytest.fixture
@@ -426,3 +431,23 @@ def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
         cluster.sleep(10.0)
 
         assert cluster.world.nodes["n1"].driver.halt is not None
+
+
+def test_changed_code_is_not_accepted_while_another_node_has_the_state(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def failing(*_: object) -> bool:
+        return False
+
+    cluster.run(cluster.wait_equal)
+    cluster.kill("n2", "n3")
+    deploy(cluster, NewTill)
+    with monkeypatch.context() as patch:
+        patch.setattr(StateTransfer, "_take_state", failing)
+        for node_id in ("n2", "n3"):
+            cluster.run(cluster.restart(node_id))
+            machine(cluster, node_id)._accepts_changed_code = True
+        cluster.sleep(30.0)
+    cluster.sleep(10.0)
+
+    assert [300] * 3 == [cluster.replica(node_id).sum for node_id in cluster.nodes]

@@ -345,6 +345,7 @@ class Snapshots:
             self._post(SnapshotStored(taking.result()))
             return
         # Try again later. A failed snapshot loses no data; the log only keeps growing.
+        self._log_bytes_at_last = 0  # the next attempt must not wait for the log to grow again
         self._take_after = self._loop.time() + TAKE_AGAIN_AFTER
         self._event_log.snapshot_failed(error, TAKE_AGAIN_AFTER)
 

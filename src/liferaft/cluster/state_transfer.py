@@ -112,6 +112,8 @@ class StateTransfer:
         for source, answer in zip(others, answers, strict=True):
             if answer and await self._take_state(source, halt):
                 return True
+        if any(answers):
+            return False  # fetch again: executing the entry here could give a different state
         if not may_override:
             return False  # another node may apply the entry in a moment
         lacking = {self._node_id}

@@ -380,6 +380,8 @@ class ReplicatedMachine:
         forked process. Raises `ConfigurationError` if a value could not be restored. The chunks are
         then useless, and the state is unchanged.
         """
+        if self._is_state_incomplete:
+            raise Refused("the state is incomplete, because a command ran out of memory")
         index = self.applied_index
         states = {name: hosted.state for name, hosted in self.objects.items()}
         for chunk in write_snapshot(
