@@ -123,6 +123,8 @@ def leave_the_directory_unsynced(patch: pytest.MonkeyPatch) -> None:
         """Skip the sync."""
 
     patch.setattr(segment, "sync_directory", broken)
+    # The marker of the newest segment syncs the same directory.
+    patch.setattr("liferaft.storage.directory.sync_directory", broken)
 
 
 @under("disk")

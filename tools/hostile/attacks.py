@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.config import CLUSTER_ID_DEFAULT
+from liferaft.cluster.envelope import NodeInfo, encode_envelope
 from liferaft.cluster.peers import PEER_OBJECT
 from liferaft.raft.messages import (
     AppendEntries,
@@ -39,7 +39,8 @@ DRIBBLE_INTERVAL: Final = 0.2
 class Target(msgspec.Struct, frozen=True):
     """The address of a server, and a method that needs no authentication.
 
-    For a node, `node_ids` are the members of its cluster, with its own id first.
+    For a node, `node_ids` are the members of its cluster, with its own id first, and `cluster` is
+    the identity of that cluster.
     """
 
     host: str
@@ -47,7 +48,7 @@ class Target(msgspec.Struct, frozen=True):
     object: str
     method: str
     arguments: bytes = b"\x90"
-    cluster_id: str = CLUSTER_ID_DEFAULT
+    cluster: str = ""
     node_ids: tuple[NodeId, ...] = ()
 
 
@@ -242,7 +243,8 @@ async def huge_numbers(
     try:
         while not reading.done():
             messages = tuple(_message(attacker) for _ in range(20))
-            arguments = msgspec.Raw(encode((attacker.target.cluster_id, messages)))
+            envelope = encode_envelope(NodeInfo(), "", messages)
+            arguments = msgspec.Raw(encode((attacker.target.cluster, envelope, b"")))
             writer.write(framed(wire.Notify(PEER_OBJECT, "deliver", arguments)))
             await writer.drain()
             attacker.add_actions(len(messages))

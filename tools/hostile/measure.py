@@ -165,9 +165,10 @@ async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
     """Start a cluster for an attack on nodes, otherwise a plain server."""
     if ATTACKS[name].is_for_nodes:
         async with LocalCluster(3, objects=["KeyValue=liferaft.recipes.kv:KeyValue"]) as cluster:
-            leader = (await cluster.wait_leader()).node_id
+            status = await cluster.wait_leader()
+            leader = status.node_id
             others = tuple(node for node in cluster.nodes if node != leader)
-            target = _target(cluster.addresses[leader], node_ids=(leader, *others))
+            target = _target(cluster.addresses[leader], status.cluster, (leader, *others))
             yield cluster.pid(leader), target, cluster.address
         return
     child = await _start("host")
@@ -178,9 +179,9 @@ async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
         await child.stop()
 
 
-def _target(address: str, node_ids: tuple[str, ...] = ()) -> Target:
+def _target(address: str, cluster: str = "", node_ids: tuple[str, ...] = ()) -> Target:
     host, _, port = address.rpartition(":")
-    return Target(host, int(port), "KeyValue", "get", encode((b"0",)), node_ids=node_ids)
+    return Target(host, int(port), "KeyValue", "get", encode((b"0",)), cluster, node_ids)
 
 
 async def _start(*arguments: str) -> ChildProcess:

@@ -87,7 +87,7 @@ class Route:
         parameter = list(self.method.signature.parameters.values())[position - 1]
         try:
             items = [self._body.decode(line) for line in body.splitlines() if line]
-        except (msgspec.DecodeError, Mismatch) as error:
+        except Exception as error:  # constructors of the user's classes may raise anything
             raise InvalidArgument(f"{self.method.name}({parameter.name}): {error}") from error
         return iter(items) if self._is_blocking else _async_items(items)
 

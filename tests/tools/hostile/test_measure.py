@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from liferaft import api
+from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
 from liferaft.ops.processes import LocalCluster
 from liferaft.recipes.kv import AsyncKeyValue
 from tools.hostile.attacks import Attacker, Target
@@ -25,7 +26,9 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         before = await cluster.wait_leader()
         memory_before = resident_bytes(cluster.pid(before.node_id))
         host, _, port = cluster.addresses[before.node_id].rpartition(":")
-        target = Target(host, int(port), "KeyValue", "get", node_ids=(before.node_id,))
+        target = Target(
+            host, int(port), "KeyValue", "get", cluster=before.cluster, node_ids=(before.node_id,)
+        )
         attacker = Attacker(target)
         attacking = asyncio.ensure_future(attacker.run("huge-numbers"))
         store = await api.aconnect(AsyncKeyValue, cluster.address, name="KeyValue", timeout=60.0)
@@ -38,7 +41,11 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         found = await store.get(b"honest")
         await api.aclose(store)
         growth_bytes = resident_bytes(cluster.pid(before.node_id)) - memory_before
+        admin = await api.aconnect(NodeAdmin, cluster.addresses[before.node_id], name=ADMIN_OBJECT)
+        statistics = await admin.statistics()
+        await api.aclose(admin)
 
+        assert statistics.core.invalid_messages > 0, "the messages must reach the Raft core"
         assert b"%d" % puts == found
         assert all(cluster.is_running(node) for node in cluster.nodes)
         assert growth_bytes < GROWTH_BYTES_MAX
