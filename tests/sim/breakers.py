@@ -275,7 +275,7 @@ def commit_up_to_the_own_last_entry(patch: pytest.MonkeyPatch) -> None:
 
 
 @under("process")
-def count_votes_of_an_earlier_campaign(patch: pytest.MonkeyPatch) -> None:
+def count_votes_of_an_earlier_election(patch: pytest.MonkeyPatch) -> None:
     """Count a vote from an earlier term, so that two candidates can win with the same voter.
 
     This needs a delayed reply that decides the next election. That happens in about one of 200 runs

@@ -12,7 +12,7 @@ from tests.sim.upgrade_breakers import UPGRADE_BREAKERS
 
 pytestmark = pytest.mark.timeout(900)  # a search without a valid known seed
 
-SEEDS_MAX = 150
+SEEDS_MAX = 400
 
 
 @pytest.mark.slow

@@ -231,7 +231,7 @@ OF_RAFT: Final[tuple[Breaker, ...]] = (
     breakers.truncate_on_every_append,
     breakers.commit_up_to_the_own_last_entry,
     breakers.count_the_leaders_unwritten_entries,
-    breakers.count_votes_of_an_earlier_campaign,
+    breakers.count_votes_of_an_earlier_election,
     breakers.take_entries_of_an_earlier_term,
     breakers.go_on_leading_after_a_later_term,
     breakers.commit_an_older_term_by_counting,
