@@ -52,6 +52,7 @@ from liferaft.rpc.wire.buffers import (
     encode_without_copy,
     mark_large_buffers,
     mark_large_bytes,
+    may_have_large,
     outline_of,
     with_outline,
 )
@@ -460,16 +461,17 @@ class OutgoingCalls(Generic[WaiterT]):
             metadata = {**metadata, **self._metadata} if metadata else self._metadata
         session = self.session
         arguments = method.arguments.pack(arguments)
+        is_large = method.has_buffers and isinstance(arguments, tuple) and may_have_large(arguments)
         message = wire.Call(
             session.next_number,
             session.acked_below,
             self.object_name if object_name is None else object_name,
             method.name,
             None if deadline is None else deadline - now,
-            mark_large_buffers(arguments) if method.has_buffers else arguments,  # type: ignore[arg-type] # a tuple is encoded as Raw would be
+            mark_large_buffers(arguments) if is_large else arguments,  # type: ignore[arg-type] # a tuple is encoded as Raw would be
             metadata,
         )
-        frame = encode_without_copy(message) if method.has_buffers else encode(message)
+        frame = encode_without_copy(message) if is_large else encode(message)
         check_call(method.name, frame, self.frame_bytes_max)
         call = session.add(method, frame, deadline, waiter)
         call.exported, call.object_name, call.made_at = exported, object_name, now

@@ -268,12 +268,15 @@ class _Items(Converter):
         super().__init__(_constrained(hint, constraints), compiler)
         self._declared = typing.get_origin(hint) or hint
         self._cls = _COLLECTIONS[self._declared]
+        self._is_list = self._cls is list
         self._item = compiler.compile((*typing.get_args(hint), Any)[0])
         self._constraints = constraints
         self.name, self.parts = self._declared.__name__, [self._item]
         self.needs_trial = bool(constraints)
 
     def pack(self, value: Any) -> Any:
+        if self._is_list and type(value) is list and self._item.plain.issuperset(map(type, value)):
+            return value  # a shortcut for the most common case, such as `list[int]`
         is_set = isinstance(value, (set, frozenset))
         if type(value) is not self._cls:
             is_allowed = self._declared is not self._cls and isinstance(value, self._declared)
@@ -324,7 +327,13 @@ class _Tuple(Converter):
         index = 0
         for item in value:
             if type(item) not in plain[index]:
-                return _convert_items(self._packs, value)
+                try:
+                    packed = self._packs[index](item)
+                except Mismatch as error:
+                    error.inside(f"[{index}]")
+                    raise
+                if packed is not item:
+                    value = (*value[:index], packed, *value[index + 1 :])
             index += 1  # noqa: SIM113 - every call runs this loop, and `enumerate` is slower
         return value
 
