@@ -1,20 +1,9 @@
 """Fixtures that skip tests if this machine lacks a requirement."""
 
-import asyncio
-
 import pytest
 
 from tools.chaos.loop_disk import enter_private_mounts
 from tools.chaos.requirements import Requirement, missing_requirements
-
-
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """Set the current event loop to None, so that asyncio does not create one between tests.
-
-    looptime asks for the current loop around synchronous tests, too. asyncio would then create a
-    loop that is never closed, and the resulting warning would fail the next test.
-    """
-    asyncio.set_event_loop(None)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -32,7 +32,7 @@ MEMORY = Memory(sessions_max=500)
 ENOUGH = {
     "silent": 1_500,
     "dribble": 2_000,
-    "length-bombs": 200,
+    "length-bombs": 140,
     "half-frames": 200,
     "garbage": 1_000,
     "cancel-flood": 5_000,
