@@ -26,7 +26,9 @@ def started(directory: Path, addresses: list[str]) -> Iterator[subprocess.Popen[
     with running(*command) as process:
         listening = 0
         while listening < 3:
-            listening += "listens on" in output_of(process).readline()
+            # With PYTHONUNBUFFERED, `print` writes the line end separately, so the messages of two
+            # nodes can share a line.
+            listening += output_of(process).readline().count("listens on")
             assert process.poll() is None
         try:
             yield process
