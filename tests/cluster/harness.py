@@ -12,7 +12,7 @@ from random import Random
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.driver import Halt
 from liferaft.cluster.envelope import LEVEL
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import DamagedSnapshot, NoSuchObject
 from liferaft.raft.config import RaftConfig
@@ -119,7 +119,7 @@ class NodeCluster:
         make_disk = disks or (lambda node_id: FaultyDisk(Random(node_id)))
         self.disks: dict[NodeId, Disk] = {node_id: make_disk(node_id) for node_id in self.peers}
         self.machines: dict[NodeId, ListMachine] = {}
-        self.nodes: dict[NodeId, Node] = {}
+        self.nodes: dict[NodeId, ClusterNode] = {}
         self.lives = 0
         self.policy = policy or SnapshotPolicy(entries=20)
         self.raft = RaftConfig(keep_entries=keep_entries)
@@ -146,7 +146,7 @@ class NodeCluster:
                 tokens=self.tokens.get(node_id, ""),
                 snapshots=self.policy,
             )
-            node = self.nodes[node_id] = Node(
+            node = self.nodes[node_id] = ClusterNode(
                 config,
                 machine,
                 dispatchers=lambda _driver, _addresses: {},
@@ -171,7 +171,7 @@ class NodeCluster:
         for node_id in node_ids or tuple(self.nodes):
             await self.nodes.pop(node_id).stop()
 
-    async def leader(self) -> Node:
+    async def leader(self) -> ClusterNode:
         """Wait for a leader and return it."""
         async with asyncio.timeout(300):
             while True:

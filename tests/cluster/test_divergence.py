@@ -20,7 +20,7 @@ from liferaft.cluster.divergence import (
     ReplicaComparison,
     ReplicaDigest,
 )
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ConfigurationError, InvariantViolated, ReplicaDiverged, Unreachable
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import query
@@ -206,7 +206,7 @@ def test_a_node_of_an_older_program_is_left_out(caplog: pytest.LogCaptureFixture
 
         async def story() -> None:
             old = cluster.world.nodes["n3"]
-            assert isinstance(old, Node)
+            assert isinstance(old, ClusterNode)
             del old._server.dispatchers[COMPARISON_OBJECT]
             await old.comparison.stop()
             await _write(cluster.stub(Register), 10.0, cluster)

@@ -18,7 +18,7 @@ from liferaft.cluster.founding import (
     IdentityReport,
     IdentitySource,
 )
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.errors import DataDirectoryError, LiferaftError, Removed, Unreachable
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.recipes.todo import TodoList
@@ -34,7 +34,7 @@ pytestmark = pytest.mark.looptime
 THREE = ("n1", "n2", "n3")
 
 
-def admin_of(node: Node) -> Admin:
+def admin_of(node: ClusterNode) -> Admin:
     assert node._peers is not None
     return Admin(node, reach=node._peers.reach_admin)
 

@@ -6,7 +6,7 @@ import random as random_module
 import pytest
 
 from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.errors import DiskFailed, DiskFull, InvariantViolated
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.environment.faulty_disk import FaultyDisk
@@ -14,8 +14,8 @@ from liferaft.storage.disk import Disk
 from liferaft.transport.memory import MemoryNetwork
 
 
-def node_of(disk: Disk) -> Node:
-    return Node(
+def node_of(disk: Disk) -> ClusterNode:
+    return ClusterNode(
         NodeConfig(node_id="n1", peers={"n1": "memory:n1"}, data="/data", segment_bytes=4096),
         ReplicatedMachine({}),
         dispatchers=lambda _driver, _addresses: {},

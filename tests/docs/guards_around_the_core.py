@@ -57,14 +57,14 @@ DISK = (
     ),
     Guard(
         28,
-        "cluster.node:Node.check_own_disk",
+        "cluster.node:ClusterNode.check_own_disk",
         'if self.member_table.own.disk_id in ("", disk_id):',
         "if True:",
         "tests/cluster/test_data_directory.py::test_a_node_stops_if_the_members_know_another_disk_for_its_name",
     ),
     Guard(
         28,
-        "cluster.node:Node._is_older_copy",
+        "cluster.node:ClusterNode._is_older_copy",
         "if acknowledged <= EntryId(core.current_term, core.last_index):",
         "if True:",
         "tests/cluster/test_data_directory.py::test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote",

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.peers import PeerConnections
 from liferaft.raft import core, election, membership
 from liferaft.raft.effects import ConfigurationChanged, Outbox
@@ -50,13 +50,13 @@ def do_not_forward_requests_of_removed_nodes(patch: pytest.MonkeyPatch) -> None:
 
 def go_on_after_the_own_removal(patch: pytest.MonkeyPatch) -> None:
     """A removed node ends by itself."""
-    changed = Node._configuration_changed
+    changed = ClusterNode._configuration_changed
 
-    def broken(self: Node, effect: ConfigurationChanged) -> None:
+    def broken(self: ClusterNode, effect: ConfigurationChanged) -> None:
         if self.config.node_id not in effect.configuration.retired:
             changed(self, effect)
 
-    patch.setattr(Node, "_configuration_changed", broken)
+    patch.setattr(ClusterNode, "_configuration_changed", broken)
 
 
 def do_not_announce_addresses(patch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from liferaft.cluster.member_table import MemberTable
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.raft.types import Configuration
 from tests.sim.breakers import Breaker
 
@@ -31,7 +31,7 @@ def ignore_the_levels_of_absent_members(patch: pytest.MonkeyPatch) -> None:
 def let_the_newest_level_count(patch: pytest.MonkeyPatch) -> None:
     """A node with an older program does not understand the features of a newer level."""
     _let_count(patch, max)
-    patch.setattr(Node, "_check_level", lambda *_: None)
+    patch.setattr(ClusterNode, "_check_level", lambda *_: None)
 
 
 UPGRADE_BREAKERS: tuple[Breaker, ...] = (

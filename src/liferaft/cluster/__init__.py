@@ -1,7 +1,7 @@
 """One node of a cluster at run time. Only this package uses `raft`, `storage` and `rpc` together.
 
-`node.Node` is the main class. It opens the data directory, creates the other parts, and connects
-them. `driver.Driver` runs the Raft core, which does no I/O itself.
+`node.ClusterNode` is the main class. It opens the data directory, creates the other parts, and
+connects them. `driver.Driver` runs the Raft core, which does no I/O itself.
 
 A command passes through the package in these steps:
 
@@ -9,7 +9,7 @@ A command passes through the package in these steps:
 2. `pending.Proposals` keeps it until the next turn of the driver. The driver then passes all
    waiting commands to the core as one event, and carries out the resulting effects.
 3. The log writes the entries on another thread (`storage.wal.log`). `peers.Peers` sends them to the
-   other nodes, where `peers.Mailbox` receives them and `Node.receive` passes them to the driver.
+   other nodes, where `peers.Mailbox` and `ClusterNode.receive` pass them to the driver.
 4. When a majority has stored the entries, the core emits `Apply`. `driver.ApplyQueue` executes them
    on the state machine, and `Proposals` finds the client that waits for the result.
 

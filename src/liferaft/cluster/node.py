@@ -1,11 +1,11 @@
 """One node of a cluster, from its data directory to the server that answers clients.
 
-`Node.start` opens the log and the snapshots, restores the state machine, connects to the other
-nodes, and starts the driver, which runs the Raft core. `Node.receive` checks the disk ids and
-addresses in the messages of other nodes, and passes the messages to the driver. While it runs, the
-node watches its data directory, reacts to changes of its role and of the members, and reports its
-status. `Node.wait_failed` returns when the node cannot continue. `Node.prepare_stop`, followed by
-`Node.stop`, shuts it down gracefully.
+`ClusterNode.start` opens the log and the snapshots, restores the state machine, connects to the
+other nodes, and starts the driver, which runs the Raft core. `ClusterNode.receive` checks the disk
+ids and addresses in the messages of other nodes, and passes the messages to the driver. While it
+runs, the node watches its data directory, reacts to changes of its role and of the members, and
+reports its status. `ClusterNode.wait_failed` returns when the node cannot continue.
+`ClusterNode.prepare_stop`, followed by `ClusterNode.stop`, shuts it down gracefully.
 
 The network, the disk and the random generator are parameters, and the monotonic clock is that of
 the event loop. So the simulator runs this class unchanged.
@@ -132,7 +132,7 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
         """Return the state of one object as bytes; raises `NoSuchObject`."""
 
 
-class Node:
+class ClusterNode:
     """A member of a cluster. Create it in its event loop, start it once, and stop it once.
 
     `dispatchers` makes the objects that clients call. `level` is the feature level that the node
@@ -159,6 +159,8 @@ class Node:
         level: int = LEVEL,
     ) -> None:
         self.config = checked(config)
+        self.on_role: Callable[[RoleChanged], None] | None = None
+        """Called when the node's role, its term or its leader has changed."""
         self._level = level
         self._machine = machine
         self._dispatchers = dispatchers
@@ -727,7 +729,9 @@ class Node:
     def _halted(self, _: Halt) -> None:
         self._state_transfer.begin()
 
-    def _role_changed(self, _: RoleChanged) -> None:
+    def _role_changed(self, effect: RoleChanged) -> None:
+        if self.on_role is not None:
+            self.on_role(effect)
         self._codes.check(self.driver, wait=2 * self.config.raft.election_timeout)
         self._shutdown.role_changed()
 

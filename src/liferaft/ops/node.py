@@ -10,7 +10,7 @@ import msgspec
 
 from liferaft.api import aserve
 from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.replicated.node import replicated_node
 from liferaft.storage.disk import SystemDisk
@@ -40,7 +40,7 @@ async def serve_node(
     """Run the node until `stop` is set, then stop it cleanly.
 
     `on_listening` is called with a sentence for the log when the node accepts connections. Raises
-    the exceptions of `Node.start`, and the error with which the node failed.
+    the exceptions of `ClusterNode.start`, and the error with which the node failed.
     """
     config = options.config
     async with _network(options) as network, AsyncExitStack() as stack:
@@ -59,7 +59,7 @@ async def serve_node(
         await node.prepare_stop()
 
 
-async def _wait_stopped_or_failed(node: Node, stop: asyncio.Event) -> None:
+async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> None:
     stopped = asyncio.create_task(stop.wait())
     failed = asyncio.create_task(node.wait_failed())
     try:

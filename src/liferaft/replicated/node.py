@@ -1,4 +1,4 @@
-"""Makes a node that hosts replicated objects: the cluster's `Node` with a `ReplicatedMachine`."""
+"""Makes a node that hosts replicated objects: a `ClusterNode` with a `ReplicatedMachine`."""
 
 import random as random_module
 import time
@@ -9,7 +9,7 @@ from typing import Final
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.driver import Driver, Observer
 from liferaft.cluster.envelope import LEVEL
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.pending import ReadKind
 from liferaft.raft.types import NodeId
 from liferaft.replicated.admission import WAIT_MIN, Admission
@@ -37,7 +37,7 @@ def replicated_node(
     work_clock: Callable[[], float] = time.perf_counter,
     level: int = LEVEL,
     make_machine: Callable[..., ReplicatedMachine] = ReplicatedMachine,
-) -> Node:
+) -> ClusterNode:
     """Return a node that hosts `objects` by their names; it must still be started.
 
     Each object must be in its initial state, which must be the same on every node: the log has all
@@ -52,7 +52,7 @@ def replicated_node(
         accepts_changed_code=config.accepts_changed_code,
         skipped_entry=config.skipped_entry,
     )
-    return Node(
+    return ClusterNode(
         config,
         machine,
         dispatchers=partial(

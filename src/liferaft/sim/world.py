@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.driver import Driver
-from liferaft.cluster.node import Node
+from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import (
     DataDirectoryError,
@@ -147,7 +147,7 @@ class World:
         self.seed: Final = seed
         self.network: Final = SimulatedNetwork(self.random("network"))
         self.node_ids: tuple[NodeId, ...] = ()
-        self.nodes: Final[dict[NodeId, Node]] = {}
+        self.nodes: Final[dict[NodeId, ClusterNode]] = {}
         self.counts: Final[Counter[str]] = Counter()
         self.violations: Final[list[Exception]] = []
         self.fault_log: Final = fault_log or FaultLog()
@@ -267,7 +267,7 @@ class World:
                 observer.node_started(node_id, node.driver.core, lambda: running_loop().true_time)
         return True
 
-    def _make_node(self, node_id: NodeId) -> Node:
+    def _make_node(self, node_id: NodeId) -> ClusterNode:
         self._start_counts[node_id] += 1
         life = self._start_counts[node_id]
         self.safety.node_started(node_id)
@@ -381,7 +381,7 @@ class World:
         if supervisor is not None:
             supervisor.cancel()
 
-    async def _supervise(self, node_id: NodeId, node: Node) -> None:
+    async def _supervise(self, node_id: NodeId, node: ClusterNode) -> None:
         """Restart a node that ended by itself, if an injected fault explains it."""
         failure = await node.wait_failed()
         del self._supervisors[node_id]
