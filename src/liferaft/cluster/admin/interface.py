@@ -12,6 +12,26 @@ from liferaft.rpc.schema.interface import raises, role
 ADMIN_OBJECT: Final = "_node"
 
 
+class VersionStatus(msgspec.Struct, frozen=True):
+    """The versions of the hosted classes (docs/guides/upgrades.md).
+
+    - `active`: the version in force, by object name.
+    - `newest`: the highest `liferaft_version` that a member is known to run, by object name.
+    - `held_back_by`: the members that keep the version from rising, because they are unreachable
+      or do not run the newest class. Only the leader knows them.
+    - `is_held`: whether `liferaft upgrade --hold` keeps the version from rising.
+    - `environment`: this node's versions of Python and of the distributions that the classes use.
+    - `is_environment_mixed`: whether the environments of the members differ.
+    """
+
+    active: dict[str, int] = {}
+    newest: dict[str, int] = {}
+    held_back_by: tuple[NodeId, ...] = ()
+    is_held: bool = False
+    environment: dict[str, str] = {}
+    is_environment_mixed: bool = False
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """One node's view of the cluster, which may be outdated. Indexes are as in the Raft paper.
 
@@ -41,6 +61,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     reach: str = ""
     disk_problem: str = ""
+    versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
 
 
 class NodeStatistics(msgspec.Struct, frozen=True):
