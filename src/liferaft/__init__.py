@@ -57,7 +57,7 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
-    from liferaft.replicated.determinism import monotonic, now, random, uuid4
+    from liferaft.replicated.determinism import after, cancel_timer, monotonic, now, random, uuid4
     from liferaft.replicated.machine import query
     from liferaft.rpc.protocol.cancellation import cancelled
     from liferaft.rpc.protocol.deadline import deadline
@@ -115,7 +115,9 @@ __all__ = [
     "aclose",
     "aconnect",
     "adescribe",
+    "after",
     "aserve",
+    "cancel_timer",
     "cancelled",
     "close",
     "codec",
@@ -145,7 +147,10 @@ _MODULES: Final = {
     **dict.fromkeys(
         ("Interface", "idempotent", "oneway", "raises", "role"), "liferaft.rpc.schema.interface"
     ),
-    **dict.fromkeys(("monotonic", "now", "random", "uuid4"), "liferaft.replicated.determinism"),
+    **dict.fromkeys(
+        ("after", "cancel_timer", "monotonic", "now", "random", "uuid4"),
+        "liferaft.replicated.determinism",
+    ),
     "query": "liferaft.replicated.machine",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
     "CallerStubCreator": "liferaft.rpc.protocol.stub",

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from liferaft.cluster.divergence import ENTRIES, Checkpoints
-from liferaft.replicated.machine import SESSIONS_PART, ReplicatedMachine
+from liferaft.replicated.machine import SESSIONS_PART, TIMERS_PART, ReplicatedMachine
 from tests.replicated.commands import ALICE, Log
 
 Told = list[tuple[int, int | None]]
@@ -170,4 +170,6 @@ def test_only_common_attributes_of_two_versions_of_a_class_are_compared() -> Non
     ]
 
     assert parts[0] == parts[1]
-    assert {SESSIONS_PART, "Book.title"} == {each.partition("#")[0] for each in parts[0] & parts[2]}
+    assert {SESSIONS_PART, TIMERS_PART, "Book.title"} == {
+        each.partition("#")[0] for each in parts[0] & parts[2]
+    }

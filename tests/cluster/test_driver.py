@@ -112,7 +112,7 @@ async def driven(
         log=log,
         machine=world.machine,
         deliver=world.deliver,
-        snapshots=lambda post, position: Snapshots(
+        snapshots=lambda post, position, wait: Snapshots(
             SnapshotStore(disk, "/data", "blue"),
             world.machine,
             disk=disk,
@@ -126,6 +126,7 @@ async def driven(
             ).reach_snapshots,
             post=post,
             position=position,
+            wait_between_entries=wait,
             event_log=event_log,
         ),
         on_failure=world.failures.append,

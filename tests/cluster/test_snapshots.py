@@ -295,6 +295,7 @@ async def test_no_snapshot_is_taken_without_a_configuration() -> None:
         policy=SnapshotPolicy(entries=1),
         reach=peers.reach_snapshots,
         post=posted.append,
+        wait_between_entries=lambda: asyncio.sleep(0),
         position=lambda: Position(10, 1, members[0]),
         event_log=EventLog("n1"),
     )

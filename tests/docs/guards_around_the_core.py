@@ -211,8 +211,8 @@ CLIENTS = (
     Guard(
         46,
         "replicated.machine:ReplicatedMachine._execute",
-        "CommandContext(command.wall_now, self.log_time.seconds, command.seed)",
-        "CommandContext(command.wall_now, self.log_time.seconds, id(self))",
+        "context.seed = command.seed",
+        "context.seed = id(self)",
         "tests/replicated/test_machine.py::test_time_and_random_numbers_come_from_the_entry",
     ),
     Guard(

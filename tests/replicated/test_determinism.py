@@ -1,6 +1,8 @@
 """In a command, time and random numbers come from the log, and otherwise from the machine."""
 
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
@@ -11,12 +13,23 @@ from liferaft.replicated.determinism import (
     monotonic,
     now,
     random,
+    running_in,
     uuid4,
 )
+from liferaft.replicated.log_time import MICROSECONDS, LogTime
+from liferaft.replicated.timers import Timers
+
+
+@contextmanager
+def command(wall_now: float, log_time: float, seed: int) -> Iterator[CommandContext]:
+    context = CommandContext(LogTime(round(log_time * MICROSECONDS)), Timers({}))
+    context.wall_now, context.seed = wall_now, seed
+    with running_in(context):
+        yield context
 
 
 def test_a_command_gets_its_time_from_the_log() -> None:
-    with CommandContext(wall_now=12.5, log_time=7.5, seed=1):
+    with command(wall_now=12.5, log_time=7.5, seed=1):
         seen = now(), monotonic()
 
     assert (12.5, 7.5) == seen
@@ -24,30 +37,30 @@ def test_a_command_gets_its_time_from_the_log() -> None:
 
 def test_the_same_seed_gives_every_replica_the_same_random_numbers() -> None:
     def draw() -> tuple[float, float, str]:
-        with CommandContext(wall_now=0.0, log_time=7.5, seed=42):
+        with command(wall_now=0.0, log_time=7.5, seed=42):
             return random(), random(), str(uuid4())
 
     assert draw() == draw()
 
 
 def test_another_seed_gives_other_random_numbers() -> None:
-    with CommandContext(wall_now=0.0, log_time=7.5, seed=1):
+    with command(wall_now=0.0, log_time=7.5, seed=1):
         one = uuid4()
-    with CommandContext(wall_now=0.0, log_time=7.5, seed=2):
+    with command(wall_now=0.0, log_time=7.5, seed=2):
         other = uuid4()
 
     assert one != other
 
 
 def test_a_drawn_uuid_is_a_valid_version_4() -> None:
-    with CommandContext(wall_now=0.0, log_time=7.5, seed=7):
+    with command(wall_now=0.0, log_time=7.5, seed=7):
         drawn = uuid4()
 
     assert (4, "specified in RFC 4122") == (drawn.version, drawn.variant)
 
 
 def test_a_wall_clock_of_zero_from_the_log_is_used() -> None:
-    with CommandContext(wall_now=0.0, log_time=7.5, seed=1):
+    with command(wall_now=0.0, log_time=7.5, seed=1):
         assert 0.0 == now()
 
 
@@ -61,14 +74,14 @@ def test_outside_of_a_command_time_and_random_numbers_come_from_the_machine() ->
 
 
 def test_a_nested_command_context_restores_the_outer_one() -> None:
-    with CommandContext(wall_now=1.0, log_time=7.5, seed=1):
-        with CommandContext(wall_now=2.0, log_time=7.5, seed=1):
+    with command(wall_now=1.0, log_time=7.5, seed=1):
+        with command(wall_now=2.0, log_time=7.5, seed=1):
             assert 2.0 == now()
         assert 1.0 == now()
 
 
 def test_a_query_has_no_log_time_and_uses_the_local_clock_and_random_numbers() -> None:
-    with QueryContext():
+    with running_in(QueryContext()):
         before = time.time()
         assert before <= now() <= time.time()
         assert uuid4() != uuid4()
@@ -77,9 +90,9 @@ def test_a_query_has_no_log_time_and_uses_the_local_clock_and_random_numbers() -
 
 
 def test_a_context_notes_that_log_time_was_read() -> None:
-    with CommandContext(wall_now=1.0, log_time=7.5, seed=1) as context:
+    with command(wall_now=1.0, log_time=7.5, seed=1) as context:
         now()
-        before = context.has_read_log_time
+        before = context.log_time.is_used
         monotonic()
 
-    assert (False, True) == (before, context.has_read_log_time)
+    assert (False, True) == (before, context.log_time.is_used)

@@ -455,9 +455,9 @@ def tell_each_replica_its_own_time(patch: pytest.MonkeyPatch) -> None:
     """Trap 46: replicas diverge if a command reads the clock of its node."""
 
     class OwnTime(CommandContext):
-        def __init__(self, wall_now: float, log_time: float, seed: int) -> None:
-            del wall_now
-            super().__init__(asyncio.get_running_loop().time(), log_time, seed)
+        def __setattr__(self, name: str, value: object) -> None:
+            is_time = name == "wall_now"
+            super().__setattr__(name, asyncio.get_running_loop().time() if is_time else value)
 
     patch.setattr(machine_module, "CommandContext", OwnTime)
 

@@ -18,14 +18,14 @@ import contextlib
 import sys
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import FrameType, TracebackType
 from typing import Final, Protocol
 
 import msgspec
 
 from liferaft.cluster.event_log import EventLog
-from liferaft.cluster.executor import CommandMachine, Deliver, Executor
+from liferaft.cluster.executor import CommandMachine, Deliver, EntryUnfinished, Executor
 from liferaft.cluster.pending import Changes, Proposal, Read, ReadKind
 from liferaft.cluster.snapshots import Position, SnapshotMachine, Snapshots
 from liferaft.cluster.tasks import cancel_and_wait
@@ -71,7 +71,8 @@ class ApplyQueue:
 
     They are applied in their order, and for at most `SLICE` seconds per turn. Thousands of entries
     can be committed at once; applied without a break, they would delay the heartbeats until the
-    followers elect another leader.
+    followers elect another leader. For the same reason a slice can end between two steps of one
+    entry (`EntryUnfinished`).
     """
 
     def __init__(self, apply: Callable[[Entry], bool], clock: Callable[[], float]) -> None:
@@ -84,6 +85,12 @@ class ApplyQueue:
         self._clock = clock
         self._waiting: deque[Entry] = deque()
         self._depth = RecursionDepth()
+        self._unfinished: Entry | None = None
+
+    @property
+    def is_inside_entry(self) -> bool:
+        """Whether some steps of the first waiting entry have been executed."""
+        return bool(self._waiting) and self._waiting[0] is self._unfinished
 
     def __len__(self) -> int:
         """Return the number of waiting entries."""
@@ -94,25 +101,36 @@ class ApplyQueue:
         self._waiting.extend(entries)
 
     def run_slice(self) -> None:
-        """Apply waiting entries until `SLICE` seconds have passed, but at least one entry."""
+        """Apply waiting entries until `SLICE` seconds have passed, but at least one step."""
         waiting = self._waiting
         if not waiting:
             return
         until = self._clock() + SLICE
+        # End the slice with an entry that an earlier slice began. Otherwise all slices of a busy
+        # node could end inside an entry, and the node could never take a snapshot.
+        last = self._unfinished
         with self._depth:
             limit = sys.getrecursionlimit()
             while waiting:
                 # Undo any recursion limit that the previous command set. Otherwise that limit would
                 # last until the slice ends, which is at a different entry on each node.
                 sys.setrecursionlimit(limit)
-                if not self._apply(waiting.popleft()):
-                    waiting.clear()
+                entry = waiting.popleft()
+                try:
+                    if not self._apply(entry):
+                        waiting.clear()
+                    if entry is last:
+                        return
+                except EntryUnfinished:
+                    waiting.appendleft(entry)
+                    self._unfinished = entry
                 if self._clock() >= until:
                     return
 
     def clear(self) -> None:
         """Discard the waiting entries, because a snapshot replaces the state."""
         self._waiting.clear()
+        self._unfinished = None
 
 
 class RecursionDepth:
@@ -163,9 +181,11 @@ def _free_depth(depth: int) -> int:
         return depth
 
 
-SnapshotsMaker = Callable[[Callable[[Event], None], Callable[[], Position]], Snapshots]
-"""Makes the `Snapshots` of a driver. The parameters post an event to the driver, and return the
-position of the state machine."""
+SnapshotsMaker = Callable[
+    [Callable[[Event], None], Callable[[], Position], Callable[[], Awaitable[None]]], Snapshots
+]
+"""Makes the `Snapshots` of a driver. The parameters post an event to the driver, return the
+position of the state machine, and wait until no entry is partly applied."""
 
 TIMER_LATE_AFTER: Final = 0.02
 """If the Raft timer is more than this many seconds late, received messages are processed first."""
@@ -257,7 +277,7 @@ class Driver:
         self.reads_answered: Final[Counter[str]] = Counter()
         """The number of answered queries by kind. The dispatchers count them."""
         self._changes = Changes()
-        self._snapshots = snapshots(self.post, self._position)
+        self._snapshots = snapshots(self.post, self._position, self.wait_between_entries)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -266,6 +286,7 @@ class Driver:
         self._is_stopped = False
         self._leader_waiters: list[asyncio.Future[None]] = []
         self._applied_waiters: list[tuple[int, asyncio.Future[None]]] = []
+        self._entry_ended: asyncio.Event | None = None
         self._disk_reads: set[asyncio.Task[None]] = set()
         handlers: dict[type, Callable[..., object]] = {
             Persist: self._persist,
@@ -303,6 +324,8 @@ class Driver:
         await cancel_and_wait(*self._disk_reads)
         self._wake_leader_waiters()
         self._wake_applied_waiters()
+        if self._entry_ended is not None:
+            self._entry_ended.set()
         self._proposals.take()
         while self._proposals.is_asked:
             self._proposals.rejected(Rejected(leader=None))
@@ -337,8 +360,7 @@ class Driver:
         Raises `OSError` if it cannot be stored, and `ChangeRefused` if the state is incomplete.
         """
         self._check_running()
-        if self.halt is not None and self.halt.error.is_state_lost:
-            raise ChangeRefused(f"the state of this node is incomplete: {self.halt.error}")
+        self._check_state_complete()
         return await self._snapshots.take()
 
     def _position(self) -> Position:
@@ -415,6 +437,21 @@ class Driver:
             self._applied_waiters.append((index, waiting))
             await waiting
 
+    async def wait_between_entries(self) -> None:
+        """Wait until no entry is partly applied, so that the state is that of `applied_index`.
+
+        Raises `ChangeRefused` if the node stops or halts inside an entry.
+        """
+        while self._applying.is_inside_entry:
+            self._check_running()
+            self._entry_ended = self._entry_ended or asyncio.Event()
+            await self._entry_ended.wait()
+            self._check_state_complete()
+
+    def _check_state_complete(self) -> None:
+        if self.halt is not None and self.halt.error.is_state_lost:
+            raise ChangeRefused(f"the state of this node is incomplete: {self.halt.error}")
+
     def _wake_applied_waiters(self) -> None:
         waiting, self._applied_waiters = self._applied_waiters, []
         for index, future in waiting:
@@ -460,6 +497,10 @@ class Driver:
         # Send first: the followers can write while this node applies entries.
         self._executor.flush()
         self._applying.run_slice()
+        if self._entry_ended is not None and not self._applying.is_inside_entry:
+            # Wake the waiting tasks before the next turn is scheduled, so that they run first.
+            self._entry_ended.set()
+            self._entry_ended = None
         self._executor.answer_reads()
         if self._leader_waiters and not self._is_leader_silent():
             self._wake_leader_waiters()
@@ -587,4 +628,6 @@ class Driver:
         """Stop all work and report the error. Only the first error is reported."""
         if not self._is_stopped:
             self._is_stopped = True
+            if self._entry_ended is not None:
+                self._entry_ended.set()
             self._on_failure(error)

@@ -29,6 +29,13 @@ Deliver = Callable[[NodeId, tuple[Message, ...]], None]
 """Sends messages to a node, or drops them. Never blocks."""
 
 
+class EntryUnfinished(Exception):
+    """The state machine has executed one step of an entry, and needs the same entry again.
+
+    This is an exception instead of a result, so that entries with a single step need no check.
+    """
+
+
 class CommandMachine(Protocol):
     """Executes the commands of the log. Equal entries must give equal results on all nodes."""
 
@@ -37,6 +44,8 @@ class CommandMachine(Protocol):
 
         Raises `CannotApply` if this node cannot execute the command but another node may be able
         to. Any other exception stops the node, because its state would be wrong without the entry.
+
+        A machine divides long work into steps by raising `EntryUnfinished` after each but the last.
         """
 
 

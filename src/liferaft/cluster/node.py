@@ -16,7 +16,7 @@ import logging
 import math
 import random as random_module
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final, Protocol
@@ -370,7 +370,11 @@ class ClusterNode:
         return before.peers
 
     def _make_driver(self, core: RaftCore, wal: WriteAheadLog, peers: Peers) -> Driver:
-        def snapshots(post: Callable[[Event], None], position: Callable[[], Position]) -> Snapshots:
+        def snapshots(
+            post: Callable[[Event], None],
+            position: Callable[[], Position],
+            wait_between_entries: Callable[[], Awaitable[None]],
+        ) -> Snapshots:
             return Snapshots(
                 self._store,
                 self._machine,
@@ -380,6 +384,7 @@ class ClusterNode:
                 reach=peers.reach_snapshots,
                 post=post,
                 position=position,
+                wait_between_entries=wait_between_entries,
                 event_log=self._event_log,
             )
 

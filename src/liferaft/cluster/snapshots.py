@@ -256,6 +256,7 @@ class Snapshots:
         reach: Reach,
         post: Callable[[Event], None],
         position: Callable[[], Position],
+        wait_between_entries: Callable[[], Awaitable[None]],
         event_log: EventLog,
     ) -> None:
         self.store = store
@@ -266,6 +267,7 @@ class Snapshots:
         self._reach = reach
         self._post = post
         self._position = position
+        self._wait_between_entries = wait_between_entries
         self._event_log = event_log
         self._loop = asyncio.get_running_loop()
         # If a stored snapshot is damaged, take a new one even if the state has not changed. A node
@@ -330,6 +332,7 @@ class Snapshots:
     async def _take(self) -> Snapshot:
         began = self._loop.time()
         await self._disk.prepare_background_write()
+        await self._wait_between_entries()
         at = self._position()
         state = self._machine.snapshot()
         snapshot = await self.store.take(at.index, at.term, at.configuration, state)

@@ -21,6 +21,7 @@ Modules by topic:
 - Commands: `command` (format in the log), `determinism` (time and random numbers in commands),
   `log_time` (the cluster's monotonic clock), `fingerprint` (which code may execute a command),
   `recursion` (the same recursion limit in every process).
+- Timers: `timers` (the pending timers), `proposer` (entries that run them when no client calls).
 - Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
 - Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from liferaft.errors import InvariantViolated
 
 _HEADER: Final = struct.Struct(">B16sdQQQ")
+HEADER_BYTES: Final = _HEADER.size
 SEED_BITS: Final = 64
 NO_SESSION: Final = bytes(16)
 

@@ -1,71 +1,86 @@
-"""Time and random numbers that are equal on all replicas, because they come from the log.
+"""Time, timers and random numbers that are equal on all replicas, because they come from the log.
 
 If a command reads the clock of its node or draws a random number there, the states of the replicas
 differ. So the leader writes its clock readings and a random seed into each command, and `now`,
 `monotonic`, `random` and `uuid4` use them while the command is executed. Outside of replicated
-objects they are the ordinary functions, so a class can also be served without a cluster.
+objects they are the ordinary functions, so a class can also be served without a cluster. Only
+`after` and `cancel_timer` need a cluster.
+
+The functions find the running command or query in `running.context`. A state machine has one
+`CommandContext` and one `QueryContext`, and uses them for all calls.
 """
 
 import random as random_module
+import threading
 import time
 import uuid
-from contextvars import ContextVar, Token
-from types import TracebackType
-from typing import Self
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, TypeVarTuple
 
 from liferaft.errors import UsageError
+from liferaft.replicated.log_time import LogTime
+from liferaft.replicated.timers import Timers
+
+ArgumentsT = TypeVarTuple("ArgumentsT")
 
 _outside_generator = random_module.SystemRandom()
 
 
 class QueryContext:
-    """The context of a running query. It reads the node's own wall clock, and has no log time."""
+    """The context of a running query. It reads the node's wall clock, and has no log time."""
 
-    __slots__ = ("_token",)
-
-    def __init__(self) -> None:
-        self._token: Token[QueryContext] | None = None
-
-    def __enter__(self) -> Self:
-        self._token = _current.set(self)
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        assert self._token is not None, "a context is entered before it is left"
-        _current.reset(self._token)
+    def __init__(self, wall_clock: Callable[[], float] = time.time) -> None:
+        self.wall_clock = wall_clock
 
 
-class CommandContext(QueryContext):
-    """The context of a running command, with the time and the random seed of its log entry.
+class CommandContext:
+    """The context of a running command or timer.
 
-    `wall_now` is in seconds since 1970, `log_time` in seconds. The generator is made when the
-    command first draws a number, because seeding it takes longer than most commands.
+    The state machine copies `index`, `wall_now` and `seed` from the log entry before each call.
     """
 
-    __slots__ = ("_generator", "has_read_log_time", "log_time", "seed", "wall_now")
-
-    def __init__(self, wall_now: float, log_time: float, seed: int) -> None:
-        super().__init__()
-        self.wall_now = wall_now
+    def __init__(self, log_time: LogTime, timers: Timers) -> None:
         self.log_time = log_time
-        self.seed = seed
-        self.has_read_log_time = False
-        self._generator: random_module.Random | None = None
+        self.timers: Final = timers
+        self.index = 0
+        self.wall_now = 0.0
+        self.seed = 0
+        self._generator = random_module.Random(0)
+        self._seeded_index: int | None = None
+
+    def reset(self, log_time: LogTime) -> None:
+        """Continue with the log time of a snapshot. An unfinished entry may then begin again."""
+        self.log_time = log_time
+        self._seeded_index = None
 
     @property
     def generator(self) -> random_module.Random:
-        """The random numbers of the command."""
-        if self._generator is None:
-            self._generator = random_module.Random(self.seed)
+        """The random numbers of the entry, which its timers and its command draw in turn."""
+        # Seed on first use, because seeding takes longer than most commands.
+        if self._seeded_index != self.index:
+            self._seeded_index = self.index
+            self._generator.seed(self.seed)
         return self._generator
 
 
-_current: ContextVar[QueryContext] = ContextVar("liferaft_execution")
+class _Running(threading.local):
+    # Commands and queries never await, so a thread runs one at a time. A context variable would
+    # allocate memory for each call.
+    context: CommandContext | QueryContext | None = None
+
+
+running: Final = _Running()
+
+
+@contextmanager
+def running_in(context: CommandContext | QueryContext) -> Iterator[None]:
+    """Set `running.context` for a block. Code that runs for each call assigns it directly."""
+    outer, running.context = running.context, context
+    try:
+        yield
+    finally:
+        running.context = outer
 
 
 def now() -> float:
@@ -73,9 +88,14 @@ def now() -> float:
 
     Use it for timestamps that people read. It can go back between two commands, when a clock is
     corrected or the leader changes: compute durations and expiries with `monotonic`.
+
+    A query reads the clock of the node that answers it. That node is the leader, unless the client
+    has chosen to read from followers.
     """
-    context = _current.get(None)
-    return context.wall_now if isinstance(context, CommandContext) else time.time()
+    context = running.context
+    if context is None:
+        return time.time()
+    return context.wall_now if isinstance(context, CommandContext) else context.wall_clock()
 
 
 def monotonic() -> float:
@@ -87,16 +107,56 @@ def monotonic() -> float:
     Raises `UsageError` in a query: log time does not advance without commands, so an expired lease
     could look valid for hours.
     """
-    context = _current.get(None)
+    context = running.context
     if context is None:
         return time.monotonic()
     if not isinstance(context, CommandContext):
         raise UsageError(
             "liferaft.monotonic() was called in a query, where log time may be that of a command "
-            "hours ago: read it in a command, and return from the query what that command stored"
+            "hours ago: read it in a command, or let a timer (liferaft.after) change the state"
         )
-    context.has_read_log_time = True
-    return context.log_time
+    context.log_time.is_used = True
+    return context.log_time.seconds
+
+
+def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:
+    """Call `method(*arguments)` once, on every node, when `seconds` of log time have passed.
+
+    `method` is an annotated method of the replicated object, such as `self._expire`, and may be
+    private. The method and the arguments identify the timer: arming it again moves it. The
+    arguments are copied. The timer runs before any later command whose log time has reached the due
+    time, and also when no client calls.
+
+    Raises `InvalidArgument` if `seconds` is negative, infinite or NaN, or if the arguments do not
+    match the method; `Overloaded` if the cluster has too many timers; and `UsageError` outside of a
+    command or timer.
+    """
+    context = _timer_context("after")
+    context.timers.arm(context.log_time.now, seconds, method, arguments)
+
+
+def cancel_timer(method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> bool:
+    """Remove the timer with this method and these arguments; return whether it was pending.
+
+    Raises `InvalidArgument` and `UsageError` as `after` does.
+    """
+    return _timer_context("cancel_timer").timers.cancel(method, arguments)
+
+
+def _timer_context(function: str) -> CommandContext:
+    context = running.context
+    if isinstance(context, CommandContext):
+        return context
+    if context is not None:
+        raise UsageError(
+            f"liferaft.{function}() was called in a query, which must not change the state. No"
+            " timer was changed. Call it in a command"
+        )
+    raise UsageError(
+        f"liferaft.{function}() was called outside of a command of a replicated object. No timer"
+        " was changed. Call it in a command or a timer, not in __init__, and host the object with"
+        " `liferaft node` or liferaft.Node. In a unit test, use liferaft.testing.clock.ManualClock"
+    )
 
 
 def random() -> float:
@@ -110,5 +170,5 @@ def uuid4() -> uuid.UUID:
 
 
 def _generator() -> random_module.Random:
-    context = _current.get(None)
+    context = running.context
     return context.generator if isinstance(context, CommandContext) else _outside_generator

@@ -32,6 +32,10 @@ class LogTime(msgspec.Struct, forbid_unknown_fields=True):
         """Log time in seconds."""
         return self.now / MICROSECONDS
 
+    def at(self, term: int, reading: int) -> int:
+        """Return the value that `now` would have after `advance`."""
+        return self.now + max(0, reading - self.reading) if term == self.term else self.now
+
     def advance(self, term: int, reading: int) -> None:
         """Add the time since the previous reading, if the same leader took it in the same term.
 

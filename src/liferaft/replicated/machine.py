@@ -4,7 +4,11 @@
 client gets: a `Reply`, or a `Failure` if the method raised an exception. An exception is a result
 like any other, and is the same on all replicas.
 
-Invariant: two machines that applied the same entries have the same state, sessions included.
+An entry first runs the timers that are due at its log time, one per call of `apply`. Between these
+steps the machine answers queries: the entry is committed, so every replica passes through the same
+states. Snapshots and digests wait for the end of the entry, because a log index identifies them.
+
+Invariant: two machines that applied the same entries have the same state, sessions and timers.
 """
 
 import inspect
@@ -18,6 +22,7 @@ import msgspec
 
 from liferaft.cluster.divergence import Checkpoints, OnCheckpoint
 from liferaft.cluster.driver import Halt
+from liferaft.cluster.executor import EntryUnfinished
 from liferaft.errors import (
     CannotApply,
     ConfigurationError,
@@ -32,8 +37,8 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import Entry
 from liferaft.replicated import determinism
-from liferaft.replicated.command import Command, CommandKind, unpack
-from liferaft.replicated.determinism import CommandContext, QueryContext
+from liferaft.replicated.command import HEADER_BYTES, Command, CommandKind, unpack
+from liferaft.replicated.determinism import CommandContext, QueryContext, running, running_in
 from liferaft.replicated.fingerprint import fingerprint_of
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
@@ -45,9 +50,11 @@ from liferaft.replicated.state.digest import (
     encoded_pieces,
     encoded_sessions,
     encoded_state,
+    encoded_timers,
 )
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
+from liferaft.replicated.timers import TimerCall, Timers
 from liferaft.rpc.protocol.reads import READ_MODE_MARK
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
@@ -89,6 +96,8 @@ _SESSIONS_FULL: Final = (
 SESSIONS_PART: Final = "the sessions"
 """The name under which replicas compare their sessions, applied index and log time. Change the name
 when this content changes, so that nodes of different versions do not compare it."""
+
+TIMERS_PART: Final = "the timers"
 
 
 def query(method: MethodT) -> MethodT:
@@ -173,24 +182,40 @@ class ReplicatedObject:
                 raise MemoryError from error
             return self._failure_of(call, error, signature.declared)
 
+    def execute_timer(self, timers: Timers, timer: TimerCall) -> None:
+        """Execute the method of a timer. No client waits for it, so any exception is logged."""
+        _, name, arguments = timer
+        try:
+            method = timers.bind(timer)
+            if name in self._unspecialized:
+                call_unspecialized(method)
+            else:
+                method()
+        except BaseException as error:
+            if _is_lack_of_memory(error):
+                raise MemoryError from error
+            self._log_exception(name, arguments, error)
+
     def _failure_of(
         self, call: Call, error: BaseException, declared: Sequence[ExceptionCodec]
     ) -> bytes:
         """Return the reply for an exception of a method, and log it unless it is expected."""
         if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
-            self._log_exception(call, error)
+            self._log_exception(call.method, call.arguments, error)
         # Only queries get a traceback. The reply to a command is replicated state, and a traceback
         # has file paths, which may differ between the nodes.
         is_query = call.method in self.queries
         return encode_raised(call.number, error, declared, has_traceback=is_query)
 
-    def _log_exception(self, call: Call, error: BaseException) -> None:
+    def _log_exception(
+        self, method: str, encoded: bytes | msgspec.Raw, error: BaseException
+    ) -> None:
         """Log an exception that the interface does not declare, with its traceback.
 
         If a client causes the same exception again and again, one traceback is logged per
         `LOG_INTERVAL`.
         """
-        name, raised = f"{self.name}.{call.method}", type(error).__name__
+        name, raised = f"{self.name}.{method}", type(error).__name__
         now = time.monotonic()
         last, left_out = self._logged.get((name, raised), (-math.inf, 0))
         if now < last + LOG_INTERVAL:
@@ -201,11 +226,11 @@ class ReplicatedObject:
         _log.error("%s raised %s%s", name, raised, more, exc_info=error)
         if _log.isEnabledFor(logging.DEBUG):
             try:
-                arguments = msgspec.msgpack.decode(call.arguments)
+                arguments = msgspec.msgpack.decode(encoded)
             except (msgspec.DecodeError, *ENCODING_ERRORS):
                 # Log the raw bytes. Decoding without types fails if, for example, a dataclass is
                 # used as a dict key.
-                arguments = bytes(call.arguments)
+                arguments = bytes(encoded)
             _log.debug("the arguments of %s were %r", name, arguments)
 
 
@@ -294,6 +319,7 @@ class ReplicatedMachine:
         *,
         accepts_changed_code: bool = False,
         skipped_entry: int = 0,
+        wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self.code: Final = fingerprint_of(objects)
         """The fingerprint of the code that executes the commands."""
@@ -311,6 +337,12 @@ class ReplicatedMachine:
         self.sessions: Final = SessionTable()
         self.applied_index = 0
         self.log_time = LogTime()
+        self.timers: Final = Timers(objects)
+        # The last entry that ran a timer, and how many timers had been armed before that entry.
+        self._timers_index = 0
+        self._armed_count = 0
+        self._context: Final = CommandContext(self.log_time, self.timers)
+        self._query_context: Final = QueryContext(wall_clock)
         self._checkpoints = Checkpoints()
         # Two objects that share a mutable value would get separate copies from a snapshot. Writing
         # a trial snapshot finds such values before the node starts.
@@ -320,6 +352,9 @@ class ReplicatedMachine:
     def apply(self, entry: Entry) -> bytes:
         """Execute the command in an entry and return the encoded reply.
 
+        If a timer is due, this method runs only that timer and raises `EntryUnfinished`. The caller
+        must then pass the same entry again.
+
         Raises `CannotApply` if the command was written for a different version of the code, if
         the operator wants to skip it, or if there is too little memory.
         """
@@ -327,10 +362,12 @@ class ReplicatedMachine:
             raise InvariantViolated(
                 f"entry {entry.index} is to be applied after {self.applied_index}"
             )
+        if self.timers.queue.pending and self._run_due_timer(entry):
+            raise EntryUnfinished
         command = unpack(entry.data)
         call = _call_of(command) if command.kind == _CALL else None
         if call is not None:
-            self._check_applicable(entry.index, command.code, call)
+            self._check_applicable(entry.index, command.code, call.object, call.method)
         self.applied_index = entry.index
         self.log_time.advance(entry.term, command.reading)
         if call is not None:
@@ -346,21 +383,45 @@ class ReplicatedMachine:
         self._checkpoints.passed(entry.index, self.log_time.seconds, answer)
         return answer
 
-    def _check_applicable(self, index: int, code: int, call: Call) -> None:
+    def _run_due_timer(self, entry: Entry) -> bool:
+        """Run the next timer that is due at the log time of `entry`; return False if none is."""
+        command = unpack(entry.data[:HEADER_BYTES])
+        queue = self.timers.queue
+        if self._timers_index != entry.index:
+            # Timers that this entry arms wait for a later entry. Otherwise a timer that arms itself
+            # without a delay would run for ever.
+            self._armed_count = queue.armed_count
+        timer = queue.first_due(self.log_time.at(entry.term, command.reading), self._armed_count)
+        if timer is None:
+            return False
+        name, method, arguments = timer
+        self._check_applicable(entry.index, command.code, name, method)
+        self._timers_index = entry.index
+        self.log_time.advance(entry.term, command.reading)
+        queue.remove(timer)
+        if entry.index == self._skipped_entry:
+            _log.warning("skipped the timer %s.%s with the arguments %r", name, method, arguments)
+            return True
+        context = self._context
+        context.index, context.wall_now, context.seed = entry.index, command.wall_now, command.seed
+        try:
+            with running_in(context):
+                self.objects[name].execute_timer(self.timers, timer)
+        except MemoryError as error:
+            raise self._out_of_memory(entry.index, name, method) from error
+        return True
+
+    def _check_applicable(self, index: int, code: int, name: str, method: str) -> None:
         """Raise `CannotApply` if this node must not execute the call; nothing has changed then."""
         if code not in (0, self.code) and index > self._accepted_until:
-            hosted = self.objects.get(call.object)
-            if hosted is None or call.method not in hosted.interface.methods:
+            hosted = self.objects.get(name)
+            if hosted is None or not hasattr(type(hosted.instance), method):
                 reason = "which this node does not have: it needs the newer class"
             else:
                 reason = "and was written for other code of the hosted classes than this node has"
-            raise CannotApply(
-                f"entry {index} calls {call.object}.{call.method}, {reason}", is_code=True
-            )
+            raise CannotApply(f"entry {index} calls {name}.{method}, {reason}", is_code=True)
         if index == self._skipped_entry and not self._is_skip_confirmed:
-            raise CannotApply(
-                f"entry {index}, a call of {call.object}.{call.method}, is to be skipped"
-            )
+            raise CannotApply(f"entry {index}, a call of {name}.{method}, is to be skipped")
 
     def override(self, halt: Halt, last_index: int) -> bool:
         """Enable the operator's override for the halted entry; return False if none applies."""
@@ -385,8 +446,12 @@ class ReplicatedMachine:
         index = self.applied_index
         states = {name: hosted.state for name, hosted in self.objects.items()}
         for chunk in write_snapshot(
-            MachineHead(index, self.log_time), self.sessions.state(), states
+            MachineHead(index, self.log_time), self.sessions.state(), self.timers.queue, states
         ):
+            if self._timers_index > self.applied_index:
+                raise InvariantViolated(
+                    f"a snapshot was taken between the steps of entry {self._timers_index}"
+                )
             if self.applied_index != index:
                 raise InvariantViolated(
                     f"entry {self.applied_index} was applied while a snapshot was taken at {index}"
@@ -398,10 +463,12 @@ class ReplicatedMachine:
 
         The chunks may be split at any byte. Raises `DamagedSnapshot` if the snapshot is
         damaged or incomplete, and `ConfigurationError` if it has objects or classes that are not
-        hosted here.
+        hosted here, or a timer whose method is missing.
         """
         states = {name: hosted.state for name, hosted in self.objects.items()}
-        return Prepared(self, read_snapshot(chunks, states))
+        contents = read_snapshot(chunks, states)
+        self.timers.check_callable(contents.timers)
+        return Prepared(self, contents)
 
     def install(self, prepared: Prepared) -> None:
         """Replace the whole state by a snapshot, on the thread that applies entries.
@@ -421,6 +488,9 @@ class ReplicatedMachine:
         self.sessions.replace(contents.sessions)
         self.applied_index = contents.machine.applied_index
         self.log_time = contents.machine.log_time
+        self._context.reset(self.log_time)
+        self.timers.queue = contents.timers
+        self._timers_index = 0
         self._is_state_incomplete = False
         self._checkpoints.begin(self.applied_index, self.log_time.seconds)
 
@@ -433,12 +503,14 @@ class ReplicatedMachine:
             return encode_failure(
                 call.number, Refused("the state of this node is incomplete at present")
             )
+        running.context = self._query_context
         try:
-            with QueryContext():
-                return hosted.execute(call)
+            return hosted.execute(call)
         except MemoryError:
             shortage = Overloaded("there is too little memory for this query")
             return encode_failure(call.number, shortage)
+        finally:
+            running.context = None
 
     def answered(self, session_id: bytes, number: int) -> bytes | None:
         """Return the stored reply to a call, None if there is none."""
@@ -448,7 +520,7 @@ class ReplicatedMachine:
     def digest(self) -> str:
         """Return the digest of the whole state at `applied_index`."""
         states = {name: self.encoded_state(name) for name in sorted(self.objects)}
-        return digest_of(states, self.sessions.state())
+        return digest_of(states, self.sessions.state(), self.timers.queue)
 
     def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
         """Call `on_checkpoint` at each entry where replicas are compared; see `Checkpoints`."""
@@ -466,6 +538,8 @@ class ReplicatedMachine:
         yield SESSIONS_PART, encode((self.applied_index, self.log_time))
         for piece in encoded_sessions(self.sessions.state()):
             yield SESSIONS_PART, piece
+        for piece in encoded_timers(self.timers.queue):
+            yield TIMERS_PART, piece
         for name in sorted(self.objects):
             hosted = self.objects[name]
             yield from encoded_pieces(name, hosted.instance, hosted.state.shapes)
@@ -517,19 +591,24 @@ class ReplicatedMachine:
         return reply
 
     def _execute(self, command: Command, call: Call, hosted: ReplicatedObject) -> bytes:
+        context = running.context = self._context
+        context.index = self.applied_index
+        context.wall_now = command.wall_now
+        context.seed = command.seed
         try:
-            context = CommandContext(command.wall_now, self.log_time.seconds, command.seed)
-            with context:
-                reply = joined(hosted.execute(call))
+            return joined(hosted.execute(call))
         except MemoryError as error:
-            self._is_state_incomplete = True
-            raise CannotApply(
-                f"there was too little memory for entry {self.applied_index}, a call of"
-                f" {call.object}.{call.method}",
-                is_state_lost=True,
-            ) from error
-        self.log_time.is_used |= context.has_read_log_time
-        return reply
+            raise self._out_of_memory(self.applied_index, call.object, call.method) from error
+        finally:
+            running.context = None
+
+    def _out_of_memory(self, index: int, name: str, method: str) -> CannotApply:
+        """Mark the state as incomplete, and return the error that halts the node."""
+        self._is_state_incomplete = True
+        return CannotApply(
+            f"there was too little memory for entry {index}, a call of {name}.{method}",
+            is_state_lost=True,
+        )
 
 
 def _call_of(command: Command) -> Call:

@@ -51,6 +51,7 @@ def replicated_node(
         objects,
         accepts_changed_code=config.accepts_changed_code,
         skipped_entry=config.skipped_entry,
+        wall_clock=wall_clock,
     )
     return ClusterNode(
         config,

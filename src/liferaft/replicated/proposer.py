@@ -20,6 +20,10 @@ TIME_ENTRY_INTERVAL: Final = 5 * MICROSECONDS
 """Microseconds between two time entries of an idle leader. When the leader fails, the time since
 its last entry is not added to log time, so this interval limits that loss."""
 
+TIMER_RESOLUTION: Final = 0.01
+"""The minimum number of seconds between two time entries for timers. Timers that become due in
+quick succession share an entry, and so a write to the disk."""
+
 
 class Proposer:
     """Passes the commands of one node to its driver.
@@ -43,11 +47,12 @@ class Proposer:
         self._random = random
         self._loop = asyncio.get_running_loop()
         self._clock = LeaderClock(pause_max, self._loop.time())
-        self._tick_interval = pause_max / 2
+        self._tick_interval = min(pause_max, TIME_ENTRY_INTERVAL / MICROSECONDS) / 2
         self._is_time_entry_pending = False
         self._run_in_thread = run_in_thread
         self._large_proposals: set[asyncio.Task[None]] = set()
-        self._loop.call_later(self._tick_interval, self._tick)
+        self._tick_at(self._loop.time() + self._tick_interval)
+        machine.timers.on_first_armed = self._tick_at_next_timer
 
     def propose(
         self,
@@ -84,10 +89,10 @@ class Proposer:
         """Read the clock, so that it can detect a pause, and append a time entry if one is due."""
         if self._driver.is_stopped:
             return
-        self._loop.call_later(self._tick_interval, self._tick)
+        self._tick_at(self._loop.time() + self._tick_interval)
         reading = self._clock.read(self._loop.time())
         core = self._driver.core
-        if core.role != "leader" or self._is_time_entry_pending:
+        if core.role != "leader" or self._is_time_entry_pending or self._driver.halt is not None:
             return
         log_time = self._machine.log_time
         # Log time advances only with entries, so the idle time after the last entry of a term is
@@ -98,12 +103,36 @@ class Proposer:
             log_time.term != core.current_term
             or reading - log_time.reading > TIME_ENTRY_INTERVAL - self._tick_interval * MICROSECONDS
         )
-        if log_time.is_used and is_due:
+        next_due = self._machine.timers.queue.next_due
+        if next_due is None:
+            is_due &= log_time.is_used
+        else:
+            is_due |= next_due <= log_time.at(core.current_term, reading)
+        if is_due:
             self._is_time_entry_pending = True
             self.propose(CommandKind.TIME, _TimeEntry(self._time_entry_done))
+        else:
+            self._tick_at_next_timer()
+
+    def _tick_at_next_timer(self) -> None:
+        """Move the leader's next tick forward if a timer is due before it."""
+        core, next_due = self._driver.core, self._machine.timers.queue.next_due
+        if next_due is None or core.role != "leader":
+            return
+        now = self._loop.time()
+        left = next_due - self._machine.log_time.at(core.current_term, self._clock.read(now))
+        at = now + max(left / MICROSECONDS, TIMER_RESOLUTION)
+        if at < self._next_tick_at:
+            self._next_tick.cancel()
+            self._tick_at(at)
+
+    def _tick_at(self, at: float) -> None:
+        self._next_tick_at = at
+        self._next_tick = self._loop.call_at(at, self._tick)
 
     def _time_entry_done(self) -> None:
         self._is_time_entry_pending = False
+        self._tick_at_next_timer()
 
 
 class _TimeEntry:

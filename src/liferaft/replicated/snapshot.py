@@ -15,6 +15,7 @@ The kinds of sections, with bodies in MessagePack:
 
     MACHINE    once, first: the index of the last applied entry, and log time
     SESSIONS   any number: some sessions with their replies, the longest idle first
+    TIMERS     any number: some pending timers, in the order in which they run
     OBJECT     the name of an object, and the names of the pieces that follow
     PIECE      one piece of the object's state, in the order of the names; see `state.encoding`
     END        once, last; the body is empty
@@ -36,6 +37,7 @@ from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.sessions import Session
 from liferaft.replicated.state.encoding import ObjectState, Pieces
 from liferaft.replicated.state.round_trip import RoundTrip
+from liferaft.replicated.timers import StoredTimer, TimerQueue
 from liferaft.storage.checksum import checksum
 
 FORMAT_VERSION: Final = 1
@@ -53,6 +55,7 @@ class SectionKind(IntEnum):
     SESSIONS = 2
     OBJECT = 3
     PIECE = 4
+    TIMERS = 5
 
 
 def write_sections(sections: Iterable[tuple[SectionKind, bytes]]) -> Iterator[bytes]:
@@ -165,8 +168,8 @@ class _Source:
 
 
 SESSIONS_BYTES: Final = 256 * 1024
-"""A new SESSIONS section starts after this many bytes. The size keeps both the overhead of section
-headers and the memory for one section small."""
+"""A new SESSIONS or TIMERS section starts after this many bytes. The size keeps both the overhead
+of section headers and the memory for one section small."""
 
 BodyT = TypeVar("BodyT")
 
@@ -193,18 +196,22 @@ class Contents(msgspec.Struct, frozen=True):
 
     machine: MachineHead
     sessions: dict[bytes, Session]
+    timers: TimerQueue
     objects: dict[str, Pieces]
 
 
 def write_snapshot(
-    machine: MachineHead, sessions: Mapping[bytes, Session], objects: Mapping[str, ObjectState]
+    machine: MachineHead,
+    sessions: Mapping[bytes, Session],
+    timers: TimerQueue,
+    objects: Mapping[str, ObjectState],
 ) -> Iterator[bytes]:
     """Yield the snapshot in chunks, which are made on demand.
 
     Nothing may change before the last chunk was made. Raises `ConfigurationError` if a value could
     not be restored; the chunks are then useless.
     """
-    return write_sections(_sections(machine, sessions, objects))
+    return write_sections(_sections(machine, sessions, timers, objects))
 
 
 def read_snapshot(chunks: Iterable[bytes], objects: Mapping[str, ObjectState]) -> Contents:
@@ -221,11 +228,16 @@ def read_snapshot(chunks: Iterable[bytes], objects: Mapping[str, ObjectState]) -
 
 
 def _sections(
-    machine: MachineHead, sessions: Mapping[bytes, Session], objects: Mapping[str, ObjectState]
+    machine: MachineHead,
+    sessions: Mapping[bytes, Session],
+    timers: TimerQueue,
+    objects: Mapping[str, ObjectState],
 ) -> Iterator[tuple[SectionKind, bytes]]:
     yield SectionKind.MACHINE, _encode(machine)
-    for batch in _batches(sessions):
+    for batch in _batches(sessions.items()):
         yield SectionKind.SESSIONS, batch
+    for batch in _batches(timers):
+        yield SectionKind.TIMERS, batch
     round_trip = RoundTrip()
     for name, state in objects.items():
         yield SectionKind.OBJECT, _encode(_ObjectHead(name, state.names(), state.absent()))
@@ -233,10 +245,10 @@ def _sections(
             yield SectionKind.PIECE, piece
 
 
-def _batches(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:
+def _batches(items: Iterable[object]) -> Iterator[bytes]:
     batch: list[msgspec.Raw] = []
     size_bytes = 0
-    for each in sessions.items():
+    for each in items:
         batch.append(msgspec.Raw(_encode(each)))
         size_bytes += len(batch[-1])
         if size_bytes >= SESSIONS_BYTES:
@@ -254,6 +266,7 @@ class _Reader:
         self._hosted = objects
         self._machine: MachineHead | None = None
         self._sessions: dict[bytes, Session] = {}
+        self._timers = TimerQueue()
         self._objects: dict[str, Pieces] = {}
         self._head = _ObjectHead("", (), ())
 
@@ -265,6 +278,9 @@ class _Reader:
             self._machine = _decoded(body, MachineHead)
         elif kind == SectionKind.SESSIONS and not self._objects:
             self._sessions.update(_decoded(body, list[tuple[bytes, Session]]))
+        elif kind == SectionKind.TIMERS and not self._objects:
+            for due, call in _decoded(body, list[StoredTimer]):
+                self._timers.put(due, call)
         elif kind == SectionKind.OBJECT and not self._has_missing_pieces():
             self._begin_object(_decoded(body, _ObjectHead))
         elif kind == SectionKind.PIECE and self._has_missing_pieces():
@@ -278,7 +294,7 @@ class _Reader:
             raise DamagedSnapshot("sections are missing at the end of the snapshot")
         unknown = [name for name in self._hosted if name not in self._objects]
         firsts = {name: self._initial_pieces(name, ()) for name in unknown}
-        return Contents(self._machine, self._sessions, self._objects | firsts)
+        return Contents(self._machine, self._sessions, self._timers, self._objects | firsts)
 
     def _begin_object(self, head: _ObjectHead) -> None:
         if head.name in self._objects:

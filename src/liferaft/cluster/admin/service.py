@@ -95,10 +95,12 @@ class Admin:
 
     async def digest(self) -> StateDigest:
         """Return the digest of the node's state."""
+        await self._node.driver.wait_between_entries()
         return self._node.digest()
 
     async def state(self, name: str) -> bytes:
         """Return the state of one object."""
+        await self._node.driver.wait_between_entries()
         return self._node.encoded_state(name)
 
     async def take_snapshot(self) -> TakenSnapshot:

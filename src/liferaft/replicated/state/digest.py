@@ -17,6 +17,7 @@ import msgspec
 from liferaft.cluster.divergence import DIGEST_BYTES
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import Session
+from liferaft.replicated.timers import TimerQueue
 from liferaft.rpc.wire.custom import CODECS, codec_of
 from liferaft.rpc.wire.records import field_names, is_model
 from liferaft.rpc.wire.values import encode_instance
@@ -84,6 +85,12 @@ def encoded_sessions(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:
         )
 
 
+def encoded_timers(timers: TimerQueue) -> Iterator[bytes]:
+    """Yield the timers in at least one piece, because a part without pieces is not compared."""
+    yield _encode(len(timers.pending))
+    yield from map(_encode, _batches(timers))
+
+
 def _pieces(value: Any) -> Iterator[bytes]:
     if isinstance(value, dict):
         yield _encode(("items", len(value)))
@@ -126,10 +133,14 @@ def has_custom_state(instance: object) -> bool:
     return not missing
 
 
-def digest_of(states: Mapping[str, bytes], sessions: Mapping[bytes, Session]) -> str:
-    """Return the digest of all objects and sessions as hexadecimal text."""
+def digest_of(
+    states: Mapping[str, bytes], sessions: Mapping[bytes, Session], timers: TimerQueue
+) -> str:
+    """Return the digest of all objects, sessions and timers as hexadecimal text."""
     digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
     digest.update(_encode((states, sessions)))
+    for batch in _batches(timers):
+        digest.update(_encode(batch))
     return digest.hexdigest()
 
 

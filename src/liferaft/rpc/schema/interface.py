@@ -458,15 +458,15 @@ def reflect(declaring: Any) -> Interface:
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
     methods = {
-        name: _reflect_method(cls, name, found)
-        for name, found in methods_of(cls, arguments).items()
+        name: reflect_method(cls, name, found) for name, found in methods_of(cls, arguments).items()
     }
     if not methods:
         raise InterfaceError(f"{cls.__name__} has no public methods: an interface needs one")
     return Interface(cls.__name__, cls, methods)
 
 
-def _reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
+def reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
+    """Return the signature and the codecs of one method; raises `InterfaceError`."""
     where, function = f"{cls.__name__}.{name}", found.function
     hints = found.hints
     parameters = _parameters(where, function, hints)

@@ -113,6 +113,15 @@ def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
     return methods
 
 
+def method_of(cls: type, name: str) -> Method:
+    """Return one method of `cls`, which may be private; raises `InterfaceError`."""
+    where = f"{cls.__name__}.{name}"
+    owner = next((each for each in cls.__mro__ if name in vars(each)), None)
+    if owner is None or not callable(vars(owner)[name]):
+        raise InterfaceError(f"there is no method {where}")
+    return _read_method(where, vars(owner)[name], bindings_by_class(cls, ()).get(owner, {}))
+
+
 def _is_data(member: object) -> bool:
     """Return whether a member is a constant, a nested class, a type alias or a slot."""
     if isinstance(member, type | types.MemberDescriptorType | typing.NewType):

@@ -1,0 +1,223 @@
+"""Pending timers: method calls that the state machine makes at a later log time.
+
+`Timers` is a part of the replicated state. Commands change it through `determinism.after` and
+`determinism.cancel_timer`. Each log entry first runs the timers that are due at its log time, and
+then its own command (`ReplicatedMachine.apply`). No message or entry names a timer, so a leader
+that was paused cannot end a lease that another leader has renewed. When no client calls, the leader
+appends an entry that only advances log time (`proposer`).
+
+Timers run in the order of their due times. Timers with equal due times run in the order in which
+they were last armed.
+"""
+
+import inspect
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterator, Mapping
+from operator import itemgetter
+from typing import Any, Final
+
+from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument, Overloaded
+from liferaft.replicated.log_time import MICROSECONDS
+from liferaft.rpc.schema.interface import MethodSignature, reflect_method
+from liferaft.rpc.schema.members import method_of
+from liferaft.rpc.wire.codec import mark_as_call_error
+
+TIMERS_MAX: Final = 1_000_000
+"""The maximum number of pending timers of a cluster."""
+
+TIMER_BYTES_MAX: Final = 64 * 1024
+"""The maximum size of the encoded arguments of one timer."""
+
+ALL_TIMERS_BYTES_MAX: Final = 256 * 1024 * 1024
+"""The maximum size of the encoded arguments of all pending timers."""
+
+TIMER_SECONDS_MAX: Final = 10**10
+"""The longest delay, about 300 years. Due times in microseconds must fit into 64 bits."""
+
+_BLOCK_TIMERS_MAX: Final = 512
+_UNCHANGED: Final = "No timer was changed, but the earlier changes of this command remain"
+
+# These are plain tuples, which the garbage collector stops tracking. Instances of a class would
+# make each full collection slower as the number of timers grows.
+TimerCall = tuple[str, str, bytes]
+"""The identity of a timer: the object's name, the method's name, and the encoded arguments."""
+
+StoredTimer = tuple[int, TimerCall]
+"""A timer in a snapshot: the due time in microseconds of log time, and the call."""
+
+_Timer = tuple[int, int, TimerCall]
+"""The due time, the value of `TimerQueue.armed_count` when the timer was armed, and the call."""
+
+_last: Final = itemgetter(-1)
+
+
+class TimerQueue:
+    """Timers in the order in which they run.
+
+    The timers are in a sorted list, which is split into blocks so that an insertion moves few
+    elements. A heap cannot remove a timer that was moved or cancelled. It would need a cleanup from
+    time to time, which blocks the event loop for longer the more timers there are.
+    """
+
+    def __init__(self) -> None:
+        self.pending: Final[dict[TimerCall, _Timer]] = {}
+        self.size_bytes = 0
+        self.armed_count = 0
+        """Numbers the timers. Only the order of the numbers is equal on all replicas."""
+        self._blocks: list[list[_Timer]] = []  # no block is empty
+
+    def __iter__(self) -> Iterator[StoredTimer]:
+        return ((due, call) for block in self._blocks for due, _, call in block)
+
+    @property
+    def next_due(self) -> int | None:
+        """The due time of the first timer, None if there is no timer."""
+        return self._blocks[0][0][0] if self._blocks else None
+
+    def first_due(self, now: int, armed_count: int) -> TimerCall | None:
+        """Return the first timer if it is due, and is one of the first `armed_count` ever armed."""
+        if not self._blocks:
+            return None
+        due, number, call = self._blocks[0][0]
+        return call if due <= now and number < armed_count else None
+
+    def put(self, due: int, call: TimerCall) -> None:
+        """Add a timer, or move it if it is pending."""
+        self.remove(call)
+        timer = self.pending[call] = due, self.armed_count, call
+        self.armed_count += 1
+        self.size_bytes += len(call[2])
+        blocks = self._blocks
+        if not blocks:
+            blocks.append([])
+        place = bisect_left(blocks, timer, hi=len(blocks) - 1, key=_last)
+        block = blocks[place]
+        insort(block, timer)
+        if len(block) > _BLOCK_TIMERS_MAX:
+            half = len(block) // 2
+            blocks[place : place + 1] = block[:half], block[half:]
+
+    def remove(self, call: TimerCall) -> bool:
+        """Remove a timer; return whether it was pending."""
+        timer = self.pending.pop(call, None)
+        if timer is None:
+            return False
+        self.size_bytes -= len(call[2])
+        place = bisect_left(self._blocks, timer, key=_last)
+        block = self._blocks[place]
+        del block[bisect_left(block, timer)]
+        if not block:
+            del self._blocks[place]
+        return True
+
+
+class Timers:
+    """The timers of the hosted `objects`. Times named `now` are log time in microseconds."""
+
+    def __init__(self, objects: Mapping[str, object]) -> None:
+        self.queue = TimerQueue()
+        self.on_first_armed: Callable[[], None] = lambda: None
+        """Called when a timer was armed, and no other timer is due before it."""
+        self._objects = objects
+        self._names: dict[tuple[int, int], tuple[str, str]] = {}
+        self._signatures: dict[tuple[str, str], MethodSignature] = {}
+
+    def __len__(self) -> int:
+        return len(self.queue.pending)
+
+    def arm(self, now: int, seconds: object, method: object, arguments: tuple[Any, ...]) -> None:
+        """Add or move a timer; see `determinism.after`."""
+        if not (isinstance(seconds, int | float) and 0 <= seconds <= TIMER_SECONDS_MAX):
+            shown = seconds if isinstance(seconds, int | float) else f"a {type(seconds).__name__}"
+            raise InvalidArgument(
+                f"the delay of a timer must be a number of seconds from 0 to {TIMER_SECONDS_MAX:,},"
+                f" not {shown}. {_UNCHANGED}"
+            )
+        call = self._call_of(method, arguments)
+        if call not in self.queue.pending:
+            self._check_space(call)
+        due = now + round(seconds * MICROSECONDS)
+        self.queue.put(due, call)
+        if due == self.queue.next_due:
+            self.on_first_armed()
+
+    def cancel(self, method: object, arguments: tuple[Any, ...]) -> bool:
+        """Remove a timer; return whether it was pending."""
+        return self.queue.remove(self._call_of(method, arguments))
+
+    def bind(self, call: TimerCall) -> Callable[[], object]:
+        """Return a function without parameters that calls the method of a timer."""
+        name, method, arguments = call
+        signature = self._signature(name, method)
+        bound = getattr(self._objects[name], method)
+        return signature.prepare(bound, signature.arguments.decode(arguments))
+
+    def check_callable(self, queue: TimerQueue) -> None:
+        """Raise `ConfigurationError` unless the hosted classes can run all timers of a snapshot."""
+        for name, method, arguments in queue.pending:
+            try:
+                self._signature(name, method).arguments.decode(arguments)
+            except (InterfaceError, InvalidArgument) as error:
+                raise ConfigurationError(
+                    f"the snapshot has a pending timer for {name}.{method}, which this node cannot"
+                    f" call ({error}). Nothing was loaded. Keep the method and its parameters in"
+                    " the class until all of its timers have run or were cancelled"
+                ) from error
+
+    def _check_space(self, call: TimerCall) -> None:
+        name, method, arguments = call
+        if len(arguments) > TIMER_BYTES_MAX:
+            raise InvalidArgument(
+                f"the arguments of a timer for {name}.{method} have {len(arguments):,} bytes, and"
+                f" {TIMER_BYTES_MAX:,} are allowed: store the data in the object, and pass its key."
+                f" {_UNCHANGED}"
+            )
+        if len(self) >= TIMERS_MAX or self.queue.size_bytes + len(arguments) > ALL_TIMERS_BYTES_MAX:
+            full = Overloaded(
+                f"a cluster can have {TIMERS_MAX:,} pending timers with {ALL_TIMERS_BYTES_MAX:,}"
+                f" bytes of arguments: cancel timers, or wait until some have run. {_UNCHANGED}"
+            )
+            # Without the mark, the client would get `Overloaded` and might repeat a command that
+            # was partly executed.
+            raise mark_as_call_error(full)
+
+    def _call_of(self, method: object, arguments: tuple[Any, ...]) -> TimerCall:
+        try:
+            names = self._names_of(method)
+            signature = self._signature(*names)
+            codec = signature.arguments
+            # Decoding checks the types now instead of when the timer runs. Encoding the result
+            # again gives equal values, such as 1 and 1.0 for a float, the same identity.
+            decoded = codec.decode(codec.encode(signature.flatten(arguments, {})))
+            return *names, bytes(codec.encode(decoded))
+        except TypeError as error:  # includes `InterfaceError` and `InvalidArgument`
+            raise InvalidArgument(f"invalid timer: {error}. {_UNCHANGED}") from error
+
+    def _names_of(self, method: object) -> tuple[str, str]:
+        """Return the name of a bound method's object, and the method's name in its class."""
+        if inspect.ismethod(method):
+            key = id(method.__self__), id(method.__func__)
+            if key in self._names:
+                return self._names[key]
+            for name, instance in self._objects.items():
+                # `__name__` is not the name in the class for `__private` or decorated methods.
+                for member in dir(type(instance)) if instance is method.__self__ else ():
+                    if inspect.getattr_static(type(instance), member) is method.__func__:
+                        return self._names.setdefault(key, (name, member))
+        shown = getattr(method, "__qualname__", f"a {type(method).__name__}")
+        raise InterfaceError(
+            f"{shown} is not a method of the replicated object: pass `self.method` without calling"
+            " it, and then its arguments"
+        )
+
+    def _signature(self, name: str, method: str) -> MethodSignature:
+        signature = self._signatures.get((name, method))
+        if signature is None:
+            cls = type(self._objects.get(name))
+            signature = reflect_method(cls, method, method_of(cls, method))
+            if signature.is_async or signature.has_streams or signature.has_references:
+                raise InterfaceError(
+                    f"{cls.__name__}.{method} must be a plain method that takes only values"
+                )
+            self._signatures[name, method] = signature
+        return signature
