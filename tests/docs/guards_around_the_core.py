@@ -259,7 +259,7 @@ CLIENTS = (
     ),
     Guard(
         47,
-        "cluster.driver:Driver._turn",
+        "cluster.driver:Driver._run",
         "            self.fail(failure)",
         "            pass",
         "tests/cluster/test_driver.py::test_trap_47_an_exception_in_apply_stops_the_node",

@@ -319,6 +319,9 @@ class ScriptedTransport:
     def send(self, frame: Sendable) -> None:
         self.calls.append("send")
 
+    def flush(self) -> None:
+        """Do nothing, because `send` does not gather frames."""
+
     def close(self) -> None:
         self.calls.append("close")
 

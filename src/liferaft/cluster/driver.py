@@ -202,8 +202,18 @@ class Log(Protocol):
     ) -> None:
         """Start to write."""
 
-    def append(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+    def append(
+        self,
+        mark: int,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        *,
+        is_deferred: bool,
+    ) -> None:
         """Queue a write; never blocks."""
+
+    def flush(self) -> int:
+        """Start the deferred writes. Return their last mark if they are stored already, or 0."""
 
     async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
         """Return the entries from `first` to `last` that fit in `bytes_max`, at least one."""
@@ -283,6 +293,7 @@ class Driver:
         self._timer_at = 0.0
         self._has_deferred_timer = False
         self._is_scheduled = False
+        self._has_deferred_write = False
         self._is_stopped = False
         self._leader_waiters: list[asyncio.Future[None]] = []
         self._applied_waiters: list[tuple[int, asyncio.Future[None]]] = []
@@ -477,14 +488,13 @@ class Driver:
     def _schedule(self) -> None:
         if not self._is_scheduled and not self._is_stopped:
             self._is_scheduled = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._run, self._take_turn)
 
-    def _turn(self) -> None:
-        self._is_scheduled = False
+    def _run(self, step: Callable[[], None]) -> None:
         if self._is_stopped:
             return
         try:
-            self._take_turn()
+            step()
         except LiferaftError as error:
             self.fail(error)
         except Exception as error:  # noqa: BLE001 - a bug must end the node, never skip an entry
@@ -493,15 +503,23 @@ class Driver:
             self.fail(failure)
 
     def _take_turn(self) -> None:
+        self._is_scheduled = False
         events, effects = self._executor.run_turn(self._loop.time())
         # Send first: the followers can write while this node applies entries.
         self._executor.flush()
+        if self._has_deferred_write and (self.core.role != "leader" or not self._applying):
+            # A follower writes before it applies, because the leader waits for its acknowledgement.
+            self._write()
         self._applying.run_slice()
         if self._entry_ended is not None and not self._applying.is_inside_entry:
             # Wake the waiting tasks before the next turn is scheduled, so that they run first.
             self._entry_ended.set()
             self._entry_ended = None
         self._executor.answer_reads()
+        if self._has_deferred_write:
+            # A leader applies before it writes, because its clients wait for their replies. The
+            # replies leave at the end of this iteration of the event loop.
+            self._loop.call_soon(self._run, self._write)
         if self._leader_waiters and not self._is_leader_silent():
             self._wake_leader_waiters()
         if self._applied_waiters:
@@ -543,12 +561,24 @@ class Driver:
 
     def _persist(self, effect: Persist) -> None:
         self._event_log.write_began(effect.mark)
-        self._log.append(effect.mark, effect.hard_state, effect.entries)
+        self._log.append(effect.mark, effect.hard_state, effect.entries, is_deferred=True)
+        self._has_deferred_write = True
+
+    def _write(self) -> None:
+        self._has_deferred_write = False
+        if mark := self._log.flush():
+            self._stored(mark)
 
     def _stored(self, mark: int) -> None:
         self._event_log.write_ended(mark)
+        if self._is_stopped:
+            return
         self._executor.stored(mark)
-        self._schedule()
+        self._executor.flush()
+        # A follower has nothing more to do after its acknowledgement. Its core learns of the write
+        # in the next turn, before any later event.
+        if not isinstance(self.core.state.role, Follower):
+            self._schedule()
 
     def _apply_one(self, entry: Entry) -> bool:
         try:

@@ -105,7 +105,8 @@ class Executor:
 
     def stored(self, mark: int) -> None:
         """Release the messages that waited for the writes up to `mark`, and inform the core."""
-        self._stored_mark = mark
+        # The report of a write in the disk's thread can arrive after that of a later write.
+        self._stored_mark = max(self._stored_mark, mark)
         while self._held and self._held[0].after <= mark:
             self._put(self._held.popleft().message)
         self.events.append(Stored(mark))

@@ -143,7 +143,7 @@ class MemberTable:
             # Only a synced entry of the present term proves that the term is synced, too.
             if stable > self.stored.index and core.state.log.has(stable, core.current_term):
                 self.stored = EntryId(core.current_term, stable)
-            if not self._writing:
+            if not self._writing and core.configuration is not self._complete_configuration:
                 self._write_if_due(driver)
 
     def is_new_process(self, node_id: NodeId, boot_id: int) -> bool:

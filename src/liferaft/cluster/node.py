@@ -51,7 +51,7 @@ from liferaft.cluster.founding import (
     wrong_directory_error,
 )
 from liferaft.cluster.member_table import MemberTable
-from liferaft.cluster.peers import PEER_OBJECT, Mailbox, Peers, RaftPeer
+from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
 from liferaft.cluster.peers_option import PeersOptionCheck
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.snapshots import (
@@ -442,8 +442,7 @@ class ClusterNode:
         serve_directory(server)
         mailbox = Mailbox(self._cluster, self.config.node_id, self, discovery.invited)
         reserved = {
-            # Messages are delivered on the event loop, in their order, and not on a thread.
-            PEER_OBJECT: ObjectDispatcher(mailbox, Interface.of(RaftPeer), threads=0),
+            PEER_OBJECT: MailboxDispatcher(mailbox),
             IDENTITY_OBJECT: ObjectDispatcher(discovery, Interface.of(IdentitySource)),
             SNAPSHOT_OBJECT: ObjectDispatcher(self.snapshot_provider, Interface.of(SnapshotSource)),
             COMPARISON_OBJECT: ObjectDispatcher(self.comparison, Interface.of(ReplicaComparison)),

@@ -2,7 +2,9 @@
 
 Raft messages are one-way calls of the interface `RaftPeer`. `Peers` sends the messages of a node;
 `Mailbox` receives them, and drops those that are not for this node. Raft repeats its messages
-itself, so a lost one is not sent again here. `envelope` has the format.
+itself, so a lost one is not sent again here. `envelope` has the format. Both ends skip the general
+code for calls (stub, argument checks, worker job), which took a fifth of a node's CPU time when one
+command was in flight.
 
 Each node has two connections to each other node. Entries use one and all other messages the other,
 so a heartbeat, a vote or a reply never waits behind a large value.
@@ -17,9 +19,9 @@ import logging
 import random as random_module
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
-from typing_extensions import TypeForm
+from typing_extensions import TypeForm, override
 
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
@@ -35,18 +37,22 @@ from liferaft.cluster.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
 from liferaft.cluster.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
-from liferaft.errors import AddressError, ProtocolError, Unreachable
+from liferaft.errors import AddressError, InvalidArgument, ProtocolError, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.protocol.dispatch import Sender, is_allowed
+from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.outgoing import Timing
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface, oneway, role
+from liferaft.rpc.wire.buffers import encode_without_copy, mark_large_bytes
+from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.frames import Notify
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.base import Network
 
 StubT = TypeVar("StubT")
-OtherT = TypeVar("OtherT")
 
 PEER_TIMING: Final = Timing(
     ping_busy=0.15, silence_busy_max=2.0, ping_idle=0.5, silence_idle_max=2.0
@@ -70,26 +76,18 @@ def printable(name: str) -> str:
     return ascii(name if len(name) <= NAME_SHOWN_MAX else f"{name[:NAME_SHOWN_MAX]}...")
 
 
-class PeerConnections(Generic[StubT]):
-    """Stubs of one object on each of the other nodes, by node id.
-
-    `interface` and `name` are those of the object.
-    """
+class PeerConnections:
+    """One connection to the `RaftPeer` of each other node, by node id."""
 
     def __init__(
         self,
-        interface: TypeForm[StubT],
-        name: str,
         addresses: Mapping[NodeId, str],
         *,
         network: Network,
         random: random_module.Random,
         token: str = "",
     ) -> None:
-        self.stubs: Final[dict[NodeId, StubT]] = {}
         self.addresses: Final[dict[NodeId, str]] = {}
-        self._name = name
-        self._creator = CallerStubCreator(Interface.of(interface))
         self._network = network
         self._random = random
         self._token = token
@@ -104,6 +102,19 @@ class PeerConnections(Generic[StubT]):
         self._is_started = True
         for connection in self._connections.values():
             connection.open()
+
+    def deliver(self, node_id: NodeId, cluster: str, envelope: bytes, data: bytes) -> None:
+        """Call `RaftPeer.deliver` on a node. Without a connection the call is lost."""
+        connection = self._connections.get(node_id)
+        if connection is None:
+            return
+        arguments: Any = (cluster, envelope, data)  # A tuple is encoded as `Raw` would be.
+        if data:
+            arguments = mark_large_bytes(arguments)
+        call = Notify(PEER_OBJECT, "deliver", arguments, None)
+        frame = encode_without_copy(call) if data else encode(call)
+        # Send at once, because the node may next block on its disk, or apply many entries.
+        connection.send_now(frame)
 
     def is_connected(self, node_id: NodeId) -> bool:
         """Return whether the connection to a node is established."""
@@ -132,9 +143,8 @@ class PeerConnections(Generic[StubT]):
             self._disconnect(node_id)
             self.addresses[node_id] = address
             connection = self._connections[node_id] = self._connection(
-                address, self._creator, self._name
+                address, Interface.of(RaftPeer), PEER_OBJECT
             )
-            self.stubs[node_id] = self._creator.create(connection)
             if self._is_started:
                 connection.open()
 
@@ -179,8 +189,8 @@ class PeerConnections(Generic[StubT]):
         return self._connect(address, NodeAdmin, ADMIN_OBJECT)
 
     def _reach_other(
-        self, node_id: NodeId, interface: TypeForm[OtherT], name: str
-    ) -> AbstractAsyncContextManager[OtherT]:
+        self, node_id: NodeId, interface: TypeForm[StubT], name: str
+    ) -> AbstractAsyncContextManager[StubT]:
         """Connect to another object of a node; see `_connect`.
 
         Raises `Unreachable` if the address of the node is unknown.
@@ -192,11 +202,11 @@ class PeerConnections(Generic[StubT]):
 
     @asynccontextmanager
     async def _connect(
-        self, address: str, interface: TypeForm[OtherT], name: str
-    ) -> AsyncIterator[OtherT]:
+        self, address: str, interface: TypeForm[StubT], name: str
+    ) -> AsyncIterator[StubT]:
         """Connect to an object on a separate connection, so that heartbeats are not delayed."""
         creator = CallerStubCreator(Interface.of(interface))
-        connection = self._connection(address, creator, name)
+        connection = self._connection(address, creator.interface, name)
         connection.open()
         try:
             yield creator.create(connection)
@@ -209,10 +219,10 @@ class PeerConnections(Generic[StubT]):
             await connection.aclose()
         await asyncio.gather(*self._closing)
 
-    def _connection(self, address: str, creator: CallerStubCreator, name: str) -> ClientConnection:
+    def _connection(self, address: str, interface: Interface, name: str) -> ClientConnection:
         return ClientConnection(
             parse_addresses(address),
-            interface=creator.interface,
+            interface=interface,
             object=name,
             network=self._network,
             random=self._random,
@@ -222,7 +232,6 @@ class PeerConnections(Generic[StubT]):
 
     def _disconnect(self, node_id: NodeId) -> None:
         self.addresses.pop(node_id, None)
-        self.stubs.pop(node_id, None)
         old = self._connections.pop(node_id, None)
         if old is not None:
             task = asyncio.get_running_loop().create_task(old.aclose())
@@ -326,6 +335,27 @@ class Mailbox:
             )
 
 
+class MailboxDispatcher(ObjectDispatcher):
+    """Serves a `Mailbox` as the node's `RaftPeer`, on the event loop, in order of arrival."""
+
+    def __init__(self, mailbox: Mailbox) -> None:
+        super().__init__(mailbox, Interface.of(RaftPeer), threads=0)
+        self._mailbox = mailbox
+        self._signature = self.interface.methods["deliver"]
+
+    @override
+    def notify(self, notification: Notify, sender: Sender) -> None:
+        if notification.method == "deliver" and is_allowed(self._signature.roles, sender.roles):
+            try:
+                arguments = self._signature.arguments.decode(notification.arguments)
+            except (InvalidArgument, MemoryError) as error:
+                _log.warning("a Raft message was dropped: %s", printable(str(error)))
+            else:
+                self._mailbox.deliver(*arguments)
+        else:
+            super().notify(notification, sender)  # This logs why the call is dropped.
+
+
 def envelopes(
     member_table: MemberTable,
     addresses: Mapping[NodeId, str],
@@ -339,7 +369,10 @@ def envelopes(
     """
     known = member_table
     disk_id = known.disks.get(target, "")
-    if all(message.source == known.node_id for message in messages):
+    for message in messages:
+        if message.source != known.node_id:
+            break
+    else:
         return [
             encode_envelope(
                 known.own,
@@ -358,11 +391,6 @@ def envelopes(
     return separate
 
 
-def _may_overtake(message: Message) -> bool:
-    """Return whether a message may arrive before entries that were sent earlier."""
-    return type(message) is not AppendEntries or message.is_heartbeat
-
-
 class Peers:
     """Sends the Raft messages of one node to the other nodes."""
 
@@ -377,9 +405,7 @@ class Peers:
     ) -> None:
         self._member_table = member_table
         self._connections, self._entry_connections = (
-            PeerConnections(
-                RaftPeer, PEER_OBJECT, addresses, network=network, random=random, token=token
-            )
+            PeerConnections(addresses, network=network, random=random, token=token)
             for _ in range(2)
         )
         self.reach_snapshots: Final[Reach] = self._connections.reach_snapshots
@@ -431,11 +457,14 @@ class Peers:
 
     def deliver(self, target: NodeId, messages: tuple[Message, ...]) -> None:
         """Send the messages, or drop them if there is no connection."""
-        with_entries = [message for message in messages if not _may_overtake(message)]
-        if with_entries:
-            messages = tuple(message for message in messages if _may_overtake(message))
-        if messages:
-            self._send(self._connections, target, messages)
+        with_entries: list[Message] = []
+        # These messages may arrive before entries that were sent earlier.
+        others: list[Message] = []
+        for message in messages:
+            is_append = type(message) is AppendEntries and not message.is_heartbeat
+            (with_entries if is_append else others).append(message)
+        if others:
+            self._send(self._connections, target, tuple(others))
         if not with_entries:
             return
         # Use the heartbeat connection while the entry connection is down. Each connection has its
@@ -456,13 +485,12 @@ class Peers:
 
     def _send(
         self,
-        connections: PeerConnections[RaftPeer],
+        connections: PeerConnections,
         target: NodeId,
         messages: tuple[Message, ...],
         data: bytes = b"",
     ) -> None:
-        stub, cluster = connections.stubs.get(target), self._member_table.cluster
-        if stub is None or not cluster or not messages:
-            return
-        for envelope in envelopes(self._member_table, connections.addresses, target, messages):
-            stub.deliver(cluster, envelope, data)
+        cluster = self._member_table.cluster
+        if cluster and messages:
+            for envelope in envelopes(self._member_table, connections.addresses, target, messages):
+                connections.deliver(target, cluster, envelope, data)

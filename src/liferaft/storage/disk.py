@@ -3,9 +3,10 @@
 `SystemDisk` uses the operating system's files. `liferaft.sim.environment.faulty_disk.FaultyDisk`
 keeps the same contract in memory, with faults and power failures, for tests and for the simulator.
 
-File operations block. They are called only from a function that is given to `Disk.run`, which
-calls it on another thread and in the order of the `run` calls. So the event loop never waits for
-the disk, and code that uses files needs no locks.
+File operations block. They are called from a function that is given to `Disk.run`, which calls it
+on another thread and in the order of the `run` calls. So the event loop does not wait for the disk,
+and code that uses files needs no locks. The only exception is a small write of the log while the
+disk is fast: see `DiskSpeed`.
 """
 
 import asyncio
@@ -43,6 +44,41 @@ LOCK_RELEASE_TIMEOUT: Final = 5.0
 _LOCK_POLL_INTERVAL: Final = 0.01
 
 
+FAST_WRITE: Final = 0.002
+"""A disk is fast if a small write and its sync take at most this many seconds on average."""
+
+EXCESS_TOLERATED: Final = 0.02
+"""Seconds by which recent writes together may exceed `FAST_WRITE` before the disk is slow."""
+
+STALL: Final = 0.1
+"""A write that takes this many seconds is a stall. It is the shortest election timeout of
+`raft.config.PROFILES`."""
+
+
+class DiskSpeed:
+    """Decides whether the log may write on the event loop, from the durations of its writes.
+
+    Passing a write to a thread and back costs about as much as the sync of a fast disk. But a write
+    on the event loop delays heartbeats and queries. So the log uses the thread until the first
+    writes have shown that the disk is fast, and again while the disk is slow.
+
+    After a stall, the log uses the thread until the process ends. A disk that has stalled once will
+    probably stall again, and each stall on the event loop could cause an election.
+    """
+
+    def __init__(self) -> None:
+        self.is_fast = False
+        # The time by which writes exceeded `FAST_WRITE`, less the time that faster writes saved.
+        self._excess = 2 * EXCESS_TOLERATED
+        self._has_stalled = False
+
+    def measured(self, seconds: float) -> None:
+        """Record the duration of a small write and its sync."""
+        self._has_stalled |= seconds >= STALL
+        self._excess = min(max(self._excess + seconds - FAST_WRITE, 0.0), STALL)
+        self.is_fast = self._excess <= EXCESS_TOLERATED and not self._has_stalled
+
+
 class File(Protocol):
     """An open file. Offsets and sizes are in bytes. All methods raise `OSError`."""
 
@@ -73,6 +109,12 @@ class Disk(Protocol):
 
     Paths are strings with `/` between the parts.
     """
+
+    def is_fast(self) -> bool:
+        """Return whether the event loop itself may write and sync a small record now."""
+
+    def timed(self, write: Callable[[], ResultT]) -> ResultT:
+        """Call `write`, which writes and syncs a small record, and use its time for `is_fast`."""
 
     async def run(self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work` off the event loop, after all earlier work, and return its result."""
@@ -239,6 +281,18 @@ class SystemDisk(Disk):
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._is_closed = False
+        self._speed = DiskSpeed()
+
+    @override
+    def is_fast(self) -> bool:
+        return self._speed.is_fast
+
+    @override
+    def timed(self, write: Callable[[], ResultT]) -> ResultT:
+        began = time.perf_counter()
+        result = write()
+        self._speed.measured(time.perf_counter() - began)
+        return result
 
     @override
     async def run(self, work: Callable[[], ResultT]) -> ResultT:

@@ -76,6 +76,9 @@ class Transport(Protocol):
         to know whether the frame arrived must wait for a reply.
         """
 
+    def flush(self) -> None:
+        """Write the sent frames now, instead of at the end of this iteration of the event loop."""
+
     def close(self) -> None:
         """Close the connection after all sent frames have left. May be called again."""
 

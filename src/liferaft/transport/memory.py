@@ -136,6 +136,9 @@ class MemoryTransport:
         if not self._is_closed:
             self._outgoing.put(joined(frame))
 
+    def flush(self) -> None:
+        """Do nothing, because `send` does not gather frames."""
+
     def close(self) -> None:
         """Close the connection; frames that were sent before still arrive."""
         if not self._is_closed:

@@ -209,15 +209,25 @@ class StreamTransport(asyncio.Protocol):
                 if is_awaited and length <= JOINED_BYTES_MAX:
                     self._write_one(header + frame)
                     return
-                self._loop.call_soon(self._flush)
+                self._loop.call_soon(self.flush)
             outgoing.append(header)
             outgoing.append(frame)
         else:
             if not outgoing:
-                self._loop.call_soon(self._flush)
+                self._loop.call_soon(self.flush)
             outgoing += (header, *frame.buffers)
         if len(outgoing) >= 2 * FRAMES_PER_WRITE_MAX:
-            self._flush()
+            self.flush()
+
+    def flush(self) -> None:
+        """Write all frames that `send` has queued to the socket."""
+        waiting = self._outgoing
+        if waiting:
+            self._outgoing = []
+            if sum(map(len, waiting)) <= JOINED_BYTES_MAX:
+                self._write_one(b"".join(waiting))
+            else:
+                self._write_large(waiting)
 
     def close(self) -> None:
         """Close the connection after all sent frames have left.
@@ -227,7 +237,7 @@ class StreamTransport(asyncio.Protocol):
         if self._is_closed:
             return
         self._is_closed = True
-        self._flush()
+        self.flush()
         if self._is_encrypted:
             # Close in the next loop iteration. If the peer has already ended TLS, uvloop's
             # transport fails when it is closed from inside `data_received`.
@@ -411,13 +421,7 @@ class StreamTransport(asyncio.Protocol):
         if self._receiver is not None and not is_held and not self._stream.is_closing():
             self._stream.resume_reading()
 
-    def _flush(self) -> None:
-        """Write all frames that `send` has queued to the socket."""
-        if self._outgoing:
-            waiting, self._outgoing = self._outgoing, []
-            self._write(waiting)
-
-    def _write(self, waiting: list[bytes | memoryview]) -> None:
+    def _write_large(self, waiting: list[bytes | memoryview]) -> None:
         joined: list[bytes | memoryview] = []
         for piece in waiting:
             if len(piece) <= JOINED_BYTES_MAX:

@@ -244,6 +244,13 @@ class ClientConnection(CallDriver):
             if transport is not None:
                 await transport.wait_closed()
 
+    def send_now(self, frame: CallFrame) -> None:
+        """Write an encoded one-way call to the socket at once. Without a connection it is lost."""
+        transport = self._transport
+        if transport is not None and self._calls.state.is_bound:
+            transport.send(frame)
+            transport.flush()
+
     def frames_received(self, frames: list[bytes]) -> None:
         """Process the frames of one socket read."""
         if self._is_closed:

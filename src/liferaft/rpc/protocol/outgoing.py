@@ -300,7 +300,7 @@ class State(enum.Enum):
     @property
     def is_bound(self) -> bool:
         """Whether the handshake is complete, even if the server is about to stop."""
-        return self is State.BOUND or self is State.LEAVING
+        return self is _BOUND or self is _LEAVING
 
 
 class Disconnect(msgspec.Struct, frozen=True):

@@ -18,13 +18,21 @@ from liferaft.storage.disk import Disk, File, ResultT
 class Mount(Disk):
     """The access of one node process to a `FaultyDisk`.
 
-    Nodes call the other methods only within functions that they pass to `run`, so the other methods
-    need not check for a crash.
+    Nodes call the other methods only within functions that they pass to `run`, or after `is_fast`
+    returned True, so the other methods need not check for a crash.
     """
 
     def __init__(self, disk: FaultyDisk) -> None:
         self._disk = disk
         self._life = disk.life
+
+    @override
+    def is_fast(self) -> bool:
+        return self._life == self._disk.life and self._disk.is_fast()
+
+    @override
+    def timed(self, write: Callable[[], ResultT]) -> ResultT:
+        return self._disk.timed(write)
 
     @override
     async def run(self, work: Callable[[], ResultT]) -> ResultT:

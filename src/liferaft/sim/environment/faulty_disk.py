@@ -40,6 +40,10 @@ Operation = Literal["read", "write", "sync"]
 DEFAULT_LATENCY = 0.001
 """Default duration of one `FaultyDisk.run` call in seconds, about one sync on a fast disk."""
 
+FAST_LATENCY = 0.001
+"""With a latency below this many seconds, the disk is fast, and the log writes on the event loop.
+The simulator draws latencies on both sides of this value, so it tests both ways of writing."""
+
 
 class Inode:
     """A file's content, both as reads return it now and as it would be after a power failure."""
@@ -396,6 +400,16 @@ class FaultyDisk(Disk):
         self._awaiting_writes: list[asyncio.Future[None]] = []
 
     # The methods of `Disk`.
+
+    @override
+    def is_fast(self) -> bool:
+        # A write on the event loop takes no virtual time, so no fault can interrupt it.
+        has_fault = self._is_stuck or bool(self._awaiting_writes)
+        return not has_fault and not self.volume.is_busy and self.latency() < FAST_LATENCY
+
+    @override
+    def timed(self, write: Callable[[], ResultT]) -> ResultT:
+        return write()
 
     @override
     async def run(self, work: Callable[[], ResultT]) -> ResultT:

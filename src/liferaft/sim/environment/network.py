@@ -355,6 +355,9 @@ class _SimulatedTransport:
         if len(self._outbox) == 1:
             self._loop.call_soon(self._write, context=self.context)
 
+    def flush(self) -> None:
+        """Do nothing, because `send` does not gather frames."""
+
     def close(self) -> None:
         if not self._is_closed:
             self._write()

@@ -132,15 +132,14 @@ class Places:
 
     def append(self, place: Place) -> None:
         """Add a record, whose entries replace everything from its first index on."""
-        position = bisect_right(self._firsts, place.first - 1)
-        for column, value in (
-            (self._firsts, place.first),
-            (self._segments, place.segment),
-            (self._offsets, place.offset),
-            (self._lengths, place.length),
-        ):
-            del column[position:]
-            column.append(value)
+        if place.first <= self.last:
+            position = bisect_right(self._firsts, place.first - 1)
+            for column in (self._firsts, self._segments, self._offsets, self._lengths):
+                del column[position:]
+        self._firsts.append(place.first)
+        self._segments.append(place.segment)
+        self._offsets.append(place.offset)
+        self._lengths.append(place.length)
         self.last = place.last
 
     def drop_before(self, first: int) -> None:

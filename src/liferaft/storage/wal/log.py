@@ -5,6 +5,10 @@ writes it as one record, syncs the file, reports the appends as stored, and cont
 appends that were queued in the meantime. So the batches grow with the load, and no append waits for
 a timer (group commit). `StoredLog` does the writing.
 
+While the disk is fast (`disk.DiskSpeed`) and the writer is idle, `WriteAheadLog.flush` writes a
+small batch on the event loop instead. That saves two thread switches and three iterations of the
+event loop, which are a third of the latency of a single command.
+
 An append is checked before it is queued. `InvariantViolated` is raised unless marks increase,
 indexes have no gap, terms never decrease, no entry has a higher term than the hard state, and a
 vote is never changed within its term.
@@ -66,23 +70,26 @@ Writing a megabyte takes about as long as a sync, so larger batches are hardly f
 must read a record completely to check it.
 """
 
+SMALL_BYTES_MAX = 256 * 1024
+"""Only a record up to this size may be written on the event loop."""
+
 RETRY_INTERVAL = 0.25
 """Seconds between two attempts to write to a full disk."""
 
 SEAL_AFTER = 0.25
-"""Seconds without a write after which the last record is sealed.
+"""Seconds without a write after which the last record is sealed. After a write on the event
+loop, the seal may take up to twice as long.
 
 Until the seal is written, damage to the last record looks like an interrupted write (see
 recovery.py). With a much shorter time, a node under light load would write twice as often.
 """
 
 
-class LogStatistics(msgspec.Struct, frozen=True):
+class LogStatistics(msgspec.Struct):
     """Counts since the log was opened. Sizes are in bytes, times in seconds.
 
     `batches` counts the records written for appends; `writes` also counts seals and headers of
-    segments. `queued` is the number of appends that wait. `last_write_seconds` is the duration of
-    the last write and its sync, including the wait for the disk's thread. `blocked_by` is the text
+    segments. `queued` is the number of appends that wait. `blocked_by` is the text
     of the `DiskFull` error that currently blocks writes, if any.
     """
 
@@ -94,7 +101,6 @@ class LogStatistics(msgspec.Struct, frozen=True):
     written_bytes: int = 0
     segments: int = 0
     queued: int = 0
-    last_write_seconds: float = 0.0
     blocked_by: str | None = None
 
 
@@ -129,6 +135,13 @@ class Batch:
                 del self.entries[max(0, entries[0].index - self.entries[0].index) :]
             self.entries += entries
             self.data_bytes += sum([len(entry.data) for entry in entries])
+
+    def parts(self) -> list[bytes]:
+        """Return the parts of the record's body."""
+        parts = entry_parts(self.entries)
+        if self.hard_state is not None:
+            parts.insert(0, encode_hard_state(self.hard_state))
+        return parts
 
 
 class _ClosedWhileFull(Exception):
@@ -214,8 +227,15 @@ class WriteAheadLog:
         self._on_failure = on_failure
         self._writer = asyncio.get_running_loop().create_task(self._write_all())
 
-    def append(self, mark: int, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        """Queue a write; never blocks.
+    def append(
+        self,
+        mark: int,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        *,
+        is_deferred: bool = False,
+    ) -> None:
+        """Queue a write; never blocks. With `is_deferred`, call `flush` later to start the write.
 
         `entries` replace all entries of the log with the same or higher indexes.
 
@@ -229,8 +249,31 @@ class WriteAheadLog:
             self._queue.append(Batch())
         self._queue[-1].add(mark, hard_state, entries)
         # While the disk is full, do not wake the writer: it retries every `RETRY_INTERVAL`.
-        if self._blocked is None:
+        if self._blocked is None and not is_deferred:
             self._wake_writer()
+
+    def flush(self) -> int:
+        """Start to write the queued appends.
+
+        If the disk is fast, this method writes and syncs them itself, and returns the mark of the
+        last one. Otherwise it returns 0 at once, and `on_stored` reports the mark later.
+        """
+        queue, stored = self._queue, self._stored
+        is_writer_idle = self._wake is not None and not self._wake.done() and self._blocked is None
+        if not queue or not is_writer_idle:
+            return 0
+        # The writer does the first write after a seal, because it must start its timer for the next
+        # seal.
+        if len(queue) == 1 and not stored.is_sealed and self._disk.is_fast():
+            try:
+                if stored.write_now(queue[0]):
+                    if self._readers:
+                        self._wake_readers()
+                    return queue.popleft().mark
+            except DiskFailed as error:
+                self._failure = error
+        self._wake_writer()
+        return 0
 
     def reset(self, base: EntryId) -> None:
         """Discard all entries and continue after `base`; never blocks.
@@ -400,13 +443,18 @@ class WriteAheadLog:
 
     async def _next_batch(self) -> Batch | None:
         """Wait for the next batch; an empty batch is a seal. Return None when the log closes."""
-        await self._stored.drop(self._covered, self._terms)
+        stored = self._stored
+        await stored.drop(self._covered, self._terms)
         while not self._queue:
             if self._is_closing:
-                return None if self._stored.is_sealed else Batch()
-            if await self._is_idle(None if self._stored.is_sealed else SEAL_AFTER):
+                return None if stored.is_sealed else Batch()
+            position = stored.position
+            has_timed_out = await self._is_idle(None if stored.is_sealed else SEAL_AFTER)
+            if self._failure is not None:
+                raise self._failure  # `flush` failed, and a failed sync must never be repeated.
+            if has_timed_out and stored.position is position:
                 return Batch()
-            await self._stored.drop(self._covered, self._terms)
+            await stored.drop(self._covered, self._terms)
         return self._queue.popleft()
 
     async def _is_idle(self, seconds: float | None) -> bool:
@@ -582,29 +630,49 @@ class StoredLog:
         The data is joined and its checksum computed on the disk's thread. On the event loop, this
         work would delay heartbeats too long if values are large.
         """
-        parts = entry_parts(batch.entries)
-        if batch.hard_state is not None:
-            parts.insert(0, encode_hard_state(batch.hard_state))
+        parts = batch.parts()
         if self._is_full_with(sum(map(len, parts))):
             await self.begin_segment()
         if self.position.offset == SEGMENT_HEADER_BYTES and batch.hard_state is None:
             # The first record of each segment has the hard state. Otherwise it would be lost when
             # the earlier segments are dropped.
             parts.insert(0, encode_hard_state(self._hard_state))
-        position = self.position
-        record_bytes = RECORD_HEADER_BYTES + sum(map(len, parts))
+        body_bytes = sum(map(len, parts))
         assert self._file is not None
-        started = asyncio.get_running_loop().time()
-        write = partial(write_record, self._directory, self._file, position, parts)
-        crc = await self._retry(write, needed_bytes=record_bytes)
-        self.position = Position(position.segment, position.offset + record_bytes, crc)
-        self._note_written(
-            batch, position, record_bytes, asyncio.get_running_loop().time() - started
-        )
+        write = partial(write_record, self._directory, self._file, self.position, parts)
+        if body_bytes <= SMALL_BYTES_MAX:
+            write = partial(self._disk.timed, write)
+        crc = await self._retry(write, needed_bytes=RECORD_HEADER_BYTES + body_bytes)
+        self._note_written(batch, body_bytes, crc)
 
-    def _note_written(
-        self, batch: Batch, position: Position, record_bytes: int, seconds: float
-    ) -> None:
+    def write_now(self, batch: Batch) -> bool:
+        """Write a small batch in this thread, and make it durable. Raises `DiskFailed`.
+
+        Return False if the batch must be passed to `write` instead: it is large, it needs a new
+        segment, or the disk is full.
+        """
+        if batch.base is not None or batch.data_bytes > SMALL_BYTES_MAX:
+            return False
+        parts = batch.parts()
+        body_bytes = sum(map(len, parts))
+        if self._is_full_with(body_bytes):
+            return False
+        assert self._file is not None
+        write = partial(write_record, self._directory, self._file, self.position, parts)
+        try:
+            crc = self._disk.timed(write)
+        except DiskFailed:
+            raise
+        except OSError as error:
+            if is_full(error):
+                return False
+            raise DiskFailed(f"{self._directory} could not be written: {error}") from error
+        self._note_written(batch, body_bytes, crc)
+        return True
+
+    def _note_written(self, batch: Batch, body_bytes: int, crc: int) -> None:
+        position, record_bytes = self.position, RECORD_HEADER_BYTES + body_bytes
+        self.position = Position(position.segment, position.offset + record_bytes, crc)
         self.is_sealed = not batch.mark
         self._last_record = position
         if batch.hard_state is not None:
@@ -620,16 +688,12 @@ class StoredLog:
             )
             self.places.append(place)
         counts = self.statistics
-        self.statistics = replace(
-            counts,
-            appends=counts.appends + batch.appends,
-            entries=counts.entries + len(batch.entries),
-            batches=counts.batches + (1 if batch.mark else 0),
-            writes=counts.writes + 1,
-            syncs=counts.syncs + 1,
-            written_bytes=counts.written_bytes + record_bytes,
-            last_write_seconds=seconds,
-        )
+        counts.appends += batch.appends
+        counts.entries += len(batch.entries)
+        counts.batches += 1 if batch.mark else 0
+        counts.writes += 1
+        counts.syncs += 1
+        counts.written_bytes += record_bytes
 
     def _is_full_with(self, body_bytes: int) -> bool:
         """Return whether the segment is too full for a record of this size.
@@ -665,13 +729,10 @@ class StoredLog:
             self._last_term = header.prior_term
         self.position = Position(header.number, SEGMENT_HEADER_BYTES, position.crc)
         counts = self.statistics
-        self.statistics = replace(
-            counts,
-            writes=counts.writes + 1,
-            syncs=counts.syncs + 1,
-            written_bytes=counts.written_bytes + SEGMENT_HEADER_BYTES,
-            segments=counts.segments + 1,
-        )
+        counts.writes += 1
+        counts.syncs += 1
+        counts.written_bytes += SEGMENT_HEADER_BYTES
+        counts.segments += 1
         if position.segment > 0:
             await self._retry(partial(finish_segment, self._disk, self._directory, position, old))
         await self._retry(partial(mark_newest_segment, self._disk, self._directory, header.number))

@@ -1,6 +1,6 @@
 """Segments as files: creating them, and writing, reading and checking their records.
 
-All functions block and run inside `Disk.run`. Each start of the log begins a new segment, so a
+All functions block; see `storage.disk`. Each start of the log begins a new segment, so a
 process only writes to files that it has created. A file of an earlier process may end with bytes of
 an interrupted write.
 """
