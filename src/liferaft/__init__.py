@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         LiferaftError,
         NoLeader,
         NoSuchObject,
+        NotYet,
         OutcomeUnknown,
         Overloaded,
         PermissionDenied,
@@ -57,8 +58,18 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
-    from liferaft.replicated.determinism import after, cancel_timer, monotonic, now, random, uuid4
+    from liferaft.replicated.determinism import (
+        after,
+        cancel_timer,
+        changed,
+        depends_on,
+        monotonic,
+        now,
+        random,
+        uuid4,
+    )
     from liferaft.replicated.machine import query
+    from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.protocol.cancellation import cancelled
     from liferaft.rpc.protocol.deadline import deadline
     from liferaft.rpc.protocol.incoming import Memory
@@ -96,6 +107,7 @@ __all__ = [
     "Memory",
     "NoLeader",
     "NoSuchObject",
+    "NotYet",
     "OutcomeUnknown",
     "Overloaded",
     "PermissionDenied",
@@ -111,6 +123,7 @@ __all__ = [
     "Unauthenticated",
     "Unreachable",
     "UsageError",
+    "Watch",
     "Within",
     "aclose",
     "aconnect",
@@ -119,10 +132,12 @@ __all__ = [
     "aserve",
     "cancel_timer",
     "cancelled",
+    "changed",
     "close",
     "codec",
     "connect",
     "deadline",
+    "depends_on",
     "describe",
     "idempotent",
     "interface_class",
@@ -137,6 +152,7 @@ __all__ = [
     "role",
     "serve",
     "uuid4",
+    "watch",
 ]
 
 _MODULES: Final = {
@@ -151,6 +167,8 @@ _MODULES: Final = {
         ("after", "cancel_timer", "monotonic", "now", "random", "uuid4"),
         "liferaft.replicated.determinism",
     ),
+    **dict.fromkeys(("changed", "depends_on"), "liferaft.replicated.determinism"),
+    **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
     "query": "liferaft.replicated.machine",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
     "CallerStubCreator": "liferaft.rpc.protocol.stub",

@@ -11,6 +11,7 @@ library has a class with the same meaning, the exception derives from that class
     |-- AddressError (ValueError)        an address is malformed, or cannot be listened on
     |-- ConfigurationError (ValueError)  a setting is invalid, or contradicts another one
     |-- UsageError (RuntimeError)        a function was called where it is not allowed
+    |-- NotYet                           raised by a query that has no answer yet; the call waits
     |-- StubClosed (RuntimeError)        this process closed the stub, server or node
     |-- ConnectionLost (ConnectionError) the connection ended; the stub reconnects and resends
     |   `-- Unreachable                  no server could be reached; nothing executed
@@ -79,6 +80,14 @@ class ConfigurationError(LiferaftError, ValueError):
 
 class UsageError(LiferaftError, RuntimeError):
     """A function was called where it is not allowed; the message says where to call it."""
+
+
+class NotYet(LiferaftError):
+    """Raised by a query of a replicated object that has nothing to return yet.
+
+    The client does not receive this exception. The node keeps the call until its deadline, and
+    evaluates the query again after a change: see `liferaft.depends_on`.
+    """
 
 
 class StubClosed(LiferaftError, RuntimeError):

@@ -321,7 +321,7 @@ class Arrived:
 def dispatched(view: ReadMode, driver: Asked, request: Arrived) -> object:
     """Return the immediate answer to a request."""
     machine = ReplicatedMachine({"Guarded": Guarded()})
-    dispatcher: Any = ReadOnlyDispatcher("Guarded", view, machine, driver)  # type: ignore[arg-type] # a part
+    dispatcher: Any = ReadOnlyDispatcher("Guarded", view, machine, driver, None)  # type: ignore[arg-type] # a part
     dispatcher.dispatch(request)
     return request.outcome
 
@@ -338,7 +338,7 @@ def test_a_read_beyond_its_connections_limit_is_refused(view: ReadMode) -> None:
 async def test_only_follower_reads_wait_for_a_leader(view: ReadMode) -> None:
     machine = ReplicatedMachine({"Guarded": Guarded()})
     driver = Asked(age=0.0)
-    dispatcher = ReadOnlyDispatcher("Guarded", view, machine, driver)  # type: ignore[arg-type] # a part
+    dispatcher = ReadOnlyDispatcher("Guarded", view, machine, driver, None)  # type: ignore[arg-type] # a part
     await dispatcher.admit(b"s" * 16, is_resumed=False, send=list[CallFrame]().append)
 
     assert (view is ReadMode.FOLLOWER) == driver.has_waited

@@ -286,6 +286,10 @@ class Driver:
         self._applying = ApplyQueue(self._apply_one, work_clock)
         self.reads_answered: Final[Counter[str]] = Counter()
         """The number of answered queries by kind. The dispatchers count them."""
+        self.waiting_queries = 0
+        """The number of queries that wait for a change of the state. The dispatchers set it."""
+        self.after_applying: Callable[[], None] | None = None
+        """Called in each turn after the state may have changed, and before reads are answered."""
         self._changes = Changes()
         self._snapshots = snapshots(self.post, self._position, self.wait_between_entries)
         self._loop = asyncio.get_running_loop()
@@ -511,6 +515,8 @@ class Driver:
             # A follower writes before it applies, because the leader waits for its acknowledgement.
             self._write()
         self._applying.run_slice()
+        if self.after_applying is not None:
+            self.after_applying()
         if self._entry_ended is not None and not self._applying.is_inside_entry:
             # Wake the waiting tasks before the next turn is scheduled, so that they run first.
             self._entry_ended.set()

@@ -613,6 +613,7 @@ class ClusterNode:
             reach=self._describe_reach(),
             cluster=self._cluster(),
             problem="" if driver.halt is None else str(driver.halt.error),
+            waiting_queries=driver.waiting_queries,
             disk_problem=self._event_log.disk_problem,
         )
 

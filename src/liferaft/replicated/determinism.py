@@ -4,7 +4,7 @@ If a command reads the clock of its node or draws a random number there, the sta
 differ. So the leader writes its clock readings and a random seed into each command, and `now`,
 `monotonic`, `random` and `uuid4` use them while the command is executed. Outside of replicated
 objects they are the ordinary functions, so a class can also be served without a cluster. Only
-`after` and `cancel_timer` need a cluster.
+`after` and `cancel_timer` need a cluster. `depends_on` and `changed` wake waiting queries.
 
 The functions find the running command or query in `running.context`. A state machine has one
 `CommandContext` and one `QueryContext`, and uses them for all calls.
@@ -14,13 +14,14 @@ import random as random_module
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Final, TypeVarTuple
 
 from liferaft.errors import UsageError
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.timers import Timers
+from liferaft.replicated.wakeups import Wakeups, named_keys
 
 ArgumentsT = TypeVarTuple("ArgumentsT")
 
@@ -43,6 +44,7 @@ class CommandContext:
     def __init__(self, log_time: LogTime, timers: Timers) -> None:
         self.log_time = log_time
         self.timers: Final = timers
+        self.wakeups: Final = Wakeups()
         self.index = 0
         self.wall_now = 0.0
         self.seed = 0
@@ -157,6 +159,43 @@ def _timer_context(function: str) -> CommandContext:
         " was changed. Call it in a command or a timer, not in __init__, and host the object with"
         " `liferaft node` or liferaft.Node. In a unit test, use liferaft.testing.clock.ManualClock"
     )
+
+
+def depends_on(*keys: Hashable) -> None:
+    """Name the keys on which the result of the running query depends.
+
+    If the query raises `NotYet` or is watched, the node evaluates it again after a command or timer
+    has passed one of these keys to `changed`. A query that names no key is evaluated again after
+    each batch of commands. Keys are any hashable values, and several calls add up.
+
+    The function does nothing elsewhere, so commands and unit tests can call the query as a method.
+    """
+    named = named_keys.get(None)
+    if named is not None:
+        named.update(dict.fromkeys(keys))
+
+
+def changed(*keys: Hashable) -> None:
+    """Wake the waiting and watched queries that named one of these keys with `depends_on`.
+
+    Call it anywhere in a command or timer: the queries are evaluated after the method has ended. It
+    does nothing in an object that is not replicated. Raises `UsageError` in a query, and
+    `TypeError` for a key that is not hashable.
+    """
+    # Raise the same error on all replicas, whether or not queries wait there.
+    hash(keys)
+    context = running.context
+    if context is None:
+        return
+    if not isinstance(context, CommandContext):
+        raise UsageError(
+            "liferaft.changed() was called in a query, which must not change the state: call it in"
+            " the command that makes the change, and liferaft.depends_on() in the query"
+        )
+    wakeups = context.wakeups
+    for key in keys:
+        if key in wakeups.awaited:
+            wakeups.changed[key] = None
 
 
 def random() -> float:

@@ -8,6 +8,8 @@ does not lead redirects the client to the leader.
 client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
 name is called a *view*.
 
+Both pass a query to `waiting.WaitingQueries` if it raises `NotYet` or is watched.
+
 Stored replies are part of the replicated state. So if a reply is lost, the client gets it from the
 next leader, and the command is not executed twice (Raft dissertation, section 6.3).
 """
@@ -24,6 +26,7 @@ from liferaft.cluster.pending import Barrier, ReadKind
 from liferaft.errors import (
     InvalidArgument,
     NoSuchObject,
+    NotYet,
     Overloaded,
     PermissionDenied,
     ReadOnly,
@@ -35,6 +38,7 @@ from liferaft.replicated.admission import Admission, Ticket
 from liferaft.replicated.command import CommandKind
 from liferaft.replicated.machine import ReplicatedMachine, ReplicatedObject
 from liferaft.replicated.proposer import Proposer
+from liferaft.replicated.waiting import WaitingQueries
 from liferaft.rpc.protocol.dispatch import (
     RETRY_AFTER,
     Redirected,
@@ -43,7 +47,7 @@ from liferaft.rpc.protocol.dispatch import (
     is_allowed,
     too_many_in_flight,
 )
-from liferaft.rpc.protocol.reads import READ_MODE_MARK, ReadMode, bound_of
+from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK, ReadMode, bound_of
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode, encode_failure
@@ -61,7 +65,12 @@ def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:
     """Return why this client may not call this method, None if it may."""
     method = hosted.interface.methods.get(request.call.method)
     if method is None:
-        return NoSuchObject(f"{hosted.name} has no method {request.call.method}")
+        name = request.call.method
+        method = hosted.interface.methods.get(name.removesuffix(WATCH_MARK))
+        if method is None:
+            return NoSuchObject(f"{hosted.name} has no method {name}")
+        if name not in hosted.read_calls:
+            return NoSuchObject(f"{hosted.name} has no method {name}: {method.name} is a command")
     if method.roles and not is_allowed(method.roles, request.roles):
         return PermissionDenied(denial(method.name, method.roles))
     return None
@@ -87,6 +96,7 @@ class ReplicatedDispatcher:
         addresses: Mapping[NodeId, str],
         proposer: Proposer,
         admission: Admission,
+        waiting: WaitingQueries,
         command_bytes_max: int,
         reads: ReadKind = ReadKind.QUORUM,
     ) -> None:
@@ -100,6 +110,7 @@ class ReplicatedDispatcher:
         self._addresses = addresses
         self._proposer = proposer
         self._admission = admission
+        self._waiting = waiting
         self._command_bytes_max = command_bytes_max
         self._loop = asyncio.get_running_loop()
         self._pending: dict[tuple[bytes, int], _Command] = {}
@@ -130,7 +141,7 @@ class ReplicatedDispatcher:
         refusal = _refusal_of(self._hosted, request)
         if refusal is not None:
             request.refuse(refusal)
-        elif request.call.method not in self._hosted.queries:
+        elif request.call.method not in self._hosted.read_calls:
             self._dispatch_command(request)
         elif request.is_beyond_limit:
             request.refuse(too_many_in_flight())
@@ -141,10 +152,16 @@ class ReplicatedDispatcher:
         """Return the leader's address for clients, None if it is unknown."""
         return None if leader is None else self._addresses.get(leader)
 
-    def query(self, call: Call) -> CallFrame:
-        """Execute a query on the present state and return the reply."""
+    def answer(self, request: Request) -> None:
+        """Answer a query from the present state, or let it wait."""
         self._driver.reads_answered[self._kind] += 1
-        return self._machine.execute_query(call)
+        if request.call.method in self._hosted.queries:
+            try:
+                request.answer(self._machine.execute_query(request.call))
+            except NotYet:
+                self._waiting.add(request, needs_leader=True)
+        else:
+            self._waiting.add(request, needs_leader=True)
 
     def done(self, command: "_Command", *, is_applied: bool = False) -> None:
         """Stop tracking a command that was applied, rejected or lost."""
@@ -238,7 +255,7 @@ class _Query:
         self._request = request
 
     def ready(self) -> None:
-        self._request.answer(self._dispatcher.query(self._request.call))
+        self._dispatcher.answer(self._request)
 
     def rejected(self, leader: NodeId | None) -> None:
         self._request.redirect(self._dispatcher.address_of(leader))
@@ -286,13 +303,19 @@ class ReadOnlyDispatcher:
     """
 
     def __init__(
-        self, name: str, mode: ReadMode, machine: ReplicatedMachine, driver: Driver
+        self,
+        name: str,
+        mode: ReadMode,
+        machine: ReplicatedMachine,
+        driver: Driver,
+        waiting: WaitingQueries,
     ) -> None:
         self._hosted = machine.objects[name]
         self._machine = machine
         self.interface: Final[Interface] = self._hosted.interface
         self.is_durable: Final = True
         self._mode = mode
+        self._waiting = waiting
         self._kind = mode.value.removeprefix(READ_MODE_MARK)
         self._driver = driver
 
@@ -308,7 +331,7 @@ class ReadOnlyDispatcher:
         """Answer a query now or after the leader's confirmation; refuse a command."""
         method = request.call.method
         refusal = _refusal_of(self._hosted, request)
-        if refusal is None and method not in self._hosted.queries:
+        if refusal is None and method not in self._hosted.read_calls:
             refusal = ReadOnly(
                 f"{method} is a command of {self._hosted.name}, and this stub only reads: connect"
                 ' another one for commands, with reads="linearizable" or "lease"'
@@ -323,9 +346,22 @@ class ReadOnlyDispatcher:
             self._driver.read(_FollowerQuery(self, self._driver, request), ReadKind.FOLLOW)
 
     def answer(self, request: Request) -> None:
-        """Answer a query from the present state."""
+        """Answer a query from the present state, or let it wait."""
         self._driver.reads_answered[self._kind] += 1
-        request.answer(self._machine.execute_query(request.call))
+        if request.call.method in self._hosted.queries:
+            try:
+                request.answer(self._machine.execute_query(request.call))
+            except NotYet:
+                self._waiting.add(request, needs_leader=False)
+        elif self._mode is ReadMode.FOLLOWER:
+            self._waiting.add(request, needs_leader=False)
+        else:
+            text = (
+                f"{self._hosted.name} has no method {request.call.method} for a stub that reads"
+                " stale data, because a watch must never yield an older result: connect with"
+                ' reads="linearizable", "lease" or "follower"'
+            )
+            request.refuse(NoSuchObject(text))
 
     def _may_answer_at_once(self, request: Request) -> bool:
         if self._driver.is_stopped:

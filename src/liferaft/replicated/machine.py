@@ -30,10 +30,12 @@ from liferaft.errors import (
     InvalidArgument,
     InvariantViolated,
     NoSuchObject,
+    NotYet,
     OutcomeUnknown,
     Overloaded,
     ProtocolError,
     Refused,
+    UsageError,
 )
 from liferaft.raft.types import Entry
 from liferaft.replicated import determinism
@@ -55,7 +57,7 @@ from liferaft.replicated.state.digest import (
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers
-from liferaft.rpc.protocol.reads import READ_MODE_MARK
+from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
@@ -128,6 +130,8 @@ class ReplicatedObject:
             for method in self.interface.methods
             if any(hasattr(layer, _QUERY_MARK) for layer in _layers(instance, method))
         )
+        self.read_calls: Final = self.queries | {each + WATCH_MARK for each in self.queries}
+        """The method names of the calls that only read: the queries and their watches."""
         for signature in self.interface.methods.values():
             is_unsupported = (
                 signature.is_oneway or signature.has_streams or signature.has_references
@@ -176,6 +180,10 @@ class ReplicatedObject:
                 return encode(Reply(call.number, result))
             except ENCODING_ERRORS as error:
                 raise signature.result.error(error) from error
+        except NotYet as error:
+            if call.method in self.queries:
+                raise
+            return self._failure_of(call, _cannot_wait(call, error), ())
         except BaseException as error:
             if _is_lack_of_memory(error):
                 # Do not turn this error into a reply: other replicas may have enough memory.
@@ -264,6 +272,16 @@ def _reply_of(session: Session, number: int) -> bytes | None:
     return reply
 
 
+def _cannot_wait(call: Call, cause: NotYet) -> UsageError:
+    """Return the error for a command that raised `NotYet`."""
+    error = UsageError(
+        f"the command {call.object}.{call.method} raised NotYet, but only a query can wait. The"
+        " command was executed up to that point. Wait in a method with @liferaft.query"
+    )
+    error.__cause__ = cause
+    return error
+
+
 def _missing(call: Call) -> bytes:
     """Return the reply to a call of an unknown object."""
     return encode_failure(call.number, NoSuchObject(f"there is no object {call.object!r}"))
@@ -342,6 +360,7 @@ class ReplicatedMachine:
         self._timers_index = 0
         self._armed_count = 0
         self._context: Final = CommandContext(self.log_time, self.timers)
+        self.wakeups: Final = self._context.wakeups
         self._query_context: Final = QueryContext(wall_clock)
         self._checkpoints = Checkpoints()
         # Two objects that share a mutable value would get separate copies from a snapshot. Writing
@@ -373,6 +392,8 @@ class ReplicatedMachine:
         if call is not None:
             self.is_initial = False
             answer = self._call(command, call)
+            if self.wakeups.check is not None:
+                self.wakeups.check(f"{call.object}.{call.method}")
         elif command.kind == _OPEN_SESSION:
             is_open = self.sessions.open(command.session, self.log_time.seconds)
             answer = b"" if is_open else encode_failure(0, Overloaded(_SESSIONS_FULL))
@@ -409,6 +430,8 @@ class ReplicatedMachine:
                 self.objects[name].execute_timer(self.timers, timer)
         except MemoryError as error:
             raise self._out_of_memory(entry.index, name, method) from error
+        if self.wakeups.check is not None:
+            self.wakeups.check(f"{name}.{method}")
         return True
 
     def _check_applicable(self, index: int, code: int, name: str, method: str) -> None:
@@ -489,13 +512,14 @@ class ReplicatedMachine:
         self.applied_index = contents.machine.applied_index
         self.log_time = contents.machine.log_time
         self._context.reset(self.log_time)
+        self.wakeups.wakes_all = True
         self.timers.queue = contents.timers
         self._timers_index = 0
         self._is_state_incomplete = False
         self._checkpoints.begin(self.applied_index, self.log_time.seconds)
 
     def execute_query(self, call: Call) -> CallFrame:
-        """Execute a query on the present state and return the encoded reply."""
+        """Execute a query on the present state and return the encoded reply; may raise `NotYet`."""
         hosted = self.objects.get(call.object.partition(READ_MODE_MARK)[0])
         if hosted is None:
             return _missing(call)

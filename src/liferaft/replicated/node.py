@@ -1,5 +1,6 @@
 """Makes a node that hosts replicated objects: a `ClusterNode` with a `ReplicatedMachine`."""
 
+import os
 import random as random_module
 import time
 from collections.abc import Callable, Mapping
@@ -16,6 +17,7 @@ from liferaft.replicated.admission import WAIT_MIN, Admission
 from liferaft.replicated.dispatcher import READ_ONLY_MODES, ReadOnlyDispatcher, ReplicatedDispatcher
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.proposer import Proposer, RunInThread
+from liferaft.replicated.waiting import CHECK_VARIABLE, WaitingQueries
 from liferaft.rpc.protocol.dispatch import Dispatcher
 from liferaft.rpc.protocol.reads import ReadMode
 from liferaft.storage.disk import Disk
@@ -37,12 +39,14 @@ def replicated_node(
     work_clock: Callable[[], float] = time.perf_counter,
     level: int = LEVEL,
     make_machine: Callable[..., ReplicatedMachine] = ReplicatedMachine,
+    checks_changed: bool = False,
 ) -> ClusterNode:
     """Return a node that hosts `objects` by their names; it must still be started.
 
     Each object must be in its initial state, which must be the same on every node: the log has all
     later changes. Tests override the feature `level`, and the simulator
-    passes `make_machine` to compare the replicas at each command.
+    passes `make_machine` to compare the replicas at each command. With `checks_changed`, or with
+    `CHECK_VARIABLE` in the environment, the node ends if it finds a forgotten `liferaft.changed`.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
     for one whose state cannot be encoded.
@@ -68,6 +72,8 @@ def replicated_node(
             pause_max=config.raft.election_timeout,
             run_in_thread=disk.run_concurrently,
             command_bytes_max=network.frame_bytes_max - ENVELOPE_BYTES_MAX,
+            work_clock=work_clock,
+            checks_changed=checks_changed or os.environ.get(CHECK_VARIABLE) == "1",
         ),
         network=network,
         disk=disk,
@@ -89,6 +95,8 @@ def _dispatchers(
     pause_max: float,
     run_in_thread: RunInThread,
     command_bytes_max: int,
+    work_clock: Callable[[], float],
+    checks_changed: bool,
 ) -> Mapping[str, Dispatcher]:
     proposer = Proposer(
         driver,
@@ -97,6 +105,9 @@ def _dispatchers(
         random=random,
         pause_max=pause_max,
         run_in_thread=run_in_thread,
+    )
+    waiting = WaitingQueries(
+        machine, driver, addresses, work_clock=work_clock, checks_changed=checks_changed
     )
     dispatchers: dict[str, Dispatcher] = {}
     for name in machine.objects:
@@ -108,9 +119,12 @@ def _dispatchers(
                 addresses=addresses,
                 proposer=proposer,
                 admission=admission,
+                waiting=waiting,
                 command_bytes_max=command_bytes_max,
                 reads=reads,
             )
         for mode in READ_ONLY_MODES:
-            dispatchers[name + mode.value] = ReadOnlyDispatcher(name, mode, machine, driver)
+            dispatchers[name + mode.value] = ReadOnlyDispatcher(
+                name, mode, machine, driver, waiting
+            )
     return dispatchers

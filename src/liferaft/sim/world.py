@@ -293,6 +293,7 @@ class World:
             make_machine=ReplicatedMachine
             if self._replicas is None
             else partial(CheckedMachine, self._replicas, node_id),
+            checks_changed=True,
             observer=partial(self._observe, node_id, life),
         )
         self.nodes[node_id] = node

@@ -76,6 +76,12 @@ class FakeRequest:
     def working(self) -> None:
         self.workings += 1
 
+    def wait(self, on_abandoned: object) -> bool:
+        raise AssertionError("a plain object has no waiting queries")
+
+    def stop_waiting(self) -> None:
+        raise AssertionError("a plain object has no waiting queries")
+
 
 async def dispatcher_of(
     implementation: object, interface: type = Counter, **how: Any

@@ -467,7 +467,7 @@ class ClientConnection(CallDriver):
         calls, silent_since = self._calls, self._calls.received_at
         for _ in range(PINGS):
             if self._send is not None:
-                self._send(encode(wire.Ping(calls.session.acked_below)))
+                self._send(encode(calls.ping_frame()))
             await asyncio.sleep(max(PING_WITHIN, calls.round_trip.interval))
         for address in self._book.others:
             if calls.received_at != silent_since:

@@ -37,8 +37,10 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
 
     Called when a call was not answered in the usual time.
     """
-    if not calls.is_durable or not calls.state.is_bound or not calls.session.pending:
+    if not calls.is_durable or not calls.state.is_bound:
         return False
+    if not calls.session.pending:
+        return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
     return now - calls.received_at >= SILENCE_MIN
 
 

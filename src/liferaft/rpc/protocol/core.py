@@ -19,8 +19,14 @@ from typing import Final
 
 import msgspec
 
-from liferaft.errors import NoSuchObject, ProtocolError, Refused
-from liferaft.rpc.protocol.dispatch import EVERYTHING, Dispatcher, Roles, SessionDispatcher
+from liferaft.errors import NoSuchObject, Overloaded, ProtocolError, Refused
+from liferaft.rpc.protocol.dispatch import (
+    EVERYTHING,
+    RETRY_AFTER,
+    Dispatcher,
+    Roles,
+    SessionDispatcher,
+)
 from liferaft.rpc.protocol.incoming import Refusals
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of
@@ -88,6 +94,9 @@ class RpcProtocol:
         self.frame_bytes_max = frame_bytes_max
         self.send = send
         self.in_flight: Final[dict[int, None]] = {}
+        # Maps the number of each waiting query of the peer to the function that drops the query.
+        self.waiting: Final[dict[int, Callable[[], None]]] = {}
+        self.is_closed = False
         self.refusals: Final = Refusals(clock)
         self.bound: Final[dict[str, Dispatcher]] = {}
         # Frames such as `Cancel` and `Chunk` do not name an object, so they are passed to every
@@ -106,8 +115,11 @@ class RpcProtocol:
             self.session_dispatchers.append(dispatcher)
 
     def close(self) -> None:
-        """Drop the replies of the calls that are still running."""
+        """Drop the replies of the calls that are still running, and the waiting queries."""
         self.send = lambda _: None
+        self.is_closed = True
+        for abandon in list(self.waiting.values()):
+            abandon()
 
     def redirect(self, number: int, address: str | None) -> wire.Redirect:
         """Return the frame that sends the peer to another server."""
@@ -143,6 +155,8 @@ class RpcProtocol:
                     dispatcher.stream(session, unsigned)
             case wire.Failure() | wire.Working() | wire.Chunk() | wire.Credit():
                 self._on_answer(frame, now)
+            case wire.Cancel() if frame.number in self.waiting:
+                self.waiting[frame.number]()
             case wire.Cancel():
                 # Keep the cancelled call in `in_flight` until it is answered, because its method
                 # may still be running.
@@ -151,9 +165,18 @@ class RpcProtocol:
             case wire.Ping():
                 for dispatcher in self.session_dispatchers:
                     dispatcher.acknowledge(session, frame.acked_below)
-                self.send(encode(wire.Pong()))
+                self.send(encode(wire.Pong(self._compare_waiting(frame))))
             case _:
                 self._on_control(frame, now)
+
+    def _compare_waiting(self, ping: wire.Ping) -> tuple[int, ...]:
+        """Drop the queries whose `Cancel` was lost, and return those whose answer was lost."""
+        if ping.waiting == tuple(self.waiting):
+            return ()
+        for number in sorted(self.waiting.keys() - ping.waiting):
+            if number < ping.acked_below:
+                self.waiting[number]()
+        return tuple(number for number in ping.waiting if number not in self.waiting)
 
     def _serve(self, session: bytes, call: wire.Call, data: bytes, now: float) -> None:
         deadline = left = call.time_left
@@ -236,3 +259,19 @@ class _Request(msgspec.Struct, eq=False):
 
     def working(self) -> None:
         self.push(encode(wire.Working(self.call.number)))
+
+    def wait(self, on_abandoned: Callable[[], None]) -> bool:
+        protocol, number = self.protocol, self.call.number
+        if protocol.is_closed:
+            return False
+        if len(protocol.waiting) >= wire.WAITING_MAX:
+            text = f"{wire.WAITING_MAX} queries wait on this connection: use another stub for more"
+            self.refuse(Overloaded(text, RETRY_AFTER))
+            return False
+        protocol.in_flight.pop(number, None)
+        protocol.waiting[number] = on_abandoned
+        protocol.send(encode(wire.Working(number, is_waiting=True)))
+        return True
+
+    def stop_waiting(self) -> None:
+        del self.protocol.waiting[self.call.number]

@@ -107,6 +107,17 @@ class Request(Protocol):
         The request must still be answered.
         """
 
+    def wait(self, on_abandoned: Callable[[], None]) -> bool:
+        """Mark the call as a waiting query, which no longer counts as a call in flight.
+
+        `on_abandoned` is called if the client cancels the query or its connection ends. Returns
+        False if the connection has ended already, or if the call was refused because the connection
+        has too many waiting queries. After True, `stop_waiting` must be called once.
+        """
+
+    def stop_waiting(self) -> None:
+        """Remove the call from the waiting queries of its connection, without answering it."""
+
 
 def too_many_in_flight() -> Overloaded:
     """Return the error for a call beyond the limit of its connection."""

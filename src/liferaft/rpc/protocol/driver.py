@@ -358,7 +358,7 @@ class CallDriver:
     @property
     def pending_count(self) -> int:
         """The number of unanswered calls."""
-        return len(self._calls.session.pending)
+        return len(self._calls.session.pending) + len(self._calls.waiting.calls)
 
     @property
     def is_closed(self) -> bool:

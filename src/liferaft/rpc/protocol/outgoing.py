@@ -8,6 +8,8 @@ whether the server still answers. `driver.CallDriver` reports events to it (`con
 Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
 
+A query that waits on the server leaves the session's sequence of numbers (`WaitingCalls`).
+
 Invariants:
 
 - A call is sent only while the connection is bound to an object.
@@ -17,6 +19,7 @@ Invariants:
 """
 
 import enum
+import heapq
 import math
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
@@ -106,6 +109,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     exported: list[int] | None = None
     # The name of the called object if it was passed by reference; None for the main object.
     object_name: str | None = None
+    # Whether a server has reported the call as a waiting query. Queries are safe to repeat.
+    has_waited: bool = False
 
     def end(self, received_at: float) -> float:
         """Return when the call is given up, if nothing is received after `received_at`."""
@@ -148,7 +153,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
 
         It must be idempotent and use neither streams nor references.
         """
-        return self.method.is_idempotent and self.streams is None and not self.has_references
+        is_idempotent = self.method.is_idempotent or self.has_waited
+        return is_idempotent and self.streams is None and not self.has_references
 
     @property
     def has_references(self) -> bool:
@@ -198,6 +204,57 @@ class OutgoingSession(Generic[WaiterT]):
     def settle(self, number: int) -> PendingCall[WaiterT] | None:
         """Remove and return the answered call; None if the answer is a repetition."""
         return self.pending.pop(number, None)
+
+
+LIST_INTERVAL: Final = 1.0
+"""Seconds between two pings that list the waiting queries of a connection."""
+
+
+class WaitingCalls(Generic[WaiterT]):
+    """The queries that wait on the current server, by their numbers.
+
+    They are not in `OutgoingSession.pending`. There, one waiting query would hold back
+    `acked_below`, until the server refuses commands because it stores too many replies. Waiting
+    queries are not resent either: one ping lists all of them, and the server names the missing
+    ones. A query that must be sent again returns to the session with a new number.
+    """
+
+    def __init__(self) -> None:
+        self.calls: Final[dict[int, PendingCall[WaiterT]]] = {}
+        # When a ping last listed the queries, or the first of them began to wait.
+        self.listed_at = 0.0
+        # A heap of (deadline, number). It may contain queries that no longer wait.
+        self._deadlines: list[tuple[float, int]] = []
+
+    def add(self, call: PendingCall[WaiterT], now: float) -> None:
+        """Add a query that has left the session."""
+        if not self.calls:
+            self.listed_at = now
+        call.has_waited = True
+        self.calls[call.number] = call
+        if call.deadline is not None:
+            heapq.heappush(self._deadlines, (call.deadline, call.number))
+        if len(self._deadlines) > 2 * len(self.calls):
+            self._deadlines = sorted(each for each in self._deadlines if each[1] in self.calls)
+
+    def take_all(self) -> list[PendingCall[WaiterT]]:
+        """Remove and return all queries."""
+        calls = list(self.calls.values())
+        self.calls.clear()
+        self._deadlines.clear()
+        return calls
+
+    def due(self) -> float:
+        """Return the time of the next ping or the next deadline, whichever is first."""
+        deadline = self._deadlines[0][0] if self._deadlines else math.inf
+        return min(deadline, self.listed_at + LIST_INTERVAL)
+
+    def expired(self, now: float) -> list[PendingCall[WaiterT]]:
+        """Return the queries whose deadline has passed since the last call of this method."""
+        numbers = []
+        while self._deadlines and self._deadlines[0][0] <= now:
+            numbers.append(heapq.heappop(self._deadlines)[1])
+        return [self.calls[number] for number in numbers if number in self.calls]
 
 
 LARGE_REPLY_GAP_MAX: Final = 1.0
@@ -394,6 +451,7 @@ class OutgoingCalls(Generic[WaiterT]):
         # Calls whose streams received something. The driver empties the list.
         self.progressed: list[PendingCall[WaiterT]] = []
         self.session: OutgoingSession[WaiterT] = OutgoingSession(new_session_id())
+        self.waiting: Final[WaitingCalls[WaiterT]] = WaitingCalls()
         self.round_trip = RoundTrip()
         self._liveness: Final = Liveness(timing or Timing())
         self._due: float | None = None
@@ -531,6 +589,9 @@ class OutgoingCalls(Generic[WaiterT]):
                 return
             self._send_if_bound(wire.Cancel(call.number))
             self._leave_when_done()
+        elif self.waiting.calls.get(call.number) is call:
+            del self.waiting.calls[call.number]
+            self._send_if_bound(wire.Cancel(call.number))
 
     def take_over(self, call: PendingCall[WaiterT], now: float) -> None:
         """Resend an idempotent call that was left unanswered in a different session."""
@@ -546,8 +607,41 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def fail_all(self, error: LiferaftError) -> None:
         """Answer every call with `error`, because the connection is being closed."""
+        self._stop_waiting()
         for call in list(self.session.pending.values()):
             self.answer(call, error)
+
+    # Waiting queries.
+
+    @property
+    def is_waiting_unconfirmed(self) -> bool:
+        """Whether the server has sent nothing since a ping listed the waiting queries."""
+        return bool(self.waiting.calls) and self.received_at < self.waiting.listed_at
+
+    def _start_waiting(self, number: int, now: float) -> None:
+        call = self.session.settle(number)
+        if call is not None:
+            self.waiting.add(call, now)
+            due = self.waiting.due()
+            if self._due is None or due < self._due:
+                self._due = due
+        elif number not in self.waiting.calls:
+            # The first `Cancel` had no effect if it arrived before the query began to wait.
+            self._send_if_bound(wire.Cancel(number))
+
+    def _stop_waiting(self) -> None:
+        """Return all waiting queries to the session, because their connection ends."""
+        for call in self.waiting.take_all():
+            self.session.take_over(call)
+
+    def _check_waiting(self, now: float) -> None:
+        """Handle the deadlines of waiting queries, and list the queries in a ping if it is due."""
+        for call in self.waiting.expired(now):
+            self._expire(call)
+        if self.waiting.listed_at + LIST_INTERVAL <= now:
+            self.waiting.listed_at = now
+            if not self._liveness.is_congested(now):
+                self._ping(now)
 
     # Timers.
 
@@ -560,6 +654,8 @@ class OutgoingCalls(Generic[WaiterT]):
             call.due(self._liveness.received_at, is_sending=self._is_sending(call))
             for call in self.session.pending.values()
         ]
+        if self.waiting.calls:
+            deadlines.append(self.waiting.due())
         if self.state is not State.DOWN:
             deadlines += self._liveness_deadlines()
             if not self.state.is_bound:
@@ -568,7 +664,7 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _liveness_deadlines(self) -> tuple[float, float]:
         pending = self.session.pending.values()
-        is_busy = bool(pending) or not self.state.is_bound
+        is_busy = bool(pending) or not self.state.is_bound or self.is_waiting_unconfirmed
         arrives_at = max((call.arrives_at for call in pending), default=0.0)
         return self._liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
@@ -578,6 +674,11 @@ class OutgoingCalls(Generic[WaiterT]):
             error: LiferaftError = ConnectionLost(f"{call.method.name}: {self.failure}")
         elif call.sent_count:
             text = f"{call.method.name}: no answer within the deadline; it may have been executed"
+            if call.has_waited:
+                text = (
+                    f"{call.method.name}: the query waited, but had no answer within the deadline;"
+                    " use liferaft.deadline to wait longer"
+                )
             error = DeadlineExceeded(
                 text if self.state.is_bound else f"{text}. Cause: {self.failure}"
             )
@@ -639,6 +740,8 @@ class OutgoingCalls(Generic[WaiterT]):
     def _answered(self, frame: wire.Reply | wire.Failure, now: float) -> None:
         call = self.session.pending.get(frame.number)
         if call is None:
+            if frame.number in self.waiting.calls:
+                self.answers.append((self.waiting.calls.pop(frame.number), frame))
             return
         if call.sent_count > 1 and is_refusal(frame):
             # The server refused this copy of the call, but an earlier copy may still be executed.
@@ -654,6 +757,9 @@ class OutgoingCalls(Generic[WaiterT]):
             self._leave_when_done()
 
     def _working(self, frame: wire.Working, now: float) -> None:
+        if frame.is_waiting and self.is_durable:
+            self._start_waiting(frame.number, now)
+            return
         call = self.session.pending.get(frame.number)
         if call is not None:
             call.has_arrived = True
@@ -710,6 +816,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.outgoing.clear()
         if not self.is_failure_permanent:
             self.failure = reason
+        self._stop_waiting()
         self._fail_reassignable()
 
     def _fail_reassignable(self) -> None:
@@ -749,6 +856,8 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def time_passed(self, now: float) -> None:
         """Handle deadlines, repeat calls, send pings, and leave a silent server."""
+        if self.waiting.calls:
+            self._check_waiting(now)
         for call in list(self.session.pending.values()):
             if call.end(self._liveness.received_at) <= now:
                 self._expire(call)
@@ -806,7 +915,12 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _ping(self, now: float) -> None:
         self._liveness.ping(now, is_busy=bool(self.session.pending))
-        self._send_if_bound(wire.Ping(self.session.acked_below))
+        self._send_if_bound(self.ping_frame())
+
+    def ping_frame(self) -> wire.Ping:
+        """Return a ping, which acknowledges replies and lists the waiting queries."""
+        # After lost answers, the client may count more waiting queries than the server allows.
+        return wire.Ping(self.session.acked_below, tuple(self.waiting.calls)[: wire.WAITING_MAX])
 
     def _send_handshake(self, now: float) -> None:
         if self.state is State.GREETING:
@@ -914,6 +1028,7 @@ class OutgoingCalls(Generic[WaiterT]):
         it.
         """
         self.forget()
+        self._stop_waiting()
         expired = self.session
         self.session = OutgoingSession(self._new_session_id())
         self._bound_incarnation, self._has_greeted = None, False
@@ -927,8 +1042,9 @@ class OutgoingCalls(Generic[WaiterT]):
                 self.session.take_over(call)
 
     def _redirected(self, frame: wire.Redirect, _now: float) -> None:
-        number, pending = frame.number, self.session.pending
-        if not (number in pending if number else self.state is State.BINDING):
+        number = frame.number
+        is_unanswered = number in self.session.pending or number in self.waiting.calls
+        if not (is_unanswered if number else self.state is State.BINDING):
             return  # a late copy: the call was answered meanwhile
         if frame.address is None:
             reason = f": {frame.reason}" if frame.reason else ""
@@ -955,8 +1071,15 @@ class OutgoingCalls(Generic[WaiterT]):
             self._send_if_bound(wire.Goodbye("the server stops", is_final=True))
             self._disconnect(ConnectionLost("the server stops"), is_graceful=True)
 
-    def _pong(self, _frame: wire.Pong, _now: float) -> None:
-        """Do nothing more: `frames_received` has recorded that the server answers."""
+    def _pong(self, frame: wire.Pong, now: float) -> None:
+        """Resend the waiting queries that the server does not have: their answers were lost."""
+        for number in frame.missing:
+            call = self.waiting.calls.pop(number, None)
+            if call is not None:
+                self.session.take_over(call)
+                self._send_call(call, self.round_trip.interval, now)
+        if frame.missing:
+            self._due = self._next_due()
 
     def _disconnect(
         self,

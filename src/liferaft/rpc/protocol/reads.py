@@ -5,6 +5,7 @@ nodes. For the protocol these are ordinary names. A server does not list names w
 object's own name must not contain "@". docs/explanation/reads.md describes the modes.
 """
 
+import hashlib
 import math
 from collections.abc import Mapping
 from enum import Enum
@@ -19,6 +20,17 @@ READ_MODE_MARK: Final = "@"
 
 BOUND_KEY: Final = "liferaft.within"
 """Metadata key for the maximum age of a result, in seconds."""
+
+WATCH_MARK: Final = "@watch"
+"""The suffix of a method's name in the calls of a watch (`rpc.client.watch`)."""
+
+SEEN_KEY: Final = "liferaft.seen"
+"""Metadata key for the digest of the result that a watch has received last."""
+
+
+def result_digest(result: bytes | msgspec.Raw) -> str:
+    """Return the value of `SEEN_KEY` for an encoded result."""
+    return hashlib.sha256(result).hexdigest()
 
 
 class ReadMode(Enum):

@@ -147,7 +147,7 @@ class StubCore:
 
     def call(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
         """Make a call without streams from this thread, and wait for its result."""
-        runner = self._runner_for(method)
+        runner = self.runner_for(method)
         connection = self.connection
         arguments = self._encoded(method, values)
         if (time_left := ambient.time_left()) is None:
@@ -161,7 +161,7 @@ class StubCore:
 
     def call_streaming(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
         """Make a call with streams from this thread; return its result or its stream."""
-        runner = self._runner_for(method)
+        runner = self.runner_for(method)
         time_left = ambient.time_left()
         values = tuple(
             ThreadIterator(_as_generator(value), CallThread.new("liferaft-argument"))
@@ -179,10 +179,10 @@ class StubCore:
 
     def notify(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
         """Send a one-way call, and wait until the loop has queued it, to keep calls in order."""
-        runner = self._runner_for(method)
+        runner = self.runner_for(method)
         runner.do(functools.partial(self.connection.notify, method, self._encoded(method, values)))
 
-    def _runner_for(self, method: MethodSignature) -> LoopRunner:
+    def runner_for(self, method: MethodSignature) -> LoopRunner:
         """Return the runner of the connection's loop; in a forked process, connect first."""
         self._check_open(method)
         if self.runner.is_forked:

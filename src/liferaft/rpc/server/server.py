@@ -437,6 +437,7 @@ class ServedConnection:
             self._server.warn(self.transport.peer, str(reason))
         self._is_ended = True
         self._handshake_timer.cancel()
+        self._protocol.close()
         self._server.forget(self)
 
     def bytes_received(self) -> None:

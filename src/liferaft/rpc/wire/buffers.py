@@ -80,6 +80,13 @@ def with_outline(frame: CallFrame, outline: bytes) -> CallFrame:
     return outline if isinstance(frame, bytes) else frame.with_outline(outline)
 
 
+def renumbered(frame: CallFrame, number: int) -> CallFrame:
+    """Return a `Reply` or `Failure` with the number 0 as the answer to the call `number`."""
+    outline = outline_of(frame)
+    assert outline[2] == 0, "the array header, the kind and the number 0 have one byte each"
+    return with_outline(frame, b"".join((outline[:2], encode(number), memoryview(outline)[3:])))
+
+
 def may_be_large(hint: Any) -> bool:
     """Return whether values of this annotation may be large buffers or contain arrays."""
     if hint in _BYTES_TYPES:

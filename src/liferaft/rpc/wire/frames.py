@@ -6,7 +6,7 @@ The network may lose, repeat or reorder any frame. Every exchange can therefore 
 the sender repeats a request until its answer arrives.
 """
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -16,6 +16,11 @@ SESSION_BYTES: Final = 16
 
 NOTHING: Final = msgspec.Raw(b"\xc0")
 """The encoded None, for unused fields of a frame."""
+
+WAITING_MAX: Final = 16_384
+"""The maximum number of waiting queries on one connection."""
+
+_Numbers = Annotated[tuple[int, ...], msgspec.Meta(max_length=WAITING_MAX)]
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -146,9 +151,15 @@ class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The answer to a repeated call that is still running. The client then resends less often."""
+    """The answer to a repeated call that is still running. The client then resends less often.
+
+    With `is_waiting` the call is a query that has no answer yet. The server stores no reply for a
+    query, so the client may acknowledge later calls, and lists the query in its pings instead of
+    resending it.
+    """
 
     number: int
+    is_waiting: bool = False
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=11):
@@ -167,13 +178,20 @@ class Notify(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Asks whether the server is alive. Also acknowledges the replies below `acked_below`."""
+    """Asks whether the server is alive. Also acknowledges the replies below `acked_below`.
+
+    `waiting` has the numbers of the client's waiting queries. The server drops all other waiting
+    queries below `acked_below`.
+    """
 
     acked_below: int
+    waiting: _Numbers = ()
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """The answer to `Ping`."""
+    """The answer to `Ping`. `missing` has the listed queries that do not wait on this server."""
+
+    missing: _Numbers = ()
 
 
 class Goodbye(msgspec.Struct, frozen=True, array_like=True, tag=15):

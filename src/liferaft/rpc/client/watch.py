@@ -1,0 +1,168 @@
+"""`watch`: iterates over the results of a query of a replicated object.
+
+Each step is one call, which carries the digest of the previous result. The node answers as soon as
+the result has a different digest (`replicated.waiting`). So a watch has no state on a node between
+its steps, and continues on any other node. No result is older than the previous one, because each
+call is a linearizable read that starts after the previous call has ended.
+"""
+
+import asyncio
+import copy
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, overload
+
+import msgspec
+
+from liferaft.errors import (
+    DeadlineExceeded,
+    NoSuchObject,
+    OutcomeUnknown,
+    Refused,
+    Unreachable,
+    UsageError,
+)
+from liferaft.rpc.protocol import deadline as ambient
+from liferaft.rpc.protocol.bridge import Bridge
+from liferaft.rpc.protocol.reads import SEEN_KEY, WATCH_MARK, result_digest
+from liferaft.rpc.protocol.stub import StubCore, core_of, is_stub
+from liferaft.rpc.schema.interface import MethodSignature
+
+ResultT = TypeVar("ResultT")
+Parameters = ParamSpec("Parameters")
+
+RENEW_INTERVAL: Final = 30.0
+"""Seconds after which a watch asks again. This limits the delay after a forgotten `changed`."""
+
+
+class Watch(Generic[ResultT]):
+    """An iterator and async iterator over the results of a query; see `watch`.
+
+    Only one thread or task may use it at a time. It holds no resources between two steps, so it
+    need not be closed. After an exception, the next step continues after the last result.
+    """
+
+    def __init__(self, core: StubCore, method: MethodSignature, arguments: tuple[Any, ...]) -> None:
+        self._core = core
+        self._method = method
+        self._arguments = arguments
+        # The mark is a part of the method's name, not of the metadata. So a server that cannot
+        # watch the method refuses the call, instead of executing a command again and again.
+        self._watched = copy.copy(method)
+        self._watched.name += WATCH_MARK
+        self._watched.is_idempotent = True
+        self._watched.decode_result = self._decode
+        # Encoded results: the last one that arrived, and the last one that a step has returned.
+        self._received = self._returned = b""
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> ResultT:
+        result = self._core.runner_for(self._method).run(self._next(ambient.time_left()))
+        self._returned = self._received
+        return result
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ResultT:
+        core = self._core
+        if isinstance(core.runner, Bridge) and not core.runner.is_own_thread:
+            step = core.runner_for(self._method).submit(self._next(ambient.time_left()))
+            result = await asyncio.wrap_future(step)
+        else:
+            core.on_running_loop(self._method)
+            result = await self._next(ambient.time_left())
+        self._returned = self._received
+        return result
+
+    async def _next(self, time_left: float | None) -> ResultT:
+        """Return the next result. Runs on the event loop of the connection."""
+        clock = asyncio.get_running_loop().time
+        deadline = float("inf") if time_left is None else clock() + time_left
+        seen = self._returned
+        while True:
+            asked_at = clock()
+            try:
+                result = await self._ask(seen, min(deadline - asked_at, RENEW_INTERVAL))
+            except (DeadlineExceeded, OutcomeUnknown, Refused, Unreachable):
+                # A call that runs out of time raises one of these errors, depending on the state of
+                # the connection. An early error comes from the node or from the query itself.
+                is_early = clock() - asked_at < RENEW_INTERVAL / 2
+                if is_early or deadline - asked_at <= RENEW_INTERVAL:
+                    raise
+            else:
+                if not self._is_repeated(result):
+                    return result
+                seen = self._received
+
+    async def _ask(self, seen: bytes, time_left: float) -> ResultT:
+        connection = self._core.connection
+        metadata = {SEEN_KEY: result_digest(seen)} if seen else None
+        self._received = b""  # An interceptor may return a result without making the call.
+        try:
+            result: ResultT = await connection.call(
+                self._watched, self._arguments, time_left=time_left, metadata=metadata
+            )
+        except NoSuchObject as error:
+            if self._watched.name not in str(error):
+                raise
+            raise UsageError(
+                f"cannot watch {connection.interface.name}.{self._method.name}; nothing was"
+                " executed. liferaft.watch needs a @liferaft.query method of a replicated object."
+                f" The server answered: {error}"
+            ) from None
+        return result
+
+    def _decode(self, data: bytes | msgspec.Raw) -> Any:
+        self._received = bytes(data)
+        return self._method.decode_result(data)
+
+    def _is_repeated(self, result: ResultT) -> bool:
+        """Return whether only the encoding is new: each process orders a set in its own way."""
+        if not self._returned or len(self._returned) != len(self._received):
+            return False
+        # Decode the previous result again, because the application may have changed its copy.
+        previous = self._method.decode_result(self._returned)
+        try:
+            return (previous == result) is True
+        except ValueError:
+            return False  # The results contain numpy arrays, whose comparison has no truth value.
+
+
+@overload
+def watch(
+    method: Callable[Parameters, Awaitable[ResultT]],
+    /,
+    *arguments: Parameters.args,
+    **keywords: Parameters.kwargs,
+) -> Watch[ResultT]: ...
+@overload
+def watch(
+    method: Callable[Parameters, ResultT],
+    /,
+    *arguments: Parameters.args,
+    **keywords: Parameters.kwargs,
+) -> Watch[ResultT]: ...
+def watch(method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Watch[Any]:
+    """Iterate over the results of a query, with `for` or `async for`.
+
+    `watch(stub.get, "key")` yields the present result, and then each result that differs from the
+    previous one. It never yields an older result, but may leave results out. It yields nothing
+    while the query raises `NotYet`. Any other exception of the query is raised by the iteration.
+
+    The watch outlasts elections and outages. The stub's `timeout` does not apply, but a step inside
+    `liferaft.deadline` ends at that deadline. Closing the stub ends a step with `StubClosed`.
+
+    Raises `UsageError` if `method` is not a method of a stub. The first step raises `UsageError`
+    if the method is a command, the object is not replicated, or the stub reads stale data.
+    """
+    stub = getattr(method, "__self__", None)
+    core = core_of(stub) if is_stub(stub) else None
+    signature = None if core is None else core.connection.interface.methods.get(method.__name__)
+    if core is None or signature is None or signature.has_streams:
+        raise UsageError(
+            f"cannot watch {method!r}: pass a query of a stub and then its arguments, as in"
+            " liferaft.watch(store.get, key)"
+        )
+    return Watch(core, signature, signature.flatten(arguments, keywords))
