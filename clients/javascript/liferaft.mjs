@@ -150,8 +150,9 @@ export class Connection {
   }
 
   #ackedBelow() {
-    const [first] = this.#pending.keys();
-    return first ?? this.#next;
+    // A waiting query has no stored reply, and must not hold back the acknowledgement of commands.
+    for (const call of this.#pending.values()) if (!call.isWaiting) return call.number;
+    return this.#next;
   }
 
   #sendCall(call, interval) {
@@ -210,7 +211,8 @@ export class Connection {
     } else if (now - Math.max(this.#lastReceivedAt, this.#pingedAt) > (isAsking ? BUSY_PING_MS : IDLE_PING_MS)) {
       this.#pingedAt = now;
       if (!this.#pending.size) this.#expectResponse();
-      this.#send([KIND.PING, this.#ackedBelow()]);
+      const waiting = [...this.#pending.values()].filter((call) => call.isWaiting).map((call) => call.number);
+      this.#send([KIND.PING, this.#ackedBelow(), waiting]);
     }
   }
 
@@ -295,7 +297,7 @@ export class Connection {
         if (frame[2] !== "expired") return this.#answered(frame, errorOf(frame));
         return this.#pending.has(frame[1]) ? this.#expired(frame[4]) : undefined;
       case KIND.REDIRECT: return this.#redirected(frame);
-      case KIND.WORKING: return this.#working(frame[1]);
+      case KIND.WORKING: return this.#working(frame[1], frame[2]);
       case KIND.CHUNK: return this.#chunk(frame, bytes);
       case KIND.CREDIT: return this.#credit(frame);
       case KIND.GOODBYE: return this.#leave(new Unreachable(`the server ended the connection: ${frame[1]}`));
@@ -354,6 +356,7 @@ export class Connection {
       // One of the clocks stands still while the machine is suspended, the other may be set back.
       const age = Math.max(Date.now() - call.madeAt, performance.now() - call.madeAtMonotonic);
       if (age < CERTAIN_WITHIN_MS && !call.incoming && !call.outgoing.length) call.sent = 0;
+      if (call.isWaiting) call.sent = 0; // A query is safe to repeat.
     }
     this.#giveUp(new SessionExpired(message));
     const left = [...this.#pending.values()];
@@ -381,9 +384,10 @@ export class Connection {
     this.#leave(new Unreachable("the server redirected this client"), false);
   }
 
-  #working(number) {
+  #working(number, isWaiting = false) {
     const call = this.#pending.get(number);
     if (!call) return;
+    call.isWaiting ||= isWaiting;
     call.resendAt = Date.now() + (call.interval = WORKING_MS);
     call.arrivesAt = -1; // the server has received the call
   }

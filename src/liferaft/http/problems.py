@@ -16,6 +16,7 @@ from liferaft.errors import (
     LiferaftError,
     NoLeader,
     NoSuchObject,
+    NotYet,
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
@@ -65,6 +66,7 @@ _STATUSES: Final[tuple[tuple[type[LiferaftError], int], ...]] = (
     (PermissionDenied, 403),
     (ReadOnly, 403),
     (NoLeader, 503),
+    (NotYet, 503),  # Only a local object raises it: the queries of a stub wait.
     (Overloaded, 503),
     (Refused, 503),
     (OutcomeUnknown, 502),

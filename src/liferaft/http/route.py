@@ -11,6 +11,8 @@ from typing import Any
 import msgspec
 
 from liferaft.errors import InvalidArgument
+from liferaft.rpc.protocol.deadline import time_left
+from liferaft.rpc.protocol.stub import core_of
 from liferaft.rpc.protocol.threads import CallThread, ThreadIterator, ThreadPool
 from liferaft.rpc.protocol.workers import awaited, runs_on_loop
 from liferaft.rpc.schema.interface import MethodSignature, StreamType
@@ -38,6 +40,8 @@ class Route:
         # If the body or the result is a stream, its type below is the type of one item.
         self.body_type = _body_type(object_name, method)
         self.result_type = _item_type(method.signature.return_annotation)
+        if is_stub and not (method.is_async or method.has_streams or method.is_oneway):
+            function = _without_thread(function)
         self._function = function
         self._threads = threads
         is_async = runs_on_loop(function, is_declared_async=method.is_async)
@@ -90,6 +94,22 @@ class Route:
         except Exception as error:  # constructors of the user's classes may raise anything
             raise InvalidArgument(f"{self.method.name}({parameter.name}): {error}") from error
         return iter(items) if self._is_blocking else _async_items(items)
+
+
+def _without_thread(stub_method: Any) -> Callable[..., Any]:
+    """Return an async function that makes the call of a blocking stub's method.
+
+    In a thread, a few waiting queries would occupy the whole pool and block the commands that they
+    wait for. They would also continue after their HTTP client has disconnected.
+    """
+    core = core_of(stub_method.__self__)
+    method = core.connection.interface.methods[stub_method.__name__]
+
+    async def call(*args: Any, **kwargs: Any) -> Any:
+        runner, values = core.runner_for(method), method.flatten(args, kwargs)
+        return await runner.arun(core.connection.call(method, values, time_left=time_left()))
+
+    return call
 
 
 async def _async_items(items: list[Any]) -> AsyncIterator[Any]:

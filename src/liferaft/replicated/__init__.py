@@ -22,6 +22,7 @@ Modules by topic:
   `log_time` (the cluster's monotonic clock), `fingerprint` (which code may execute a command),
   `recursion` (the same recursion limit in every process).
 - Timers: `timers` (the pending timers), `proposer` (entries that run them when no client calls).
+- Waiting: `waiting` (queries without an answer yet), `wakeups` (the keys that wake them).
 - Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
 - Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.

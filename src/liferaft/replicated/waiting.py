@@ -24,7 +24,7 @@ from liferaft.raft.state import Follower
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.wakeups import Keys, named_keys
-from liferaft.rpc.protocol.dispatch import RETRY_AFTER, Request
+from liferaft.rpc.protocol.dispatch import Request
 from liferaft.rpc.protocol.reads import READ_MODE_MARK, SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.wire.buffers import CallFrame, renumbered
 from liferaft.rpc.wire.codec import encode_failure
@@ -362,6 +362,5 @@ def _too_many() -> Overloaded:
     return Overloaded(
         f"the query cannot wait: a node keeps at most {QUERIES_MAX} waiting queries, with"
         f" {STORED_BYTES_MAX} bytes of arguments and keys. Try again later, or spread the queries"
-        ' over the nodes with reads="follower"',
-        RETRY_AFTER,
+        ' over the nodes with reads="follower"'
     )

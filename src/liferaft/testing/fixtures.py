@@ -25,7 +25,7 @@ def simulated_cluster() -> "Iterator[SimulatedClusterFactory]":
 
     `cluster = simulated_cluster(Bank, size=3, seed=7)` starts three nodes. Write the test as a
     plain `def` and pass coroutines to `cluster.run`. At the end of the test the cluster is stopped.
-    A violated safety property fails the test.
+    A violated safety property or a forgotten `liferaft.changed` fails the test.
     """
     from liferaft.testing.simulated import SimulatedClusterFactory  # noqa: PLC0415 - not at load
 
@@ -40,14 +40,19 @@ def local_cluster(
     """Return a function that starts clusters of real processes.
 
     `cluster = local_cluster(Bank, size=3)` starts three nodes. Their data and logs are in the
-    test's `tmp_path`. They are stopped at the end of the test.
+    test's `tmp_path`. They are stopped at the end of the test. A node that finds a forgotten
+    `liferaft.changed` ends, and the test fails.
     """
+    from liferaft.replicated.waiting import CHECK_VARIABLE  # noqa: PLC0415 - not at load
     from liferaft.testing.local import LocalClusterFactory  # noqa: PLC0415 - not at load
 
     # Pass `sys.path` to the node processes, so that they can import the test's classes.
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(path for path in sys.path if path))
+    monkeypatch.setenv(CHECK_VARIABLE, "1")
     with ExitStack() as stack:
-        yield LocalClusterFactory(stack, tmp_path)
+        factory = LocalClusterFactory(stack, tmp_path)
+        yield factory
+    factory.check()
 
 
 @pytest.fixture

@@ -14,9 +14,10 @@ from typing_extensions import TypeForm
 
 from liferaft import api
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.ops.processes import LocalCluster
 from liferaft.raft.types import NodeId
+from liferaft.replicated.waiting import FORGOTTEN_CHANGED
 from liferaft.rpc.protocol.reads import Reads
 from liferaft.transport.leaky import Leak
 
@@ -167,6 +168,13 @@ class LocalClusterFactory:
             leak=leak,
             seed=seed,
         )
+
+    def check(self) -> None:
+        """Raise `InvariantViolated` if a node has reported a forgotten `liferaft.changed`."""
+        for log in sorted(self._directory.glob("cluster-*/*.log")):
+            _, found, rest = log.read_text(errors="replace").partition(FORGOTTEN_CHANGED)
+            if found:
+                raise InvariantViolated(found + rest.partition("\n")[0])
 
 
 def object_options(objects: Objects) -> list[str]:

@@ -5,4 +5,5 @@
 - `addresses`: which address to try next, and when
 - `balancing`: distributes calls over several servers
 - `inquiry`: finds the new leader of a cluster while the current server is silent
+- `watch`: iterates over the results of a query of a replicated object
 """

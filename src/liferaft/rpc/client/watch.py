@@ -17,6 +17,7 @@ from liferaft.errors import (
     DeadlineExceeded,
     NoSuchObject,
     OutcomeUnknown,
+    Overloaded,
     Refused,
     Unreachable,
     UsageError,
@@ -67,9 +68,8 @@ class Watch(Generic[ResultT]):
 
     async def __anext__(self) -> ResultT:
         core = self._core
-        if isinstance(core.runner, Bridge) and not core.runner.is_own_thread:
-            step = core.runner_for(self._method).submit(self._next(ambient.time_left()))
-            result = await asyncio.wrap_future(step)
+        if isinstance(core.runner, Bridge):
+            result = await core.runner_for(self._method).arun(self._next(ambient.time_left()))
         else:
             core.on_running_loop(self._method)
             result = await self._next(ambient.time_left())
@@ -85,7 +85,12 @@ class Watch(Generic[ResultT]):
             asked_at = clock()
             try:
                 result = await self._ask(seen, min(deadline - asked_at, RENEW_INTERVAL))
-            except (DeadlineExceeded, OutcomeUnknown, Refused, Unreachable):
+            except (DeadlineExceeded, OutcomeUnknown, Refused, Unreachable) as error:
+                pause = error.retry_after if isinstance(error, Overloaded) else None
+                if pause and clock() + pause < deadline:
+                    # One command can make more watches ask at once than may be in flight.
+                    await asyncio.sleep(pause)
+                    continue
                 # A call that runs out of time raises one of these errors, depending on the state of
                 # the connection. An early error comes from the node or from the query itself.
                 is_early = clock() - asked_at < RENEW_INTERVAL / 2

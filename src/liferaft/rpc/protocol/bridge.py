@@ -119,6 +119,21 @@ class LoopRunner:
             future.cancel()  # has an effect only after a KeyboardInterrupt in this thread
         raise error
 
+    async def arun(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        """Run a coroutine on the loop, and await its result on any loop."""
+        if self.loop is asyncio.get_running_loop():
+            return await work
+        try:
+            future = self.submit(_carrying(work))
+        except (StubClosed, ConfigurationError):
+            work.close()
+            raise
+        try:
+            return await asyncio.wrap_future(future)
+        except Raised as raised:
+            error = raised.error
+        raise error
+
     def submit(self, work: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
         """Start a coroutine on the loop, from another thread."""
         with contextlib.ExitStack() as on_error:

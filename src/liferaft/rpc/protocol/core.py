@@ -22,7 +22,6 @@ import msgspec
 from liferaft.errors import NoSuchObject, Overloaded, ProtocolError, Refused
 from liferaft.rpc.protocol.dispatch import (
     EVERYTHING,
-    RETRY_AFTER,
     Dispatcher,
     Roles,
     SessionDispatcher,
@@ -266,7 +265,7 @@ class _Request(msgspec.Struct, eq=False):
             return False
         if len(protocol.waiting) >= wire.WAITING_MAX:
             text = f"{wire.WAITING_MAX} queries wait on this connection: use another stub for more"
-            self.refuse(Overloaded(text, RETRY_AFTER))
+            self.refuse(Overloaded(text))
             return False
         protocol.in_flight.pop(number, None)
         protocol.waiting[number] = on_abandoned
