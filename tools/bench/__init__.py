@@ -1,9 +1,16 @@
-"""Benchmarks: `python -m tools.bench rpc|raft|failover|overload`.
+"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|overload`.
 
+`compare` runs sections. Each section measures several systems in turns and yields `Sample`s.
+
+- `replication` has the sections for replicated key-value stores. The package `stores` runs the
+  clusters of liferaft, etcd and PySyncObj for them.
 - `rpc` compares remote calls with other libraries. `rpc_service` defines the measured method;
   `rpc_servers` and `rpc_clients` serve and call it with each library.
-- `raft` measures replicated writes and reads; `etcd` sends the same writes to etcd.
-- `failover` measures how long writes pause after the leader is killed.
-- `overload` measures the throughput at twice the peak load.
-- `load` has the load generators that the benchmarks share.
+- `simulation` measures the speed of the simulator.
+- `samples` defines the options and the results of a section, and `builds` finds the builds of
+  liferaft that are compared: pure Python, compiled, and an earlier commit.
+- `sections` lists the sections with their texts. `page` and `plots` present the results.
+- `load` has the load generators, and `worker` runs them in other processes.
+
+`overload` measures the throughput at twice the peak load.
 """

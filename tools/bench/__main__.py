@@ -1,7 +1,10 @@
 """The command `python -m tools.bench`, with one subcommand for each benchmark."""
 
 import asyncio
+import shlex
 import sys
+import tempfile
+import time
 from collections.abc import Coroutine, Sequence
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, TypeVar
@@ -13,12 +16,14 @@ from rich.console import Console
 from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.errors import ConfigurationError
 from liferaft.ops.node import new_event_loop
-from tools.bench.failover import bench_failover
-from tools.bench.load import Measurement, Offered
+from tools.bench.builds import PURE, ROOT, build_of_commit, compiled_build
+from tools.bench.load import Offered
 from tools.bench.overload import Overload, bench_overload
-from tools.bench.raft import bench_raft
-from tools.bench.rpc import bench_idle, bench_rpc, missing_packages, write_report
+from tools.bench.page import describe_origin, format_tables, write_page
+from tools.bench.samples import Options, Results
+from tools.bench.sections import SECTIONS
 from tools.command_line import run_app
 
 APP: Final = App(
@@ -27,6 +32,11 @@ APP: Final = App(
     default_parameter=Parameter(negative=()),
     version_flags=(),
 )
+
+RESULTS: Final = ROOT / "build" / "bench"
+"""The directory with the latest samples of each section, as JSON files."""
+
+_DEFAULTS: Final = Options()
 
 BUSY_MAX: Final = 0.8
 """CPU use of the load generator, in cores, above which it may limit the result itself."""
@@ -37,109 +47,90 @@ Result = TypeVar("Result")
 
 
 @APP.command
-def raft(
-    *,
-    in_flight: tuple[Positive, ...] = (64,),
-    seconds: Seconds = 5.0,
-    size_bytes: tuple[Positive, ...] = (256,),
-    json: bool = False,
-) -> int:
-    """Measure durable writes, and reads of every consistency, on a cluster of three processes.
-
-    If Debian's etcd-server and nghttp2-client are installed, etcd's writes are measured as well.
-
-    Parameters
-    ----------
-    in_flight
-        Number of concurrent calls; can be repeated. One call at a time is always measured as well.
-    seconds
-        Duration of each measurement.
-    size_bytes
-        Size of a value; can be repeated.
-    json
-        Print only the results, as JSON.
-    """
-
-    async def measure_all() -> list[Measurement]:
-        return [
-            result
-            for size in size_bytes
-            for lanes in in_flight
-            for result in await bench_raft(in_flight=lanes, seconds=seconds, size_bytes=size)
-        ]
-
-    return _print_measurements("Replicated key-value store", _run(measure_all()), json=json)
-
-
-@APP.command
-def rpc(
-    *,
-    in_flight: tuple[Positive, ...] = (1, 16, 64, 256),
-    seconds: Seconds = 2.0,
-    size_bytes: tuple[Positive, ...] = (200, 65_536),
-    any_core: bool = False,
-    json: bool = False,
-    write: Path | None = None,
-) -> int:
-    """Measure remote calls between two processes.
-
-    The same calls are made with Pyro5, RPyC and grpcio where these are installed, and with a bare
-    echo server for msgspec messages.
-
-    Parameters
-    ----------
-    in_flight
-        Number of concurrent calls; can be repeated.
-    seconds
-        Duration of each measurement.
-    size_bytes
-        Size of a call; can be repeated.
-    any_core
-        Let the system choose the cores for a single call in flight, instead of one core for both
-        processes.
-    json
-        Print only the results, as JSON.
-    write
-        Write benchmarks.md and benchmarks.svg into this directory, including the cost of 1,000 idle
-        connections. Needs matplotlib.
-    """
-    for package in missing_packages():
-        print(f"not measured, because it is not installed: {package}", file=sys.stderr)
-    results = _run(
-        bench_rpc(in_flight=in_flight, seconds=seconds, sizes=size_bytes, is_pinned=not any_core)
-    )
-    if write is not None:
-        idle = _run(bench_idle(seconds=seconds))
-        write_report(write, results, idle, command="python -m tools.bench rpc --write DIRECTORY")
-    return _print_measurements("Remote calls", results, json=json)
-
-
-@APP.command
-def failover(
-    *,
-    rounds: Positive = 21,
+def compare(
+    *sections: str,
+    rounds: Positive = _DEFAULTS.rounds,
+    seconds: Seconds = _DEFAULTS.seconds,
+    in_flight: tuple[Positive, ...] = (),
+    size_bytes: Positive = _DEFAULTS.size_bytes,
+    writes: Positive = _DEFAULTS.writes,
     profile: Literal["default", "lan", "wan"] = "default",
-    json: bool = False,
+    baseline: str = "",
+    without: tuple[Literal["compiled", "etcd", "pysyncobj", "pyro5", "rpyc", "grpc"], ...] = (),
 ) -> int:
-    """Measure how long a cluster accepts no writes after the leader's process was killed.
+    """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
+
+    All sections together take about 10 minutes, or about 6 with `--rounds 3 --seconds 0.7`. The
+    clusters store their data below TMPDIR, which must be on a real disk.
 
     Parameters
     ----------
+    sections
+        Any of writes, reads, consistency, sizes, clients, slow-follower, memory, failover, rpc,
+        idle and simulation. The default is all of them.
     rounds
-        Number of times that the leader is killed.
+        Number of times that each system is measured.
+    seconds
+        Duration of one measurement. The sections consistency and rpc use a quarter of it.
+    in_flight
+        Number of concurrent calls of a client, instead of the section's own; can be repeated.
+    size_bytes
+        Size of the values in the key-value stores.
+    writes
+        Number of writes in the section memory.
     profile
-        Timeouts of the nodes, as for liferaft node.
-    json
-        Print only the results, as JSON.
+        Timeouts of liferaft in the section failover, as for liferaft node.
+    baseline
+        Also measure the liferaft of this git commit.
+    without
+        Leave a system out; can be repeated.
     """
-    found = _run(bench_failover(rounds=rounds, profile=profile))
-    if json:
-        _print_json(found)
-    else:
-        print(
-            f"time without writes after kill -9 of the leader, profile {profile}, {rounds} rounds: "
-            f"median {found.median:.3f} s, {found.gaps[0]:.3f} to {found.gaps[-1]:.3f} s"
+    for name in sections:
+        if name not in SECTIONS:
+            raise ConfigurationError(f"there is no section {name}: use {', '.join(SECTIONS)}")
+    builds = [PURE]
+    if "compiled" not in without:
+        if compiled := compiled_build():
+            builds.append(compiled)
+        else:
+            print("The compiled build is missing or outdated. `make compiled` adds it.")
+    with tempfile.TemporaryDirectory(prefix="liferaft-baseline-") as directory:
+        if baseline:
+            builds.append(build_of_commit(baseline, Path(directory)))
+        options = Options(
+            tuple(builds), without, rounds, seconds, in_flight, size_bytes, writes, profile
         )
+        _run(_measure_sections(sections or list(SECTIONS), options))
+    return ExitStatus.OK
+
+
+async def _measure_sections(names: Sequence[str], options: Options) -> None:
+    origin = describe_origin(f"{APP.name[0]} {shlex.join(sys.argv[1:])}")
+    print(origin, flush=True)
+    RESULTS.mkdir(parents=True, exist_ok=True)
+    for name in names:
+        section, began = SECTIONS[name], time.monotonic()
+        results = Results(origin, [sample async for sample in section.measure(options)])
+        (RESULTS / f"{name}.json").write_bytes(msgspec.json.encode(results))
+        print(f"\n## {section.title} (measured in {time.monotonic() - began:.0f} s)\n")
+        print(format_tables(section, results), flush=True)
+
+
+@APP.command
+def page(directory: Path, /) -> int:
+    """Write benchmarks.md and its plots, from the latest run of each section of `compare`.
+
+    Parameters
+    ----------
+    directory
+        The directory for the files.
+    """
+    measured = {
+        file.stem: msgspec.json.decode(file.read_bytes(), type=Results)
+        for file in RESULTS.glob("*.json")
+    }
+    write_page(directory, measured)
+    print(f"wrote {directory / 'benchmarks.md'}")
     return ExitStatus.OK
 
 
@@ -182,34 +173,6 @@ def _run(work: Coroutine[Any, Any, Result]) -> Result:
 
 def _print_json(found: object) -> None:
     print(msgspec.json.encode(found).decode())
-
-
-def _print_measurements(title: str, results: Sequence[Measurement], *, json: bool) -> int:
-    """Print the results, and return the exit status, which is not 0 if calls failed."""
-    if json:
-        _print_json(results)
-    else:
-        for size in dict.fromkeys(result.size_bytes for result in results):
-            of_size = [result for result in results if result.size_bytes == size]
-            Console().print(_table(f"{title}, {size:,} bytes", of_size))
-    return ExitStatus.NEGATIVE if any(result.errors for result in results) else ExitStatus.OK
-
-
-def _table(title: str, results: Sequence[Measurement]) -> Table:
-    table = Table(title=title)
-    table.add_column("")
-    for heading in ("in flight", "per second", "p50", "p99", "errors"):
-        table.add_column(heading, justify="right")
-    for result in results:
-        table.add_row(
-            result.name,
-            str(result.in_flight),
-            f"{result.calls_per_second:,.0f}",
-            _milliseconds(result.p50, digits=2),
-            _milliseconds(result.p99, digits=2),
-            str(result.errors),
-        )
-    return table
 
 
 def _overload_table(found: Overload) -> Table:

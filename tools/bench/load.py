@@ -1,6 +1,6 @@
 """Load generators, and the statistics of their calls.
 
-`measure` runs a closed loop: a fixed number of concurrent calls, each repeated when it is answered.
+`closed_loop` runs a fixed number of concurrent calls, each repeated when it is answered.
 `offer` runs an open loop: it sends calls at a fixed rate, even if earlier calls have no answer yet.
 
 A closed loop waits for answers and therefore cannot overload a server. Latency is measured from the
@@ -8,8 +8,9 @@ time at which a call should have been sent, so a slow load generator does not hi
 """
 
 import asyncio
+import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -17,8 +18,8 @@ import msgspec
 from liferaft.errors import LiferaftError, Overloaded
 
 PERCENTILES: Final = (0.5, 0.99)
-WARM_UP_MAX: Final = 0.5
-"""Maximum warm-up in seconds. The warm-up is never longer than the measurement."""
+CLOSED_WARM_UP: Final = 0.15
+"""Seconds at the beginning of a closed loop that are not measured."""
 
 
 class Measurement(msgspec.Struct, frozen=True):
@@ -46,32 +47,59 @@ async def measure(
     seconds: float,
     size_bytes: int,
 ) -> Measurement:
-    """Keep `in_flight` calls in flight for `seconds` after a warm-up, and return the result.
+    """Keep `in_flight` calls in flight for `seconds` after a warm-up, and return the result."""
+    calls = await closed_loop(call, in_flight, CLOSED_WARM_UP + seconds)
+    return measurement_of(name, [calls], in_flight, size_bytes, seconds)
 
-    `call` gets a number that increases with every call. The throughput and latencies include only
-    calls that begin and end within the measured time.
-    """
+
+class Calls(msgspec.Struct):
+    """The times at which the successful calls of a client began and ended."""
+
+    began: list[float] = []
+    ended: list[float] = []
+    errors: int = 0
+
+
+async def closed_loop(
+    call: Callable[[int], Awaitable[object]],
+    in_flight: int,
+    seconds: float,
+    calls_max: float = math.inf,
+) -> Calls:
+    """Keep `in_flight` calls in flight. `call` gets a number that increases with every call."""
     clock = time.perf_counter  # uvloop's clock has a resolution of a millisecond
-    start = clock() + min(WARM_UP_MAX, seconds)
-    end = start + seconds
-    latencies: list[float] = []
-    errors = 0
+    end = clock() + seconds
+    calls = Calls()
     number = 0
 
     async def one_lane() -> None:
-        nonlocal errors, number
-        while (began := clock()) < end:
+        nonlocal number
+        while (began := clock()) < end and number < calls_max:
             number += 1
             try:
                 await call(number)
             except Exception:  # noqa: BLE001 - the figure of interest is how many failed
-                errors += 1
+                calls.errors += 1
                 continue
-            ended = clock()
-            if start <= began and ended <= end:
-                latencies.append(ended - began)
+            calls.ended.append(clock())
+            calls.began.append(began)
 
     await asyncio.gather(*(one_lane() for _ in range(in_flight)))
+    return calls
+
+
+def measurement_of(
+    name: str, clients: Sequence[Calls], in_flight: int, size_bytes: int, seconds: float
+) -> Measurement:
+    """Summarize the calls that ended within `seconds` after the warm-up of the first client."""
+    start = min((min(each.began) for each in clients if each.began), default=0) + CLOSED_WARM_UP
+    latencies = [
+        ended - began
+        for each in clients
+        for began, ended in zip(each.began, each.ended, strict=True)
+        if start <= ended < start + seconds
+    ]
+    errors = sum(each.errors for each in clients)
     return summary(name, in_flight, size_bytes, seconds, latencies, errors=errors)
 
 

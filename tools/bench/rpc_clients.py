@@ -15,7 +15,7 @@ from typing import Any, cast
 import msgspec
 
 from liferaft.api import aclose, aconnect, close, connect
-from tools.bench.load import WARM_UP_MAX, Measurement, measure, summary
+from tools.bench.load import CLOSED_WARM_UP, Measurement, measure, summary
 from tools.bench.rpc_servers import (
     GRPC_METHOD,
     PYRO_OBJECT,
@@ -271,7 +271,7 @@ def _measure_in_turn(name: str, load: Load, call: Callable[[int], object]) -> Me
     """Make calls one after another in each of `load.in_flight` threads, and return the result."""
     clock = time.perf_counter
     _check(name, call(0))
-    start = clock() + min(WARM_UP_MAX, load.seconds)
+    start = clock() + CLOSED_WARM_UP
     end = start + load.seconds
 
     def one_lane(number: int) -> list[float]:
@@ -309,7 +309,7 @@ def _measure_in_flight(
     number = 0
     begun: deque[tuple[float, Any]] = deque()
     _check(name, finish(begin(number)))
-    start = clock() + min(WARM_UP_MAX, load.seconds)
+    start = clock() + CLOSED_WARM_UP
     stop = start + load.seconds
     while (now := clock()) < stop or begun:
         while now < stop and len(begun) < load.in_flight:
@@ -318,6 +318,6 @@ def _measure_in_flight(
         since, oldest = begun.popleft()
         finish(oldest)
         ended = clock()
-        if since >= start and ended <= stop:
+        if start <= ended <= stop:
             latencies.append(ended - since)
     return summary(name, load.in_flight, load.size_bytes, load.seconds, latencies, errors=0)

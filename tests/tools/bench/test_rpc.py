@@ -1,12 +1,10 @@
 """The RPC benchmark measures every library without errors."""
 
-from pathlib import Path
-
 import pytest
 
 from tools.bench import rpc
-from tools.bench.load import Measurement
-from tools.bench.rpc import LIBRARIES, Idle, bench_idle, bench_rpc, missing_packages, write_report
+from tools.bench.rpc import LIBRARIES, idle_connections, missing_packages, remote_calls
+from tools.bench.samples import Options
 
 pytestmark = pytest.mark.processes
 
@@ -16,15 +14,16 @@ ALONE = ["liferaft", "liferaft (blocking)", "bare echo", "Pyro5", "RPyC", "RPyC 
 
 
 @pytest.mark.slow
-async def test_every_library_is_measured_in_the_same_run() -> None:
+async def test_every_library_is_measured_in_the_same_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rpc, "SIZES", (200,))
     assert [] == missing_packages()
 
-    results = await bench_rpc(in_flight=[1, 4], seconds=0.25, sizes=[200])
+    samples = [each async for each in remote_calls(Options(rounds=1, in_flight=(1, 4)))]
 
-    assert ALONE + SEVERAL == [result.name for result in results]
-    assert not any(result.errors for result in results)
+    assert ALONE + SEVERAL == [sample.system for sample in samples]
+    assert not any(sample.errors for sample in samples)
     # RPyC passes objects by reference, and may finish no call in such a short round.
-    assert all(result.calls > 0 for result in results if result.name != "RPyC")
+    assert all(sample.figures["rate"] > 0 for sample in samples if sample.system != "RPyC")
 
 
 async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -33,33 +32,17 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
     monkeypatch.setattr(rpc, "LIBRARIES", (*ours, lost))
 
     assert ["no_such_rival"] == missing_packages()
-    results = await bench_rpc(in_flight=[2], seconds=0.05, sizes=[5000])
+    samples = remote_calls(Options(rounds=1, seconds=0.05, in_flight=(2,)))
 
-    assert ["liferaft", "bare echo"] == [result.name for result in results]
+    assert {"liferaft", "bare echo"} == {sample.system async for sample in samples}
 
 
 @pytest.mark.slow
-async def test_the_memory_of_idle_connections_is_measured() -> None:
-    idle = await bench_idle(connections=50, seconds=0.1)
+async def test_the_memory_of_idle_connections_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rpc, "IDLE_CONNECTIONS", 50)
 
-    assert 50 == idle.connections
-    assert idle.bytes_each > 0
-    assert idle.calls_per_second_with > 0
+    _, idle = [each async for each in idle_connections(Options(seconds=0.1))]
 
-
-def test_the_report_has_a_table_for_each_size_and_a_plot(tmp_path: Path) -> None:
-    results = [
-        Measurement(name, lanes, size, 1.0, 100, 0, speed, 0.001, 0.002)
-        for size in (200, 65_536)
-        for lanes in (1, 64)
-        for name, speed in (("liferaft", 500.0), ("bare echo", 1000.0))
-    ]
-
-    write_report(tmp_path, results, Idle(1000, 20_000, 100.0, 95.0), command="the command")
-
-    page = (tmp_path / "benchmarks.md").read_text()
-    assert "| liferaft | 64 | 500 | 0.50 | 1.00 ms | 2.00 ms |" in page
-    assert "## 65,536 bytes" in page
-    assert "Each takes 20.0 KB" in page
-    assert "(-5%)" in page
-    assert "<svg" in (tmp_path / "benchmarks.svg").read_text()
+    assert "50 idle connections" == idle.case
+    assert idle.figures["memory"] > 0
+    assert idle.figures["rate"] > 0

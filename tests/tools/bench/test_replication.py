@@ -1,0 +1,76 @@
+"""The benchmarks of the key-value stores run without errors and count the right calls."""
+
+import asyncio
+
+import pytest
+
+from tools.bench import replication
+from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
+from tools.bench.samples import Options, in_turns
+from tools.bench.stores.base import until_success
+from tools.bench.stores.etcd import parse_log
+from tools.bench.stores.grpc_client import grpc_message
+from tools.bench.stores.liferaft import READS
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_writes_are_measured_without_an_error() -> None:
+    options = Options(without=("etcd",), rounds=1, seconds=0.5, in_flight=(4,))
+
+    samples = [each async for each in replication.writes(options)]
+
+    assert [("liferaft", 0), ("PySyncObj", 0)] == [(each.system, each.errors) for each in samples]
+    assert all(each.figures["rate"] > 0 and each.figures["cpu"] > 0 for each in samples)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_each_kind_of_read_is_measured_without_an_error() -> None:
+    samples = [each async for each in replication.consistency(Options(rounds=1))]
+
+    assert list(READS) == [each.case for each in samples]
+    assert all(each.figures["rate"] > 0 and each.errors == 0 for each in samples)
+
+
+def test_the_systems_take_turns_in_changing_order() -> None:
+    assert "abccbaabc" == "".join(in_turns("abc", 3))
+
+
+def test_all_clients_are_measured_in_the_same_interval() -> None:
+    early = Calls([0.0, 0.5], [CLOSED_WARM_UP / 2, 1.0], errors=1)
+    late = Calls([1.0, 1.5], [1.5, 2.1 + CLOSED_WARM_UP], errors=2)
+
+    found = measurement_of("", [late, early], 1, 0, 2.0)
+
+    assert (1.0, 0.5, 3) == (found.calls_per_second, found.p99, found.errors)
+
+
+async def test_a_failed_call_is_not_counted_as_throughput() -> None:
+    async def call(number: int) -> None:
+        if number % 5 == 0:
+            raise ConnectionError
+
+    calls = await closed_loop(call, 3, 1000, calls_max=10)
+
+    assert (8, 2) == (len(calls.ended), calls.errors)
+
+
+@pytest.mark.looptime
+async def test_failed_and_unanswered_writes_do_not_end_a_failover() -> None:
+    lost, failed, succeeded = writes = [asyncio.Future[None]() for _ in range(3)]
+    failed.set_exception(ConnectionError())
+    succeeded.set_result(None)
+
+    await until_success(lambda: writes.pop(0))
+
+    assert [] == writes
+    assert lost.cancelled()
+
+
+def test_the_log_of_h2load_is_parsed() -> None:
+    assert Calls([1.0], [1.5], 1) == parse_log("1000000\t200\t500000\n2000000\t-1\t7\n")
+
+
+def test_a_request_for_etcd_is_a_protobuf_message() -> None:
+    assert b"\0\0\0\x01\x32\x0a\x01k\x12\xac\x02" + bytes(300) == grpc_message(b"k", bytes(300))

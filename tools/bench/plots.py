@@ -1,0 +1,55 @@
+"""The plots of the benchmark page."""
+
+from collections.abc import Callable
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING
+
+from tools.bench.samples import Results
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+Plot = Callable[["Axes", Results], None]
+
+
+def latency_against_throughput(axes: "Axes", results: Results) -> None:
+    """Draw a line for each system, with a point for each number of writes in flight."""
+    rates = results.rounds("rate")
+    for system, cases in results.rounds("p50").items():
+        points = {case: (median(rates[system][case]), median(cases[case])) for case in cases}
+        (line,) = axes.plot(*zip(*points.values(), strict=True), marker="o", label=system)
+        for case, point in points.items():
+            spread = rates[system][case]
+            axes.hlines(point[1], min(spread), max(spread), color=line.get_color(), alpha=0.4)
+            axes.annotate(case.split()[0], point, (4, 5), textcoords="offset points", fontsize=8)
+    axes.set(xlabel="writes per second", ylabel="median latency, ms", yscale="log")
+    axes.yaxis.set_major_formatter("{x:g}")
+    axes.set_title("Latency against throughput, by the number of writes in flight")
+    axes.legend()
+
+
+def failover_gaps(axes: "Axes", results: Results) -> None:
+    """Draw a bar for the median of each system, and a point for each round."""
+    for system, cases in results.rounds("gap").items():
+        (gaps,) = cases.values()
+        axes.barh(system, median(gaps), height=0.5, color="lightsteelblue")
+        axes.plot(gaps, [system] * len(gaps), "o", color="black")
+    axes.invert_yaxis()
+    axes.set(xlabel="ms (bar: median, points: rounds)")
+    axes.set_title("Time without writes after the leader is killed")
+
+
+def write_plot(path: Path, plot: Plot, results: Results) -> None:
+    """Write a plot as an SVG file."""
+    # matplotlib takes a second to import, and only the page needs it.
+    from matplotlib import rc_context  # noqa: PLC0415
+    from matplotlib.figure import Figure  # noqa: PLC0415
+
+    figure = Figure(figsize=(8, 4.5), layout="tight")
+    axes = figure.subplots()
+    plot(axes, results)
+    axes.set_xlim(left=0)
+    # A constant salt gives stable ids, so that equal results produce the same file.
+    with rc_context({"svg.hashsalt": "liferaft", "svg.fonttype": "none"}):
+        figure.savefig(path, metadata={"Date": None})

@@ -1,0 +1,184 @@
+"""The sections that compare replicated key-value stores. `sections` describes each of them."""
+
+import asyncio
+import importlib.util
+import shutil
+import time
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Final
+
+from msgspec.structs import replace
+
+from liferaft.errors import LiferaftError
+from tools.bench.load import CLOSED_WARM_UP, measurement_of
+from tools.bench.samples import Options, Sample, in_turns, size_text
+from tools.bench.stores import etcd
+from tools.bench.stores.base import KEYS, NODES, Load, Store
+from tools.bench.stores.liferaft import READS, Liferaft
+from tools.bench.stores.pysyncobj import PySyncObj
+
+SLOW_SYNC: Final = (
+    # With a seccomp filter, strace interrupts only the delayed calls. -D keeps the process id.
+    *("strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fsync,fdatasync"),
+    *("-e", "inject=fsync,fdatasync:delay_exit=50000"),
+)
+
+
+async def writes(options: Options) -> AsyncIterator[Sample]:
+    """Measure writes with different numbers of calls in flight."""
+    counts = options.in_flight or (1, 16, 64, 256)
+    loads = {f"{each} in flight": Load(each, options.size_bytes) for each in counts}
+    async for sample in _compare([*_stores(options), *_pysyncobj(options)], loads, options):
+        yield sample
+
+
+async def reads(options: Options) -> AsyncIterator[Sample]:
+    """Measure linearizable reads."""
+    loads = {
+        f"{each} in flight": Load(each, options.size_bytes, reads="linearizable")
+        for each in options.in_flight or (64,)
+    }
+    async for sample in _compare(_stores(options), loads, options):
+        yield sample
+
+
+async def consistency(options: Options) -> AsyncIterator[Sample]:
+    """Measure each kind of read that liferaft has."""
+    store = Liferaft(options.builds[0], "--lease-clock-error=0.1")
+    loads = {kind: Load(64, options.size_bytes, reads=kind) for kind in READS}
+    async for sample in _compare([store], loads, replace(options, seconds=options.seconds / 4)):
+        yield sample
+
+
+async def sizes(options: Options) -> AsyncIterator[Sample]:
+    """Measure writes of small and large values, with new clusters for each size."""
+    for size_bytes in (16, 4096, 65_536):
+        loads = {
+            f"{size_text(size_bytes)}, {each} in flight": Load(each, size_bytes)
+            for each in options.in_flight or (64,)
+        }
+        async for sample in _compare(_stores(options), loads, options):
+            yield sample
+
+
+async def clients(options: Options) -> AsyncIterator[Sample]:
+    """Measure writes of four client processes."""
+    loads = {
+        f"4 clients, {each} in flight each": Load(each, options.size_bytes, clients=4)
+        for each in options.in_flight or (16,)
+    }
+    async for sample in _compare(_stores(options), loads, options):
+        yield sample
+
+
+async def slow_follower(options: Options) -> AsyncIterator[Sample]:
+    """Compare two clusters of each system, of which one has a follower with a slow disk."""
+    if not shutil.which("strace"):
+        return
+    normal, slowed = _stores(options), _stores(options)
+    async with _running([*normal, *slowed]):
+        followers = [await _slow_down_follower(store) for store in slowed]
+        turns = list(zip(normal, slowed, followers, strict=True))
+        for in_flight in options.in_flight or (64,):
+            case, load = f"{in_flight} in flight", Load(in_flight, options.size_bytes)
+            for store in (*normal, *slowed):
+                await _warm_up(store, load)
+            for fast, slow, follower in in_turns(turns, options.rounds):
+                usual = await _sample(fast, f"{case}, equal disks", load, options.seconds)
+                sample = await _sample(slow, f"{case}, slow follower", load, options.seconds)
+                if await slow.leader() == follower:
+                    raise LiferaftError(f"the slow node of {slow.name} was elected: measure again")
+                if usual.figures["rate"]:
+                    sample.figures["kept"] = 100 * sample.figures["rate"] / usual.figures["rate"]
+                yield usual
+                yield sample
+
+
+async def memory(options: Options) -> AsyncIterator[Sample]:
+    """Measure the memory of the nodes after each tenth of the writes, and afterwards."""
+    load = Load(256, options.size_bytes, calls=max(1, options.writes // 10))
+    for store in _stores(options):
+        async with store:
+            for step in range(1, 16 if isinstance(store, Liferaft) else 11):
+                (calls,) = await store.run(load, await store.leader())
+                await store.wait_idle()
+                figures = {each: store.memory_bytes(each) / 2**20 for each in ("VmRSS", "RssAnon")}
+                yield Sample(f"{step * load.calls:,} writes", store.name, figures, calls.errors)
+
+
+async def failover(options: Options) -> AsyncIterator[Sample]:
+    """Measure the time from killing the leader until the next successful write."""
+    ours = Liferaft(options.builds[0], "--profile", options.profile)
+    stores = [ours, *_etcd(options), *_pysyncobj(options)]
+    async with _running(stores):
+        for store in in_turns(stores, options.rounds):
+            # Let the connections of the node that was restarted last become ready.
+            await asyncio.sleep(options.seconds / 2)
+            leader = await store.leader()
+            await store.write_once(NODES[leader - 1])
+            killed_at = time.perf_counter()
+            await store.kill(leader)
+            await store.write_once(NODES[leader - 1])
+            yield Sample("kill -9", store.name, {"gap": 1e3 * (time.perf_counter() - killed_at)})
+            await store.start(leader)
+            await store.leader()
+
+
+def _stores(options: Options) -> list[Store]:
+    return [*map(Liferaft, options.builds), *_etcd(options)]
+
+
+def _etcd(options: Options) -> list[Store]:
+    return [etcd.Etcd()] if "etcd" not in options.without and etcd.is_installed() else []
+
+
+def _pysyncobj(options: Options) -> list[Store]:
+    is_wanted = "pysyncobj" not in options.without
+    return [PySyncObj()] if is_wanted and importlib.util.find_spec("pysyncobj") else []
+
+
+@asynccontextmanager
+async def _running(stores: Sequence[Store]) -> AsyncIterator[None]:
+    async with AsyncExitStack() as stack:
+        for store in stores:
+            await stack.enter_async_context(store)
+        yield
+
+
+async def _compare(
+    stores: Sequence[Store], loads: Mapping[str, Load], options: Options
+) -> AsyncIterator[Sample]:
+    async with _running(stores):
+        for store in stores:
+            await _warm_up(store, next(iter(loads.values())))
+        for case, load in loads.items():
+            for store in in_turns(stores, options.rounds):
+                yield await _sample(store, case, load, options.seconds)
+
+
+async def _warm_up(store: Store, load: Load) -> None:
+    """Start the clients, and write the keys if the load reads them."""
+    all_keys = Load(256, load.size_bytes, calls=len(KEYS))
+    first = all_keys if load.reads else replace(load, seconds=CLOSED_WARM_UP)
+    calls = await store.run(first, await store.leader())
+    if load.reads and calls[0].errors:
+        raise LiferaftError(f"{store.name} did not store all keys: use smaller values")
+    await store.wait_idle()
+
+
+async def _sample(store: Store, case: str, load: Load, seconds: float) -> Sample:
+    leader = await store.leader()
+    before = store.cpu_seconds()
+    calls = await store.run(replace(load, seconds=CLOSED_WARM_UP + seconds), leader)
+    await store.wait_idle()
+    cpu = 1e6 * (store.cpu_seconds() - before) / max(1, sum(len(each.ended) for each in calls))
+    measured = measurement_of(store.name, calls, load.in_flight, load.size_bytes, seconds)
+    return Sample.of_load(case, store.name, measured, cpu=cpu)
+
+
+async def _slow_down_follower(store: Store) -> int:
+    follower = NODES[await store.leader() - 1]
+    await store.kill(follower)
+    await store.start(follower, SLOW_SYNC)
+    return follower

@@ -1,0 +1,153 @@
+"""The sections of the benchmark page: their measurements, texts, tables and plots."""
+
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+import msgspec
+
+from tools.bench import plots, replication, rpc, simulation
+from tools.bench.samples import Options, Sample
+
+
+class Table(msgspec.Struct, frozen=True):
+    """The table of one figure. Its cells include the ratio to the system `reference`."""
+
+    figure: str
+    title: str
+    reference: str = ""
+    has_system_rows: bool = False
+
+
+class Section(msgspec.Struct, frozen=True):
+    """A part of the page that can be measured on its own."""
+
+    title: str
+    measure: Callable[[Options], AsyncIterator[Sample]]
+    tables: tuple[Table, ...]
+    text: str
+    plot: plots.Plot | None = None
+
+
+_WRITES: Final = Table("rate", "Writes per second", "etcd")
+_READS: Final = Table("rate", "Reads per second", "etcd")
+_CPU: Final = Table("cpu", "CPU time of the three nodes per call, µs", "etcd")
+_P50: Final = Table("p50", "Median latency, ms")
+_P99: Final = Table("p99", "99th percentile of the latency, ms")
+
+SECTIONS: Final = {
+    "writes": Section(
+        "Writes",
+        replication.writes,
+        (_WRITES, _CPU, _P50, _P99),
+        """
+        One client writes to the leader of three nodes over one connection. Keys have 16 bytes, and
+        values have 256 bytes by default. The nodes and the client share the cores and the disk.
+
+        - liferaft serves `KeyValue` with default settings: a write is synced on a majority and is
+          executed exactly once. The client is an async Python stub that writes up to 10,000 keys.
+        - etcd has its default durability. Its client is h2load, a C++ program that repeats one
+          prepared gRPC request for one key and needs little CPU time. etcd does more for a write
+          than `KeyValue`: it stores every revision in a database file.
+        - PySyncObj has a journal file, but does not sync it before it answers. Its load runs in
+          the leader's process and counts as CPU time of that node. `appendEntriesUseBatch` is off,
+          because it delays each write by up to 0.1 s.
+
+        The CPU time includes the processes that write snapshots.
+        """,
+        plots.latency_against_throughput,
+    ),
+    "reads": Section(
+        "Linearizable reads",
+        replication.reads,
+        (_READS, _CPU, _P99),
+        """
+        The client reads existing keys from the leader, which confirms its leadership with a
+        majority. h2load always reads the same key. PySyncObj has no linearizable reads.
+        """,
+    ),
+    "consistency": Section(
+        "Other kinds of reads",
+        replication.consistency,
+        (_READS,),
+        """
+        The client keeps 64 reads in flight. It sends them to a follower if their kind allows this.
+        Leader leases are enabled.
+        """,
+    ),
+    "sizes": Section(
+        "Sizes of values",
+        replication.sizes,
+        (_WRITES, _CPU, _P99),
+        "The values are random bytes. Each size is measured on new clusters.",
+    ),
+    "clients": Section(
+        "Four client processes",
+        replication.clients,
+        (_WRITES, _CPU, _P99),
+        "Each client is a separate process with one connection to the leader.",
+    ),
+    "slow-follower": Section(
+        "A follower with a slow disk",
+        replication.slow_follower,
+        (_WRITES, Table("kept", "Throughput in % of that with equal disks")),
+        """
+        strace delays each `fsync` and `fdatasync` of one follower by 50 ms. The throughput can
+        rise, because this follower then takes less CPU time and disk time from the other nodes.
+        """,
+    ),
+    "memory": Section(
+        "Memory",
+        replication.memory,
+        (
+            Table("VmRSS", "Resident memory of the three nodes, MiB", "etcd"),
+            Table("RssAnon", "Resident memory without mapped files, MiB", "etcd"),
+        ),
+        """
+        Each system gets writes to 10,000 keys, in a single round. The history of etcd is compacted
+        before each row, because `KeyValue` keeps no old values. liferaft gets 50 % more writes, to
+        show whether its memory still grows. Memory is read while no snapshot is being written.
+        """,
+    ),
+    "failover": Section(
+        "Time without writes after the leader is killed",
+        replication.failover,
+        (Table("gap", "Time until the next successful write, ms"),),
+        """
+        After the kill, a client begins a write every 20 ms until one succeeds. The result depends
+        mostly on how a system detects the failure. etcd and PySyncObj have their default election
+        timeouts: 1 to 2 s and 0.4 to 1.4 s. Shorter timeouts would shorten their pauses.
+        """,
+        plots.failover_gaps,
+    ),
+    "rpc": Section(
+        "Remote calls",
+        rpc.remote_calls,
+        (
+            Table("rate", "Calls per second", "liferaft", has_system_rows=True),
+            Table("p99", _P99.title, has_system_rows=True),
+        ),
+        """
+        Each call sends typed arguments and returns a dataclass, both of the given size. With one
+        call in flight, client and server are pinned to one core.
+
+        - liferaft uses its defaults: sessions, deadlines and at-most-once delivery.
+        - The bare echo uses uvloop and length-prefixed msgspec messages.
+        - gRPC also encodes its messages with msgspec.
+        - Pyro5 converts the dataclass to a dictionary and back.
+        - RPyC returns the dataclass by reference. Reading a field is another blocking call, so each
+          call in flight has a thread. In "tuples", it returns a tuple, which the client converts.
+        """,
+    ),
+    "idle": Section(
+        "Idle connections",
+        rpc.idle_connections,
+        (Table("rate", "Calls per second"), Table("memory", "Server memory per connection, KB")),
+        "One connection keeps 64 calls in flight while the others are idle. There is one round.",
+    ),
+    "simulation": Section(
+        "Simulator",
+        simulation.simulation,
+        (Table("speed", "Simulated seconds per second"),),
+        "`liferaft sim` runs on one core. Each round has another seed, and so other faults.",
+    ),
+}

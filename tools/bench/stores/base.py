@@ -1,0 +1,166 @@
+"""The base class of the compared stores, and the description of their load."""
+
+import asyncio
+import math
+import os
+import tempfile
+import time
+from abc import ABC, abstractmethod
+from asyncio.subprocess import Process
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Final, Self
+
+import msgspec
+
+from liferaft.errors import NoLeader
+from liferaft.ops.processes import children_of, free_addresses
+from tools.bench.load import Calls
+from tools.bench.worker import running
+
+NODES: Final = range(3)
+KEYS: Final = tuple(b"k%015d" % number for number in range(10_000))
+WAIT_MAX: Final = 60.0
+"""Seconds to wait for a leader or a successful write."""
+
+RETRY_INTERVAL: Final = 0.02
+IDLE_INTERVAL: Final = 0.05
+IDLE_INTERVALS_MAX: Final = 100
+TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
+
+
+class Load(msgspec.Struct, frozen=True):
+    """Each of `clients` processes keeps `in_flight` calls in flight on one connection.
+
+    The load ends after `seconds`, or after `calls` calls if that is not 0. `reads` is the
+    consistency of the reads, or empty for writes.
+    """
+
+    in_flight: int
+    size_bytes: int
+    seconds: float = 0.0
+    calls: int = 0
+    clients: int = 1
+    reads: str = ""
+
+    @property
+    def limits(self) -> tuple[float, float]:
+        """The maximum duration and the maximum number of calls."""
+        return self.seconds or math.inf, self.calls or math.inf
+
+    def values(self) -> list[bytes]:
+        """Return the values to write. They are random, so that compression gains little."""
+        return [os.urandom(self.size_bytes) for _ in range(251)]
+
+
+class Store(ABC):
+    """A cluster that runs inside an `async with` block. Each system has a subclass."""
+
+    def __init__(self, name: str) -> None:
+        self.name: Final = name
+        self._stack = AsyncExitStack()
+        self._processes: dict[int, Process] = {}
+
+    @abstractmethod
+    def _command(self, node: int) -> list[str]:
+        """Return the command that starts a node."""
+
+    @abstractmethod
+    async def _leader_of(self, node: int) -> int | None:
+        """Return the leader that a node knows, or None if it has none or is still starting."""
+
+    @abstractmethod
+    async def run(self, load: Load, leader: int) -> list[Calls]:
+        """Run a load, and return the calls of each client."""
+
+    @abstractmethod
+    async def write_once(self, node: int) -> None:
+        """Return when a write has succeeded. `node` is running, but the leader may be dead."""
+
+    async def __aenter__(self) -> Self:
+        temporary = tempfile.TemporaryDirectory(prefix="liferaft-bench-")
+        self._directory = Path(self._stack.enter_context(temporary))
+        addresses = free_addresses(2 * len(NODES))
+        self._addresses, self._peer_addresses = addresses[::2], addresses[1::2]
+        try:
+            for node in NODES:
+                await self.start(node)
+            await self.leader()
+        except BaseException:
+            await self._stack.aclose()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._stack.aclose()
+
+    async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
+        """Start a node. `prefix` is a program that runs the node's command."""
+        with (self._directory / "log").open("ab") as log:
+            process = running([*prefix, *self._command(node)], stderr=log.fileno())
+            self._processes[node] = await self._stack.enter_async_context(process)
+
+    async def kill(self, node: int) -> None:
+        """Kill a node with SIGKILL."""
+        self._processes[node].kill()
+        await self._processes[node].wait()
+
+    async def leader(self) -> int:
+        """Wait until all nodes name the same leader, and return it."""
+        deadline = time.monotonic() + WAIT_MAX
+        while time.monotonic() < deadline:
+            leader, *others = {await self._leader_of(node) for node in NODES}
+            if leader is not None and not others:
+                return leader
+            await asyncio.sleep(IDLE_INTERVAL)
+        log = (self._directory / "log").read_text()[-2000:]
+        raise NoLeader(f"{self.name} has no leader after {WAIT_MAX:g} s. Its log ends with: {log}")
+
+    def cpu_seconds(self) -> float:
+        """Return the CPU time of all nodes, including that of their ended child processes."""
+        ticks = 0
+        for process in self._processes.values():
+            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
+            ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
+        return ticks / TICKS_PER_SECOND
+
+    def memory_bytes(self, field: str) -> int:
+        """Return the sum of a field of /proc/PID/status, such as VmRSS, over all nodes."""
+        return 1024 * sum(
+            int(Path(f"/proc/{process.pid}/status").read_text().split(f"{field}:")[1].split()[0])
+            for process in self._processes.values()
+        )
+
+    async def wait_idle(self) -> None:
+        """Wait for deferred work such as snapshots, which would slow the next system down."""
+        for _ in range(IDLE_INTERVALS_MAX):
+            before = self.cpu_seconds()
+            await asyncio.sleep(IDLE_INTERVAL)
+            has_children = any(children_of(each.pid) for each in self._processes.values())
+            if not has_children and self.cpu_seconds() - before < IDLE_INTERVAL / 4:
+                return
+
+
+async def until_success(write: Callable[[], Awaitable[object]]) -> None:
+    """Begin a write every `RETRY_INTERVAL` seconds, until one of them succeeds.
+
+    A write that was sent to a dead leader may get no answer. Waiting for it would measure the
+    timeout of the client instead of the election.
+    """
+    writes: list[asyncio.Future[object]] = []
+    succeeded = asyncio.get_running_loop().create_future()
+
+    def note_result(ended: asyncio.Future[object]) -> None:
+        if not (ended.cancelled() or ended.exception() or succeeded.done()):
+            succeeded.set_result(None)
+
+    try:
+        async with asyncio.timeout(WAIT_MAX):
+            while not succeeded.done():
+                writes.append(asyncio.ensure_future(write()))
+                writes[-1].add_done_callback(note_result)
+                await asyncio.wait([succeeded], timeout=RETRY_INTERVAL)
+    finally:
+        for each in writes:
+            each.cancel()

@@ -1,0 +1,137 @@
+"""An etcd cluster and its clients. It needs Debian's packages etcd-server and nghttp2-client.
+
+Speed is measured with h2load, which sends a prepared gRPC message, so that a Python client does not
+limit the result. h2load can only repeat one message, so writes to many keys use `GrpcClient`.
+"""
+
+import asyncio
+import http.client
+import json
+import re
+import shutil
+from contextlib import closing
+from typing import Any, Final
+
+from typing_extensions import override
+
+from liferaft.errors import LiferaftError
+from tools.bench.load import Calls, closed_loop
+from tools.bench.stores.base import KEYS, NODES, WAIT_MAX, Load, Store, until_success
+from tools.bench.stores.grpc_client import connect_grpc, grpc_message
+from tools.bench.worker import running
+
+PUT: Final = "/etcdserverpb.KV/Put"
+RANGE: Final = "/etcdserverpb.KV/Range"
+
+
+def is_installed() -> bool:
+    """Return whether etcd and h2load can be run here."""
+    return all(map(shutil.which, ("etcd", "h2load")))
+
+
+class Etcd(Store):
+    """Three etcd processes with default settings, and a quota that is enough for large values."""
+
+    def __init__(self) -> None:
+        super().__init__("etcd")
+        self._nodes_by_id: dict[str, int] = {}
+
+    @override
+    def _command(self, node: int) -> list[str]:
+        client, peer = f"http://{self._addresses[node]}", f"http://{self._peer_addresses[node]}"
+        members = ",".join(f"n{each}=http://{self._peer_addresses[each]}" for each in NODES)
+        return [
+            *("setpriv", "--pdeathsig", "KILL"),  # etcd must end even if the benchmark is killed
+            *("etcd", "--name", f"n{node}", "--data-dir", f"{self._directory}/n{node}"),
+            *("--listen-client-urls", client, "--advertise-client-urls", client),
+            *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+            *("--initial-cluster", members, "--quota-backend-bytes", str(8 * 2**30)),
+            *("--logger", "zap", "--log-level", "error"),
+        ]
+
+    @override
+    async def _leader_of(self, node: int) -> int | None:
+        try:
+            status = await self._post(node, "maintenance/status")
+        except OSError:
+            return None  # the node is still starting
+        self._nodes_by_id[status["header"]["member_id"]] = node
+        return self._nodes_by_id.get(status.get("leader"))
+
+    @override
+    async def run(self, load: Load, leader: int) -> list[Calls]:
+        if load.calls:
+            return [await self._write_all_keys(load, leader)]
+        message = grpc_message(KEYS[0]) if load.reads else grpc_message(KEYS[0], load.values()[0])
+        (self._directory / "message").write_bytes(message)
+        clients = range(load.clients)
+        before = await self._revision(leader)
+        reports = await asyncio.gather(*(self._h2load(load, leader, each) for each in clients))
+        calls = [parse_log((self._directory / f"calls{each}").read_text()) for each in clients]
+        # A gRPC error has the HTTP status 200, so h2load counts it as a success.
+        if load.reads:
+            received_bytes = sum(map(int, re.findall(r"\((\d+)\) data", "".join(reports))))
+            succeeded = received_bytes // load.size_bytes
+        else:
+            succeeded = await self._revision(leader) - before
+        calls[0].errors += max(0, sum(len(each.ended) for each in calls) - succeeded)
+        return calls
+
+    @override
+    async def write_once(self, node: int) -> None:
+        with closing(await connect_grpc(self._addresses[node], PUT)) as client:
+            await until_success(lambda: client.call(grpc_message(KEYS[0])))
+
+    async def _h2load(self, load: Load, node: int, client: int) -> str:
+        log = self._directory / f"calls{client}"
+        log.write_text("")  # h2load appends
+        command = [
+            *("h2load", "-m", str(load.in_flight), "-D", f"{load.seconds * 1000:.0f}ms"),
+            *("-H", "content-type: application/grpc", "-H", "te: trailers"),
+            *("-d", f"{self._directory}/message", f"--log-file={log}"),
+            f"http://{self._addresses[node]}{RANGE if load.reads else PUT}",
+        ]
+        async with running(command) as process:
+            report = (await process.communicate())[0].decode()
+        if process.returncode:
+            raise LiferaftError(f"h2load failed: {report[-500:]}")
+        return report
+
+    async def _write_all_keys(self, load: Load, node: int) -> Calls:
+        values = load.values()
+        puts = [grpc_message(key, values[n % len(values)]) for n, key in enumerate(KEYS)]
+        with closing(await connect_grpc(self._addresses[node], PUT)) as client:
+            calls = await closed_loop(
+                lambda number: client.call(puts[number % len(puts)]), load.in_flight, *load.limits
+            )
+        # etcd keeps old values until they are compacted, which the other stores do not.
+        await self._post(node, "kv/compaction", revision=await self._revision(node), physical=True)
+        return calls
+
+    async def _revision(self, node: int) -> int:
+        return int((await self._post(node, "maintenance/status"))["header"]["revision"])
+
+    async def _post(self, node: int, path: str, **fields: object) -> Any:
+        def post() -> Any:
+            connection = http.client.HTTPConnection(self._addresses[node], timeout=WAIT_MAX)
+            with closing(connection):
+                connection.request("POST", f"/v3/{path}", json.dumps(fields))
+                response = connection.getresponse()
+                if response.status != http.HTTPStatus.OK:
+                    raise ConnectionError(f"etcd refused {path}: {response.read().decode()}")
+                return json.load(response)
+
+        return await asyncio.to_thread(post)
+
+
+def parse_log(text: str) -> Calls:
+    """Parse h2load's log: the start, the HTTP status and the duration of each call, in µs."""
+    calls = Calls()
+    for line in text.splitlines():
+        began, status, duration = map(int, line.split()[:3])
+        if status == http.HTTPStatus.OK:
+            calls.began.append(began / 1e6)
+            calls.ended.append((began + duration) / 1e6)
+        else:
+            calls.errors += 1
+    return calls

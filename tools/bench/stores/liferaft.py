@@ -1,0 +1,101 @@
+"""A liferaft cluster that serves `KeyValue`, and its clients.
+
+`LocalCluster` is not used here, because its nodes wrap their connections for fault injection.
+"""
+
+import asyncio
+import functools
+from collections.abc import Awaitable, Mapping
+from typing import Final
+
+from typing_extensions import override
+
+from liferaft.api import aclose, aconnect
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.recipes.kv import AsyncKeyValue
+from liferaft.rpc.protocol.reads import Reads, Within
+from tools.bench.builds import Build
+from tools.bench.load import Calls, closed_loop
+from tools.bench.stores.base import KEYS, NODES, Load, Store, until_success
+from tools.bench.worker import Worker, running, worker_command
+
+READS: Final[Mapping[str, Reads]] = {
+    "linearizable": "linearizable",
+    "lease": "lease",
+    "follower": "follower",
+    "within 0.5 s": Within(0.5),
+    "stale": "stale",
+}
+
+
+class Liferaft(Store):
+    """Three `liferaft node` processes with default settings, except for `options`."""
+
+    def __init__(self, build: Build, *options: str) -> None:
+        super().__init__(build.name)
+        self._build = build
+        self._options = options
+        self._clients: list[Worker] = []
+        self._stub: AsyncKeyValue | None = None
+
+    @override
+    def _command(self, node: int) -> list[str]:
+        peers = ",".join(f"n{each}={self._addresses[each]}" for each in NODES)
+        return [
+            *(*self._build.python, "-m", "liferaft", "node", "--stop-with-stdin"),
+            *("--id", f"n{node}", "--peers", peers, "--data", f"{self._directory}/n{node}"),
+            *("--object", "liferaft.recipes.kv:KeyValue", *self._options),
+        ]
+
+    @override
+    async def _leader_of(self, node: int) -> int | None:
+        (client,) = await self._started_clients(1)
+        return await client.run(_ask_for_leader, self._addresses[node])
+
+    @override
+    async def run(self, load: Load, leader: int) -> list[Calls]:
+        needs_leader = load.reads in {"", "linearizable", "lease"}
+        address = self._addresses[leader if needs_leader else leader - 1]
+        clients = await self._started_clients(load.clients)
+        return await asyncio.gather(*(each.run(_run_load, address, load) for each in clients))
+
+    @override
+    async def write_once(self, node: int) -> None:
+        if self._stub is None:
+            self._stub = await aconnect(AsyncKeyValue, ",".join(self._addresses))
+            self._stack.push_async_callback(aclose, self._stub)
+        await until_success(functools.partial(self._stub.put, KEYS[0], b""))
+
+    async def _started_clients(self, count: int) -> list[Worker]:
+        while len(self._clients) < count:
+            process = running(worker_command(self._build))
+            self._clients.append(Worker(await self._stack.enter_async_context(process)))
+        return self._clients[:count]
+
+
+async def _ask_for_leader(address: str) -> int | None:
+    try:
+        admin = await aconnect(NodeAdmin, address, name=ADMIN_OBJECT)
+    except (ConnectionError, TimeoutError):
+        return None  # the node is still starting
+    try:
+        leader = (await admin.status()).leader
+    finally:
+        await aclose(admin)
+    return None if leader is None else int(leader.removeprefix("n"))
+
+
+async def _run_load(address: str, load: Load) -> Calls:
+    store = await aconnect(AsyncKeyValue, address, reads=READS[load.reads or "linearizable"])
+    values = load.values()
+
+    def put(number: int) -> Awaitable[object]:
+        return store.put(KEYS[number % len(KEYS)], values[number % len(values)])
+
+    def get(number: int) -> Awaitable[object]:
+        return store.get(KEYS[number % len(KEYS)])
+
+    try:
+        return await closed_loop(get if load.reads else put, load.in_flight, *load.limits)
+    finally:
+        await aclose(store)
