@@ -6,6 +6,7 @@ import itertools
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 
 import pytest
@@ -30,6 +31,7 @@ from liferaft.raft.messages import (
 )
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState, NodeId
 from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.disk import DiskSpeed, ResultT
 from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.transport.memory import MemoryNetwork
@@ -93,8 +95,9 @@ async def driven(
     config: RaftConfig = PATIENT,
     work_clock: Callable[[], float] = lambda: 0.0,
     disk_seconds: float = DISK_SECONDS,
+    make_disk: type[FaultyDisk] = FaultyDisk,
 ) -> AsyncIterator[World]:
-    disk = FaultyDisk(Random(1), latency=lambda: disk_seconds)
+    disk = make_disk(Random(1), latency=lambda: disk_seconds)
     world = World(machine or Machine(), disk)
     log, _ = await WriteAheadLog.open(disk, "/data")
     core = RaftCore(
@@ -255,3 +258,40 @@ async def test_a_node_with_a_blocked_event_loop_reads_messages_before_it_starts_
         await world.has_delivered.wait()
 
         assert [AppendEntriesReply] == [type(message) for message in world.delivered]
+
+
+class StallingDisk(FaultyDisk):
+    """A disk that is measured as `SystemDisk` is. It records how long it blocks the event loop."""
+
+    def __init__(self, random: Random, *, latency: Callable[[], float]) -> None:
+        super().__init__(random, latency=latency)
+        self.speed = DiskSpeed()
+        self.blocked: list[float] = []
+
+    def is_fast(self) -> bool:
+        return self.speed.is_fast
+
+    def timed(self, write: Callable[[], ResultT]) -> ResultT:
+        self.speed.measured(self.latency())
+        if not self.volume.is_busy:
+            self.blocked.append(self.latency())
+        return write()
+
+
+@pytest.mark.looptime
+async def test_only_the_first_stall_of_a_disk_blocks_the_event_loop() -> None:
+    async with driven("a", "b", "c", disk_seconds=0.0001, make_disk=StallingDisk) as world:
+        disk = world.disk
+        assert isinstance(disk, StallingDisk)
+        durations = [*[0.0001] * 100, 2.0] * 3
+        for index, seconds in enumerate(durations):
+            disk.latency = partial(float, seconds)
+            entries = (Entry(1, index + 1, EntryKind.NOOP, b""),)
+            world.has_delivered.clear()
+            world.driver.post(
+                Received(AppendEntries(1, "b", "a", index, min(index, 1), entries, 0, 1))
+            )
+            await world.has_delivered.wait()
+
+    assert [2.0] == [seconds for seconds in disk.blocked if seconds > 0.0001]
+    assert len(durations) == len(world.delivered)

@@ -10,7 +10,7 @@ from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN
 def test_an_acknowledged_reply_is_forgotten_and_others_are_kept() -> None:
     session = Session(last_active=0.0, replies={1: b"a", 2: b"b", 3: b"c"})
 
-    session.acknowledge(3)
+    SessionTable().acknowledge(session, 3)
 
     assert {3: b"c"} == session.replies
 
@@ -18,7 +18,7 @@ def test_an_acknowledged_reply_is_forgotten_and_others_are_kept() -> None:
 def test_an_outdated_acknowledgement_is_ignored() -> None:
     session = Session(last_active=0.0, acked_below=5)
 
-    session.acknowledge(3)
+    SessionTable().acknowledge(session, 3)
 
     assert 5 == session.acked_below
 
@@ -27,7 +27,7 @@ def test_the_cost_of_an_acknowledgement_depends_on_the_stored_replies_only() -> 
     """A client chooses the number: it must not be possible to make all replicas count up to it."""
     session = Session(last_active=0.0, replies={7: b"a"})
 
-    session.acknowledge(2**62)
+    SessionTable().acknowledge(session, 2**62)
 
     assert ({}, 2**62) == (session.replies, session.acked_below)
 
@@ -35,7 +35,7 @@ def test_the_cost_of_an_acknowledgement_depends_on_the_stored_replies_only() -> 
 def test_replies_just_below_a_far_acknowledgement_are_forgotten_too() -> None:
     session = Session(last_active=0.0, replies={REPLIES_MAX + 5: b"a", 10**6: b"b"})
 
-    session.acknowledge(10**6)
+    SessionTable().acknowledge(session, 10**6)
 
     assert {10**6: b"b"} == session.replies
 

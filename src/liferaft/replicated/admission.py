@@ -13,6 +13,8 @@ This module has no clock: `now` is a parameter, in seconds.
 
 from typing import Final
 
+import msgspec
+
 COMMANDS_MAX: Final = 8_192
 """The hard limit on open commands. At 2 kB of memory per small command, that is 16 MB."""
 
@@ -33,25 +35,19 @@ BYTES_SHARED_MIN: Final = 1024 * 1024
 command. If the Raft core's queue is smaller than this, the core enforces its own limit."""
 
 
-class Ticket:
+class Ticket(msgspec.Struct, eq=False, gc=False):
     """A command that was accepted."""
 
-    __slots__ = ("admitted_at", "session", "size_bytes")
-
-    def __init__(self, session: bytes, size_bytes: int, admitted_at: float) -> None:
-        self.session: Final = session
-        self.size_bytes: Final = size_bytes
-        self.admitted_at: Final = admitted_at
+    session: bytes
+    size_bytes: int
+    admitted_at: float
 
 
-class _SessionUsage:
+class _SessionUsage(msgspec.Struct, gc=False):
     """The open commands of one session."""
 
-    __slots__ = ("count", "size_bytes")
-
-    def __init__(self) -> None:
-        self.count = 0
-        self.size_bytes = 0
+    count: int = 0
+    size_bytes: int = 0
 
 
 class Admission:
@@ -71,6 +67,8 @@ class Admission:
         self._tickets: dict[Ticket, None] = {}
         self._size_bytes = 0
         self._usage: dict[bytes, _SessionUsage] = {}
+        # Before this time, no open command can have waited long enough for `_is_slow`.
+        self._maybe_slow_at = 0.0
         self._throughput = _Throughput(wait_max / 2)
 
     def __len__(self) -> int:
@@ -87,7 +85,7 @@ class Admission:
         """
         count = len(self._tickets)
         wait, limit = 0.0, COMMANDS_SHARED
-        if self._is_slow(now):
+        if now >= self._maybe_slow_at and self._is_slow(now):
             per_second = self._throughput.per_second(now)
             wait = count / per_second if per_second else self._wait_max
             limit = max(COMMANDS_MIN, min(int(per_second * self._wait_max), limit))
@@ -98,33 +96,33 @@ class Admission:
             return wait
         ticket = Ticket(session, size_bytes, now)
         self._tickets[ticket] = None
-        self._count(ticket, 1)
+        self._size_bytes += size_bytes
+        usage = self._usage.get(session)
+        if usage is None:
+            usage = self._usage[session] = _SessionUsage()
+        usage.count += 1
+        usage.size_bytes += size_bytes
         return ticket
 
     def done(self, ticket: Ticket, now: float, *, is_applied: bool) -> None:
         """Remove a finished command. Only applied commands add to the throughput."""
         del self._tickets[ticket]
-        self._count(ticket, -1)
-        self._throughput.done(now, is_applied=is_applied)
-
-    def _count(self, ticket: Ticket, sign: int) -> None:
-        usage = self._usage.get(ticket.session)
-        if usage is None:
-            usage = self._usage[ticket.session] = _SessionUsage()
-        usage.count += sign
-        usage.size_bytes += sign * ticket.size_bytes
-        self._size_bytes += sign * ticket.size_bytes
+        self._size_bytes -= ticket.size_bytes
+        usage = self._usage[ticket.session]
+        usage.count -= 1
+        usage.size_bytes -= ticket.size_bytes
         if not usage.count:
             del self._usage[ticket.session]
+        self._throughput.done(now, is_applied=is_applied)
 
     def _is_slow(self, now: float) -> bool:
         """Return whether the oldest command has waited for half of the permitted time.
 
         The number of commands alone means nothing: thousands may be applied after a single write.
         """
-        for oldest in self._tickets:
-            return now - oldest.admitted_at >= self._wait_max / 2
-        return False
+        since = next(iter(self._tickets)).admitted_at if self._tickets else now
+        self._maybe_slow_at = since + self._wait_max / 2
+        return now >= self._maybe_slow_at
 
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
         """Return whether the session would stay within an equal share if this command is added.
@@ -155,15 +153,12 @@ class _Throughput:
     def done(self, now: float, *, is_applied: bool) -> None:
         """Record a finished command. It adds to the throughput only if it was applied."""
         self._applied += is_applied
-        self._roll(now)
-
-    def per_second(self, now: float) -> float:
-        """Return the throughput of the previous or the current window, whichever is higher."""
-        self._roll(now)
-        return max(self._latest, self._applied / self._window)
-
-    def _roll(self, now: float) -> None:
         elapsed = now - self._since
         if elapsed >= self._window:
             self._latest = self._applied / elapsed
             self._applied, self._since = 0, now
+
+    def per_second(self, now: float) -> float:
+        """Return the throughput of the previous or the current window, whichever is higher."""
+        self.done(now, is_applied=False)  # This starts a new window if the current one has ended.
+        return max(self._latest, self._applied / self._window)

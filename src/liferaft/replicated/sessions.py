@@ -17,6 +17,7 @@ commands of the log and by log time, never by a wall clock, so all replicas have
   such sessions, no new one can be opened.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -60,20 +61,6 @@ class Session(msgspec.Struct):
         """The size of all replies."""
         return sum(map(len, self.replies.values()))
 
-    def acknowledge(self, acked_below: int) -> int:
-        """Remove the replies below `acked_below`, which never decreases; return their size."""
-        if acked_below <= self.acked_below:
-            return 0
-        dropped_bytes = 0
-        for number in range(self.acked_below, min(acked_below, self.acked_below + REPLIES_MAX)):
-            dropped_bytes += len(self.replies.pop(number, DROPPED))
-        if acked_below - self.acked_below > REPLIES_MAX:
-            dropped_bytes += self.reply_bytes
-            self.replies = {n: reply for n, reply in self.replies.items() if n >= acked_below}
-            dropped_bytes -= self.reply_bytes
-        self.acked_below = acked_below
-        return dropped_bytes
-
 
 class SessionTable:
     """All sessions, the one that was idle for the longest time first."""
@@ -108,8 +95,17 @@ class SessionTable:
         return True
 
     def acknowledge(self, session: Session, acked_below: int) -> None:
-        """Remove the replies of a session below `acked_below`."""
-        self._reply_bytes -= session.acknowledge(acked_below)
+        """Remove the replies of a session below `acked_below`, which never decreases."""
+        if acked_below <= session.acked_below:
+            return
+        replies = session.replies
+        numbers: Iterable[int] = range(session.acked_below, acked_below)
+        if acked_below - session.acked_below > REPLIES_MAX:
+            # The client chooses `acked_below`, so the range could be huge.
+            numbers = filter(acked_below.__gt__, list(replies))
+        for number in numbers:
+            self._reply_bytes -= len(replies.pop(number, DROPPED))
+        session.acked_below = acked_below
 
     def keep_reply(self, session: Session, number: int, reply: bytes) -> None:
         """Store the reply to an executed call, and drop old replies if there are too many."""

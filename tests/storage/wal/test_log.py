@@ -10,10 +10,16 @@ import pytest
 
 from liferaft.errors import DamagedLog, DiskFailed, DiskFull, InvariantViolated
 from liferaft.raft.types import Entry, EntryId, HardState, TermRun
-from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.sim.environment.faulty_disk import FAST_LATENCY, FaultyDisk, Operation
 from liferaft.storage.directory import segment_path
 from liferaft.storage.disk import File
-from liferaft.storage.wal.log import BATCH_BYTES_MAX, RETRY_INTERVAL, SEAL_AFTER, WriteAheadLog
+from liferaft.storage.wal.log import (
+    BATCH_BYTES_MAX,
+    RETRY_INTERVAL,
+    SEAL_AFTER,
+    SMALL_BYTES_MAX,
+    WriteAheadLog,
+)
 from liferaft.storage.wal.recovery import Recovered
 from tests.storage.logs import DIRECTORY, OpenLog, make_entries, open_log, read_log
 
@@ -506,3 +512,79 @@ async def test_reads_and_writes_wait_while_there_is_no_file_descriptor(
     assert not is_read
     assert [] == opened.failures
     assert make_entries(1, 1, data_bytes=300) == list(read)
+
+
+# Writes on the event loop.
+
+
+async def open_on_fast_disk(disk: FaultyDisk) -> OpenLog:
+    """Return a log with an idle writer and a deferred append of entry 1, whose mark is 2."""
+    disk.latency = lambda: FAST_LATENCY / 2
+    opened = await open_log(disk)
+    await opened.store([], FIRST)
+    opened.log.append(2, None, make_entries(1, 1), is_deferred=True)
+    return opened
+
+
+async def test_on_a_fast_disk_the_entries_are_durable_when_flush_returns(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    mark = opened.log.flush()
+    disk.crash()
+    await opened.log.close()
+
+    assert (2, list(make_entries(1, 1))) == (mark, (await read_log(disk))[1])
+
+
+async def test_on_a_slow_disk_flush_leaves_the_write_to_the_thread(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    disk.latency = lambda: 1.0
+    mark = opened.log.flush()
+    await asyncio.sleep(2.0)
+
+    assert (0, [1, 2]) == (mark, opened.stored)
+    await opened.log.close()
+
+
+async def test_a_large_batch_is_not_written_on_the_event_loop(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    opened.log.append(3, None, make_entries(2, 2, data_bytes=SMALL_BYTES_MAX), is_deferred=True)
+
+    assert 0 == opened.log.flush()
+    await opened.log.close()
+
+
+@pytest.mark.parametrize("operation", ["write", "sync"])
+async def test_a_failed_write_on_the_event_loop_is_never_repeated(
+    disk: FaultyDisk, operation: Operation
+) -> None:
+    opened = await open_on_fast_disk(disk)
+    disk.fail(operation, errno.EIO, count=1)
+    marks = [opened.log.flush(), opened.log.flush()]
+    await opened.log.close()
+
+    assert ([0, 0], [1]) == (marks, opened.stored)
+    assert [DiskFailed] == [type(failure) for failure in opened.failures]
+
+
+async def test_the_writer_repeats_a_write_on_the_event_loop_that_found_no_space(
+    disk: FaultyDisk,
+) -> None:
+    opened = await open_on_fast_disk(disk)
+    disk.fail("write", errno.ENOSPC, count=1)
+    mark = opened.log.flush()
+    await opened.log.close()
+
+    assert (0, [1, 2]) == (mark, opened.stored)
+
+
+async def test_a_write_on_the_event_loop_is_sealed_and_wakes_its_readers(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    reading = asyncio.ensure_future(opened.log.read(1, 1, 100))
+    await asyncio.sleep(0)
+    opened.log.flush()
+    syncs = disk.syncs
+
+    assert tuple(make_entries(1, 1)) == await asyncio.wait_for(reading, SEAL_AFTER / 2)
+    await asyncio.sleep(10 * SEAL_AFTER)
+    assert syncs + 1 == disk.syncs
+    await opened.log.close()

@@ -30,7 +30,7 @@ from liferaft.rpc.protocol.incoming import Refusals
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of
 from liferaft.rpc.wire.codec import decode_frame, encode, encode_failure
-from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
+from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
 
 TIME_LEFT_MAX: Final = 1e7
 """The longest timeout accepted from the peer, in seconds, so that no timer overflows."""
@@ -237,7 +237,7 @@ class _Request(msgspec.Struct, eq=False):
         if size_bytes > protocol.frame_bytes_max:
             text = f"the result has {size_bytes} bytes; {protocol.frame_bytes_max} are allowed"
             frame = encode_failure(self.call.number, ProtocolError(text))
-        elif size_bytes > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
+        elif size_bytes > UNCHECKED_BYTES_MAX and is_nested_too_deep(outline_of(frame)):
             text = f"the result is nested more than {NESTING_MAX} deep"
             frame = encode_failure(self.call.number, ProtocolError(text))
         protocol.in_flight.pop(self.call.number, None)

@@ -151,7 +151,8 @@ def encode_without_copy(message: object) -> CallFrame:
 
 def encode_reply(number: int, result: Any) -> CallFrame:
     """Return the frame of a reply; a large result is copied if it may still change."""
-    if not may_have_large((result,)) or not _is_large(result := _contiguous(result)):
+    is_small = type(result) in _SCALARS or (type(result) is bytes and len(result) < LARGE_BYTES)
+    if is_small or not _is_large(result := _contiguous(result)):
         return encode(Reply(number, result))
     if is_array(result):
         if not _is_unshared(result):

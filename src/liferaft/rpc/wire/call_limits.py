@@ -3,14 +3,14 @@
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.wire.buffers import CallFrame, outline_of
 from liferaft.rpc.wire.codec import mark_as_call_error
-from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
+from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
 
 
 def check_call(method: str, frame: CallFrame, frame_bytes_max: int) -> None:
     """Raise `InvalidArgument` for a call that the server would reject by closing the connection."""
     if len(frame) > frame_bytes_max:
         raise too_large(method, frame, frame_bytes_max)
-    if len(frame) > NESTING_MAX and is_nested_too_deep(outline_of(frame)):
+    if len(frame) > UNCHECKED_BYTES_MAX and is_nested_too_deep(outline_of(frame)):
         text = f"{method}: the arguments are nested more than {NESTING_MAX} deep"
         raise mark_as_call_error(InvalidArgument(text))
 

@@ -22,7 +22,7 @@ from liferaft.rpc.wire.exceptions import (
     text_of,
 )
 from liferaft.rpc.wire.frames import EXPIRED, NOTHING, Failure, Frame
-from liferaft.rpc.wire.nesting import NESTING_MAX, is_nested_too_deep
+from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 RETRY_AFTER_MAX: Final = 3600.0
@@ -58,7 +58,7 @@ _ERROR_CLASSES: Final[Mapping[str, type[LiferaftError]]] = {
 
 def decode_frame(data: bytes) -> Frame:
     """Decode a frame; raises `ProtocolError` if it is invalid or nested too deeply."""
-    if len(data) > NESTING_MAX and is_nested_too_deep(data):
+    if len(data) > UNCHECKED_BYTES_MAX and is_nested_too_deep(data):
         raise ProtocolError(f"received a frame that is nested more than {NESTING_MAX} deep")
     try:
         return _decoder.decode(data)

@@ -457,24 +457,31 @@ class _Record(Converter):
             self._refuse_undeclared(value)
         elif self._has_dict and not self._names.issuperset(value.__dict__):
             self._refuse_undeclared(attributes_of(value))
-        read, is_unchanged = layout.read, self.is_native
-        packed = []
+        read = layout.read
+        converted = {}
         for name, plain, pack, is_required in self._fields:
-            converted = item = read(value, name, UNSET)
+            item = read(value, name, UNSET)
             if item is UNSET:
                 if is_required:
                     raise Mismatch(f"Object missing required field `{name}`")
             elif type(item) not in plain:
                 try:
-                    converted = pack(item)
+                    packed = pack(item)
                 except Mismatch as error:
                     error.inside(f".{name}")
                     raise
-                is_unchanged = is_unchanged and converted is item
-            packed.append(converted)
-        return (
-            value if is_unchanged else self._struct(**dict(zip(self._slots, packed, strict=True)))
-        )
+                if packed is not item:
+                    converted[name] = packed
+        return value if self.is_native and not converted else self._as_struct(value, converted)
+
+    def _as_struct(self, value: Any, converted: dict[str, Any]) -> Any:
+        """Return the wire Struct of a record, with the `converted` values in place of its own."""
+        read = self._layout.read
+        items = {
+            slot: converted[name] if name in converted else read(value, name, UNSET)
+            for slot, (name, _, _, _) in zip(self._slots, self._fields, strict=True)
+        }
+        return self._struct(**items)
 
     def _refuse_undeclared(self, names: Iterable[str]) -> None:
         for name in names:

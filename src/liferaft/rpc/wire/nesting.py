@@ -25,6 +25,9 @@ _READABLE_MAX: Final = 600
 """Frames with more levels than this are always refused. Python 3.11 can decode this many levels
 even if 400 function calls are already on the stack."""
 
+UNCHECKED_BYTES_MAX: Final = 512
+"""Frames up to this size need no check. Each level takes a byte, so they are always readable."""
+
 _SPARE_LEVELS: Final = 400
 _HAS_ONE_STACK: Final = sys.version_info < (3, 12)
 """Whether Python calls and recursion in C extensions count towards the same recursion limit."""
@@ -61,7 +64,7 @@ def is_nested_too_deep(data: bytes) -> bool:
     Always False up to `NESTING_MAX` levels. Takes a few microseconds, and returns at once for short
     data.
     """
-    if len(data) <= NESTING_MAX:
+    if len(data) <= UNCHECKED_BYTES_MAX:
         return False
     if len(data) > _QUICKLY_COUNTED_BYTES_MAX and _has_few_values(data):
         return False

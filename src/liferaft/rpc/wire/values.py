@@ -75,7 +75,15 @@ class ValueCodec:
     def decode(self, data: msgspec.Raw | bytes) -> Any:
         """Decode a value. Raises `msgspec.DecodeError`, `Mismatch`, or an error of user code."""
         try:
-            return self._decode(data)
+            if self._decode_directly is not None:
+                try:
+                    return self._decode_directly(data)
+                except msgspec.ValidationError as error:
+                    # Fall back to the slower wire type decoder only if a bool or a MessagePack
+                    # extension was rejected. That decoder would reject any other invalid value too.
+                    if "got `bool`" not in str(error) and "got `ext`" not in str(error):
+                        raise
+            return self._decode_converted(data)
         except Exception:
             raise
         except BaseException as error:
@@ -83,15 +91,7 @@ class ValueCodec:
             # receiver's event loop.
             raise Mismatch(f"decoding the value raised {type(error).__name__}") from error
 
-    def _decode(self, data: msgspec.Raw | bytes) -> Any:
-        if self._decode_directly is not None:
-            try:
-                return self._decode_directly(data)
-            except msgspec.ValidationError as error:
-                # Fall back to the slower wire type decoder only if a bool or a MessagePack
-                # extension was rejected. That decoder would reject any other invalid value too.
-                if "got `bool`" not in str(error) and "got `ext`" not in str(error):
-                    raise
+    def _decode_converted(self, data: msgspec.Raw | bytes) -> Any:
         value = self._decode_wire_type(data)
         if self._may_be_deep and is_deeper_than(memoryview(data), CONVERTED_NESTING_MAX):
             raise Mismatch(f"the value is nested more than {CONVERTED_NESTING_MAX} deep")
