@@ -1,6 +1,6 @@
 """Hypothesis profiles: a few fixed examples by default, or many random ones.
 
-`LIFERAFT_PROFILE=soak` selects the second. tests/conftest.py loads the profile.
+`LIFERAFT_TEST_PROFILE=soak` selects the second. tests/conftest.py loads the profile.
 """
 
 import os
@@ -8,7 +8,7 @@ from typing import Final
 
 from hypothesis import HealthCheck, settings
 
-PROFILE: Final = os.environ.get("LIFERAFT_PROFILE", "deterministic")
+PROFILE: Final = os.environ.get("LIFERAFT_TEST_PROFILE", "deterministic")
 SOAK_FACTOR: Final = 40
 
 

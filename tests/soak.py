@@ -62,10 +62,10 @@ def _seeds(command: Sequence[str], batch: int, seconds: float) -> bool:
 
 def _machines(seconds: float) -> bool:
     """Run the state machines of hypothesis; one whose time is up counts as passed."""
-    environment = os.environ | {"LIFERAFT_PROFILE": "soak"}
+    environment = os.environ | {"LIFERAFT_TEST_PROFILE": "soak"}
     has_held = True
     for path in MACHINES:
-        print(f"-- LIFERAFT_PROFILE=soak pytest {path}", flush=True)  # noqa: T201
+        print(f"-- LIFERAFT_TEST_PROFILE=soak pytest {path}", flush=True)  # noqa: T201
         command = [sys.executable, "-m", "pytest", "-q", "--timeout", "0", path]
         with subprocess.Popen(command, env=environment) as process:
             try:

@@ -3,11 +3,10 @@
 import inspect
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from cyclopts import App, Argument
 
-from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import one_line
 from liferaft.cli.main import COMMANDS, create_app
 
@@ -51,7 +50,8 @@ def _arguments(app: App) -> list[Argument]:
 
 
 def _is_shared(argument: Argument) -> bool:
-    return bool(argument.keys) and hasattr(ConnectionOptions, argument.keys[0])
+    groups: Any = argument.parameter.group  # cyclopts has converted it to a tuple of groups
+    return any(group.name == "Connection options" for group in groups)
 
 
 def _table(arguments: list[Argument]) -> str:

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.node import check_directory
 from liferaft.errors import ConfigurationError
+from liferaft.ops.node import check_directory
 from liferaft.ops.processes import free_addresses
 from tests.running import output_of, running
 

@@ -1,7 +1,7 @@
 """Executes the code blocks of a page of the documentation, in order, in an empty directory.
 
-- A `python` or `js` block whose first line is a comment with a file name is written to that file.
-  A later block must use the file.
+- A `python`, `js` or `toml` block whose first line is a comment with a file name is written to that
+  file. A later block must use the file.
 - Any other `python` block is a program. The next block is a `text` block with its output.
 - A `console` block has commands after `$ `, each followed by its output. They run in one shell. A
   command that ends with `&` keeps running, and `# exit status N` announces a failure.

@@ -15,7 +15,7 @@ from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.errors import ConnectionLost, DeadlineExceeded, NoLeader
 from liferaft.rpc.server.access import read_token
-from liferaft.transport.tls import Tls
+from liferaft.transport.tls import Tls, tls_from
 
 ResultT = TypeVar("ResultT")
 
@@ -65,13 +65,6 @@ class ConnectionOptions:
         if self.token_file:
             return read_token(self.token_file)
         return os.environ.get(TOKEN_VARIABLE, "")
-
-
-def tls_from(certificate: str, key: str, authority: str, name: str = "") -> Tls | None:
-    """Return the TLS settings, or None if all options are empty."""
-    if not (certificate or key or authority or name):
-        return None
-    return Tls(certificate=certificate, key=key, authority=authority, name=name)
 
 
 async def ask_leader(

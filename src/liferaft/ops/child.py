@@ -14,7 +14,7 @@ import contextlib
 import os
 import signal
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -33,7 +33,13 @@ class ChildProcess:
         self._stdin = process.stdin
 
     @classmethod
-    async def start(cls, arguments: Sequence[str], *, log: Path | None = None) -> Self:
+    async def start(
+        cls,
+        arguments: Sequence[str],
+        *,
+        log: Path | None = None,
+        env: Mapping[str, str] | None = None,
+    ) -> Self:
         """Start a process. Its stderr is appended to the file `log`, or shared with the parent."""
         with contextlib.ExitStack() as stack:
             stderr = None if log is None else stack.enter_context(log.open("ab"))
@@ -43,6 +49,7 @@ class ChildProcess:
                     stdin=PIPE,
                     stdout=PIPE,
                     stderr=stderr,
+                    env=env,
                     preexec_fn=os.setpgrp,  # uvloop does not support `process_group=0`
                 )
             )

@@ -1,22 +1,37 @@
 """Runs one node in this process until it is stopped or fails."""
 
 import asyncio
+import getpass
+import logging
+import os
 import random as random_module
+import select
+import signal
+import socket
+import threading
 import zlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from types import FrameType
+from typing import Final, Self
 
 import msgspec
+from typing_extensions import override
 
 from liferaft.api import aserve
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.node import ClusterNode
+from liferaft.errors import ConfigurationError
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
+from liferaft.ops.settings import NodeSettings
 from liferaft.replicated.node import replicated_node
 from liferaft.storage.disk import SystemDisk
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
+
+_log: Final = logging.getLogger("liferaft.node")
 
 
 class NodeOptions(msgspec.Struct, frozen=True):
@@ -32,6 +47,13 @@ class NodeOptions(msgspec.Struct, frozen=True):
     leak: Leak = Leak()
     seed: int = 0
     control: str = ""
+
+    @classmethod
+    def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
+        """Return the options for these settings; raises `ConfigurationError` or `AddressError`."""
+        return cls(
+            settings.node_config(), objects, settings.leak(), settings.seed, settings.control
+        )
 
 
 async def serve_node(
@@ -88,6 +110,111 @@ async def _network(options: NodeOptions) -> AsyncIterator[Network]:
     controller = ConnectionController(leaky)
     async with await aserve(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
         yield leaky
+
+
+def check_directory(data: Path) -> None:
+    """Raise `ConfigurationError` if this user cannot create or write to the directory."""
+    existing = next(path for path in (data, *data.absolute().parents) if path.exists())
+    if not existing.is_dir():
+        raise ConfigurationError(f"--data is {data}, but {existing} is not a directory: correct it")
+    if os.access(existing, os.W_OK | os.X_OK):
+        return
+    reason = f"user {_user_name()} cannot write to {existing}, which belongs to {_owner(existing)}"
+    if os.statvfs(existing).f_flag & os.ST_RDONLY:
+        reason = f"{existing} is on a file system that is mounted read-only"
+    if data.exists():
+        raise ConfigurationError(
+            f"--data is {data}, but {reason}. Correct this, and do not start the node with another"
+            " directory: this one contains its votes and its log"
+        )
+    raise ConfigurationError(f"--data is {data}, which cannot be created: {reason}")
+
+
+def _user_name() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return str(os.geteuid())
+
+
+def _owner(path: Path) -> str:
+    try:
+        return f"user {path.owner()}"
+    except KeyError:
+        return f"user {path.stat().st_uid}"
+
+
+class NodeThread(threading.Thread):
+    """Runs the node, while the main thread waits for signals.
+
+    Python runs signal handlers in the main thread, between any two instructions. If commands ran
+    there, a handler could interrupt a command on one replica and not on the others.
+
+    `serve` runs the node until the event that it receives is set.
+    """
+
+    def __init__(self, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
+        super().__init__(name="liferaft-node")
+        self._serve = serve
+        self._is_stop_requested = False
+        self._was_signalled = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._must_stop: asyncio.Event | None = None
+        self._error: BaseException | None = None
+        self._has_ended = False
+        self._wakeup_writer, self._wakeup_reader = socket.socketpair()
+        self._wakeup_writer.setblocking(False)
+
+    def run_until_stopped(self) -> None:
+        """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, self._signalled)
+        # The system may deliver a signal to any thread. A signal for a different thread would not
+        # interrupt join(), so the main thread waits on this socket, to which Python writes at every
+        # signal.
+        signal.set_wakeup_fd(self._wakeup_writer.fileno())
+        self.start()
+        while not self._has_ended:
+            try:
+                select.select([self._wakeup_reader], [], [])
+                self._wakeup_reader.recv(4096)
+            except BaseException:  # noqa: BLE001 - a handler of the application may raise anything
+                _log.exception("a signal handler of the application raised an exception; ignored")
+        self.join()
+        signal.set_wakeup_fd(-1)
+        if self._error is not None:
+            raise self._error
+
+    @override
+    def run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+                runner.run(self._host())
+        except BaseException as error:  # noqa: BLE001 - the main thread raises it
+            self._error = error
+        finally:
+            self._has_ended = True
+            self._wakeup_writer.send(b"\0")
+
+    async def _host(self) -> None:
+        self._must_stop = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        if self._is_stop_requested:  # the request came before the event loop existed
+            return
+        await self._serve(self._must_stop)
+
+    def _signalled(self, _number: int, _frame: FrameType | None) -> None:
+        """Stop the node at the first signal, and exit immediately at the second."""
+        if self._was_signalled:
+            os._exit(128 + signal.SIGINT)
+        self._was_signalled = True
+        self.request_stop()
+
+    def request_stop(self) -> None:
+        """Make the node stop gracefully. Any thread may call this."""
+        self._is_stop_requested = True
+        if self._loop is not None and self._must_stop is not None and not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(self._must_stop.set)
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

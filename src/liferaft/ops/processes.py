@@ -25,6 +25,7 @@ from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl
+from liferaft.ops.settings import environment_without_settings
 from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.storage.wal.log import SEGMENT_BYTES
@@ -185,7 +186,7 @@ class LocalCluster:
         assert not self.is_running(node), f"{node} is already running"
         self.directory.mkdir(parents=True, exist_ok=True)
         self._children[node] = await ChildProcess.start(
-            self._command(node), log=self.log_file(node)
+            self._command(node), log=self.log_file(node), env=environment_without_settings()
         )
 
     async def kill(self, *nodes: NodeId) -> None:

@@ -36,6 +36,13 @@ class Tls(msgspec.Struct, frozen=True):
     name: str = ""
 
 
+def tls_from(certificate: str, key: str, authority: str, name: str = "") -> Tls | None:
+    """Return the TLS settings, or None if all options are empty."""
+    if not (certificate or key or authority or name):
+        return None
+    return Tls(certificate=certificate, key=key, authority=authority, name=name)
+
+
 class Credentials:
     """The certificates of a client or a server, reloaded when their files change."""
 

@@ -1,0 +1,247 @@
+"""The settings of a node, from arguments, environment variables and a configuration file.
+
+Each field of `NodeSettings` has the same name in all sources. For example, `log_level` is the
+option `--log-level`, a keyword argument of `liferaft.Node`, the variable LIFERAFT_LOG_LEVEL, and a
+key of the file. Arguments override variables, and variables override the file.
+"""
+
+import difflib
+import os
+import tomllib
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import Any, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.cluster.config import CLUSTER_ID_DEFAULT, NodeConfig, checked, parse_peers
+from liferaft.cluster.divergence import COMPARE_INTERVAL
+from liferaft.cluster.snapshots import SnapshotPolicy
+from liferaft.errors import ConfigurationError
+from liferaft.raft.config import PROFILES, RaftConfig
+from liferaft.storage.wal.log import SEGMENT_BYTES
+from liferaft.transport.leaky import Leak
+from liferaft.transport.tls import tls_from
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeSettings:
+    """The settings of a node as users write them."""
+
+    id: str
+    """Name of this node."""
+
+    peers: str
+    """Names and addresses of all nodes, including this one, for example
+    n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400. At the first start these nodes form the
+    cluster as soon as all of them run. Later the list only supplies addresses; use `liferaft
+    member` to add and remove members."""
+
+    data: str
+    """Data directory of this node. It is created if it does not exist."""
+
+    object: list[str]
+    """Class to host, as NAME=module:Class, or module:Class to use the class name. Repeat the option
+    for several. All nodes of a cluster must host the same objects."""
+
+    listen: str = ""
+    """Address to listen on; by default this node's address in --peers."""
+
+    join: bool = False
+    """Join a running cluster: wait until `liferaft member add` adds this node. --peers then
+    contains this node and some members. Only the first start needs this option."""
+
+    cluster: str = CLUSTER_ID_DEFAULT
+    """Name of the cluster. After `liferaft snapshot restore` or `liferaft recover`, pass the new
+    name."""
+
+    segment_bytes: int = SEGMENT_BYTES
+    """Size of a log file in bytes."""
+
+    snapshot_entries: int = SnapshotPolicy().entries
+    """Take a snapshot after this number of log entries, and then delete older entries."""
+
+    snapshot_log_bytes: int = SnapshotPolicy().log_bytes
+    """Also take a snapshot after this number of bytes in the log."""
+
+    keep_entries: int = RaftConfig().keep_entries
+    """Number of log entries to keep although a snapshot covers them, so that followers that are
+    slightly behind can catch up without the snapshot."""
+
+    compare_interval: float = COMPARE_INTERVAL
+    """Interval in seconds at which the nodes compare their states; a node that differs from the
+    majority stops. 0 disables the comparison. Must be equal on all nodes."""
+
+    lease_clock_error: float | None = None
+    """Enable reads="lease", which the leader answers without a round of heartbeats. The value is
+    the largest relative difference between the clock rates of two nodes, for example 0.1; a larger
+    difference can cause stale reads. Must be equal on all nodes. See docs/explanation/reads.md."""
+
+    wait_max: float | None = None
+    """Maximum queueing delay of a command in seconds; the node refuses commands that would wait
+    longer. By default the election timeout of --profile, and at least 0.25. See
+    docs/reference/limits.md."""
+
+    profile: Literal["default", "lan", "wan"] = "default"
+    """Election timeout: 0.3 to 0.6 s (default), 0.1 to 0.2 s (lan) or 1.5 to 3 s (wan). Must be
+    equal on all nodes."""
+
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+    """Lowest level of log messages on stderr. "info" reports changes of the leader, the members and
+    the disk. See docs/guides/operations.md."""
+
+    loss: float = 0.0
+    """For tests: probability that a frame that this node sends is dropped, from 0 to 1."""
+
+    delay_max: float = 0.0
+    """For tests: maximum random delay of the frames that this node sends, in seconds."""
+
+    duplicate: float = 0.0
+    """For tests: probability that a frame that this node sends is duplicated, from 0 to 1."""
+
+    seed: int = 0
+    """For tests: random seed of --loss, --delay-max and --duplicate."""
+
+    control: str = ""
+    """For tests: address, such as unix:/tmp/n1.sock, at which other processes can change the faults
+    of this node's connections."""
+
+    tls_certificate: str = ""
+    """File with the certificate of this node (PEM), which enables TLS. The node reloads it when it
+    changes."""
+
+    tls_key: str = ""
+    """File with the key of the certificate (PEM)."""
+
+    tls_authority: str = ""
+    """File with the certificate authority (PEM) that must have signed the certificates of all
+    clients and nodes."""
+
+    tokens: str = ""
+    """JSON file with the accepted tokens and their roles: {"token": ["role", ...]}. Nodes need the
+    role peer, and `liferaft member` needs the role admin. By default no token is required."""
+
+    token_file: str = ""
+    """File with the token that this node sends to the other nodes."""
+
+    insecure: bool = False
+    """Allow listening without TLS on an address that other machines can reach. They can then read
+    the traffic and make calls."""
+
+    accept_changed_code: bool = False
+    """Execute log entries that no node has executed yet, although the hosted classes have changed
+    since the entries were written. Use it only if a log message asks for it. See
+    docs/guides/upgrades.md."""
+
+    skip_entry: int = 0
+    """Skip the command at this log index, which no node can execute. Use it only if a log message
+    asks for it."""
+
+    def node_config(self) -> NodeConfig:
+        """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
+        if self.skip_entry < 0:
+            raise ConfigurationError(f"--skip-entry is {self.skip_entry}: give a log index")
+        config = NodeConfig(
+            node_id=self.id,
+            peers=dict(parse_peers(self.peers)),
+            data=str(Path(self.data)),
+            listen=self.listen,
+            is_joining=self.join,
+            cluster_id=self.cluster,
+            segment_bytes=self.segment_bytes,
+            raft=replace(
+                PROFILES[self.profile],
+                keep_entries=self.keep_entries,
+                lease_clock_error=self.lease_clock_error,
+            ),
+            snapshots=SnapshotPolicy(
+                entries=self.snapshot_entries, log_bytes=self.snapshot_log_bytes
+            ),
+            wait_max=self.wait_max,
+            compare_interval=self.compare_interval,
+            tls=tls_from(self.tls_certificate, self.tls_key, self.tls_authority),
+            is_insecure=self.insecure,
+            tokens=self.tokens,
+            token=self.token_file,
+            accepts_changed_code=self.accept_changed_code,
+            skipped_entry=self.skip_entry,
+        )
+        return checked(config)
+
+    def leak(self) -> Leak:
+        """Return the faults for the frames that the node sends."""
+        return Leak(loss=self.loss, delay_max=self.delay_max, duplicate=self.duplicate)
+
+
+CONFIG_VARIABLE: Final = "LIFERAFT_CONFIG"
+"""The environment variable with the path of the configuration file."""
+
+_TYPES: Final = {field.name: field.type for field in fields(NodeSettings)}
+_VARIABLES: Final = {f"LIFERAFT_{name.upper()}": name for name in _TYPES}
+_PATHS: Final = ("data", "tls_certificate", "tls_key", "tls_authority", "tokens", "token_file")
+
+
+def read_settings(config: str | os.PathLike[str] | None, **arguments: object) -> dict[str, Any]:
+    """Return the settings that the file `config`, the environment and `arguments` contain.
+
+    Empty variables and arguments that are None count as missing. Raises `ConfigurationError` for an
+    unknown name, a value of the wrong type, or a file that cannot be read.
+    """
+    config = config or os.environ.get(CONFIG_VARIABLE)
+    settings = _read_file(Path(config)) if config else {}
+    for variable, name in _VARIABLES.items():
+        if text := os.environ.get(variable):
+            settings[name] = _converted(name, text, f"the environment variable {variable}")
+    for name, value in arguments.items():
+        if value is not None:
+            settings[name] = _converted(name, value, "the arguments")
+    return settings
+
+
+def environment_without_settings() -> dict[str, str]:
+    """Return the environment for a node that must take its settings only from its options."""
+    hidden = {CONFIG_VARIABLE, *_VARIABLES}
+    return {name: value for name, value in os.environ.items() if name not in hidden}
+
+
+def _read_file(path: Path) -> dict[str, Any]:
+    try:
+        table = tomllib.loads(path.read_text(encoding="utf-8"))
+    except OSError as error:
+        raise ConfigurationError(
+            f"the configuration file {path} cannot be read: {error.strerror}"
+        ) from error
+    except ValueError as error:
+        raise ConfigurationError(f"{path} is not a valid TOML file: {error}") from error
+    settings: dict[str, Any] = {}
+    for key, value in table.items():
+        name = key.replace("-", "_")
+        if name in settings:
+            raise ConfigurationError(f"{path} sets {name} twice: remove one of the lines")
+        settings[name] = _converted(name, value, str(path))
+        if name in _PATHS and value:
+            # A node that is started from another directory must still find its data.
+            settings[name] = str(path.parent / value)
+    return settings
+
+
+def _converted(name: str, value: object, source: str) -> object:
+    """Return the value with the type of its setting."""
+    if name not in _TYPES:
+        nearest = difflib.get_close_matches(name, _TYPES, n=1)
+        advice = f"did you mean {nearest[0]}?" if nearest else "see `liferaft node --help`"
+        raise ConfigurationError(f"unknown setting {name!r} in {source}: {advice}")
+    if isinstance(value, os.PathLike):
+        value = os.fspath(value)
+    elif name == "peers" and isinstance(value, Mapping):
+        value = ",".join(f"{node}={address}" for node, address in value.items())
+    elif name == "object" and isinstance(value, str):
+        value = value.replace(",", " ").split()
+    if name == "data" and value == "":
+        raise ConfigurationError(f"data is empty in {source}: give a directory")
+    try:
+        return msgspec.convert(value, _TYPES[name], strict=False)
+    except msgspec.ValidationError as error:
+        raise ConfigurationError(f"{name} is {value!r} in {source}: {error}") from error
