@@ -42,8 +42,8 @@ ELECTIONS = (
     Guard(
         3,
         "raft.core:RaftCore._check_term",
-        "message.term == state.current_term or isinstance(message, RequestVote)",
-        "message.term == state.current_term or isinstance(message, RequestVote | RequestVoteReply)",
+        "message.term == current_term or isinstance(message, RequestVote)",
+        "message.term == current_term or isinstance(message, RequestVote | RequestVoteReply)",
         "tests/raft/test_election.py::test_a_vote_of_an_earlier_election_does_not_count",
     ),
     Guard(
@@ -70,8 +70,8 @@ ELECTIONS = (
     Guard(
         5,
         "raft.core:RaftCore._is_exempt",
-        "(has_live_leader(self._state) and not message.is_transfer)",
-        "has_live_leader(self._state)",
+        "(has_live_leader(self.state) and not message.is_transfer)",
+        "has_live_leader(self.state)",
         "tests/raft/test_election.py::test_a_node_that_hears_from_a_leader_votes_in_a_transfer",
     ),
     Guard(
@@ -222,8 +222,8 @@ LOG = (
     Guard(
         18,
         "raft.log:RaftLog.piece",
-        "stop = max(bisect_right(self._ends, before + bytes_max, offset, limit), offset + 1)",
-        "stop = bisect_right(self._ends, before + bytes_max, offset, limit)",
+        "stop = max(bisect_right(self._ends, before + bytes_max, offset, stop), offset + 1)",
+        "stop = bisect_right(self._ends, before + bytes_max, offset, stop)",
         "tests/raft/test_log.py::test_a_piece_contains_all_entries_that_fit_and_at_least_one",
     ),
     Guard(

@@ -223,15 +223,16 @@ class Cluster:
     def step(self, node_id: NodeId, *events: Event) -> list[Effect]:
         """Step the events, then take the effects once and carry them out; return them."""
         node = self.nodes[node_id]
+        before = observe(node.core)
         for event in events:
-            before = observe(node.core)
             was_leader = node.core.role == "leader"
             node.core.step(event, self.now)
             check_state(node.core)
-            check_transition(before, observe(node.core))
+            after = observe(node.core)
+            check_transition(before, after)
+            before = after
             if not was_leader and node.core.role == "leader":
                 self._check_new_leader(node_id, node)
-        before = observe(node.core)
         effects = node.core.take_effects()
         check_state(node.core)
         check_transition(before, observe(node.core))

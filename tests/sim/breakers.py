@@ -284,7 +284,7 @@ def count_votes_of_an_earlier_election(patch: pytest.MonkeyPatch) -> None:
     gate = RaftCore._check_term
 
     def broken(self: RaftCore, message: Message) -> bool:
-        is_late = message.term < self._state.current_term and isinstance(message, RequestVoteReply)
+        is_late = message.term < self.state.current_term and isinstance(message, RequestVoteReply)
         return is_late or gate(self, message)
 
     patch.setattr(RaftCore, "_check_term", broken)
@@ -296,7 +296,7 @@ def take_entries_of_an_earlier_term(patch: pytest.MonkeyPatch) -> None:
     gate = RaftCore._check_term
 
     def broken(self: RaftCore, message: Message) -> bool:
-        is_late = message.term < self._state.current_term and isinstance(message, AppendEntries)
+        is_late = message.term < self.state.current_term and isinstance(message, AppendEntries)
         return is_late or gate(self, message)
 
     patch.setattr(RaftCore, "_check_term", broken)
@@ -307,9 +307,9 @@ def go_on_leading_after_a_later_term(patch: pytest.MonkeyPatch) -> None:
     adopt = RaftCore._adopt_term
 
     def broken(self: RaftCore, message: Message) -> bool:
-        if not isinstance(self._state.role, Leader):
+        if not isinstance(self.state.role, Leader):
             return adopt(self, message)
-        self._state.hard_state = HardState(message.term, self._state.node_id)
+        self.state.hard_state = HardState(message.term, self.state.node_id)
         return True
 
     patch.setattr(RaftCore, "_adopt_term", broken)

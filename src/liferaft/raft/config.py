@@ -82,13 +82,16 @@ PROFILES: Final[Mapping[str, RaftConfig]] = {
 """Named settings for different kinds of networks."""
 
 
+_COUNTS: Final = [each.name for each in msgspec.structs.fields(RaftConfig) if each.type is int]
+
+
 def checked(config: RaftConfig) -> RaftConfig:
     """Return `config` unchanged; raises `ConfigurationError` if a setting is invalid."""
     for name in ("election_timeout", "heartbeat_interval", "disk_stall_max"):
         seconds = getattr(config, name)
         if not (math.isfinite(seconds) and seconds > 0):
             raise ConfigurationError(f"{name} must be a positive number of seconds, not {seconds}")
-    for name in [each.name for each in msgspec.structs.fields(config) if each.type is int]:
+    for name in _COUNTS:
         if getattr(config, name) < 1:
             raise ConfigurationError(f"{name} must be at least 1, not {getattr(config, name)}")
     error = config.lease_clock_error

@@ -140,7 +140,7 @@ class RaftCore:
         random: random_module.Random,
         snapshot: Snapshot | None = None,
     ) -> None:
-        self._state = _initial_state(
+        self.state: Final = _initial_state(
             node_id,
             config=config,
             configuration=configuration,
@@ -150,6 +150,7 @@ class RaftCore:
             random=random,
             snapshot=snapshot,
         )
+        """The whole state, for invariants, statistics and tests. Do not change it."""
         self._outbox = Outbox(hard_state)
         self._term_limit = TermLimit(config.election_timeout)
         self._is_reading = False
@@ -185,44 +186,39 @@ class RaftCore:
         # The term and vote at the last check for a role change.
         self._reported_hard_state = hard_state
         # The log index of the latest configuration that the driver knows.
-        self._reported_configuration = self._state.configurations.latest_index
+        self._reported_configuration = self.state.configurations.latest_index
         # Whether the driver must still be told when its latest configuration is committed.
-        self._is_commit_unreported = self._reported_configuration > self._state.commit_index
-
-    @property
-    def state(self) -> RaftState:
-        """The whole state, for invariants, statistics and tests. Do not change it."""
-        return self._state
+        self._is_commit_unreported = self._reported_configuration > self.state.commit_index
 
     @property
     def role(self) -> str:
         """One of "follower", "pre-candidate", "candidate" and "leader"."""
-        return self._state.role.name
+        return self.state.role.name
 
     @property
     def current_term(self) -> int:
         """The latest term that this node has seen."""
-        return self._state.current_term
+        return self.state.hard_state.current_term
 
     @property
     def leader(self) -> NodeId | None:
         """The leader of the current term, if this node knows it."""
-        return self._state.leader
+        return self.state.leader
 
     @property
     def commit_index(self) -> int:
         """The index of the last entry that is known to be committed."""
-        return self._state.commit_index
+        return self.state.commit_index
 
     @property
     def last_index(self) -> int:
         """The index of the last entry of the log, stored or not."""
-        return self._state.log.last_index
+        return self.state.log.last_index
 
     @property
     def configuration(self) -> Configuration:
         """The configuration in effect: the latest in the log, committed or not."""
-        return self._state.configuration
+        return self.state.configurations.latest
 
     @property
     def deadline(self) -> float:
@@ -230,7 +226,7 @@ class RaftCore:
 
         Every event can change this time.
         """
-        state = self._state
+        state = self.state
         if isinstance(state.role, Leader):
             return state.role.heartbeat_due
         if state.forwarded:
@@ -240,7 +236,7 @@ class RaftCore:
 
     def term_at(self, index: int) -> int:
         """Return the term of the entry at `index`, which must not be compacted."""
-        return self._state.log.term_at(index)
+        return self.state.log.term_at(index)
 
     def configuration_at(self, index: int) -> Configuration:
         """Return the configuration in effect at `index`, which is applied and not compacted.
@@ -248,15 +244,15 @@ class RaftCore:
         It has no voters if this node was added to a cluster and has not yet reached the first entry
         that contains the members.
         """
-        return self._state.configurations.at(index)
+        return self.state.configurations.at(index)
 
     def statistics(self) -> CoreStatistics:
         """Return the counters and indexes for monitoring."""
-        return statistics_of(self._state)
+        return statistics_of(self.state)
 
     def step(self, event: Event, now: float) -> None:
         """Process one event. Raises `InvariantViolated` when the node must stop."""
-        state = self._state
+        state = self.state
         if now > state.now:  # noqa: PLR1730 - max() takes three times as long, at every event
             state.now = now
         role = state.role
@@ -275,16 +271,20 @@ class RaftCore:
         The order is: answers and role changes, in the order of their events; at most one `Persist`;
         messages; entries to apply; at most one `ReadEntries`.
         """
-        state, outbox = self._state, self._outbox
+        state, outbox = self.state, self._outbox
         missing: int | None = None
-        if isinstance(state.role, Leader):
-            begin_reads(state, state.role)
-            missing = replicate(state, state.role, outbox)
-            answer_confirmed(state, state.role, outbox)
-            continue_transfer(state, state.role, outbox)
+        role = state.role
+        if isinstance(role, Leader):
+            if role.reads_asked or role.remote_reads_asked:
+                begin_reads(state, role)
+            missing = replicate(state, role, outbox)
+            if role.reads:
+                answer_confirmed(state, role, outbox)
+            if role.transfer is not None:
+                continue_transfer(state, role, role.transfer, outbox)
         elif state.reads_to_forward or state.forwarded:
-            assert isinstance(state.role, Follower), "reads are rejected when an election starts"
-            forward_reads(state, state.role, outbox)
+            assert isinstance(role, Follower), "reads are rejected when an election starts"
+            forward_reads(state, role, outbox)
         self._report_configuration()
         effects = outbox.take(state.hard_state, state.log, state.now)
         is_behind = state.last_applied < state.commit_index and not state.is_halted
@@ -309,7 +309,7 @@ class RaftCore:
         All Servers, rule 1: "If commitIndex > lastApplied: increment lastApplied, apply
         log[lastApplied] to state machine."
         """
-        state = self._state
+        state = self.state
         while state.last_applied < state.commit_index:
             piece = state.log.piece(
                 state.last_applied + 1, state.commit_index, state.config.apply_bytes_max
@@ -317,7 +317,7 @@ class RaftCore:
             if piece is None:
                 return False
             effects.append(Apply(piece.entries))
-            if (work := work_seconds(piece.size_bytes)) and isinstance(state.role, Leader):
+            if isinstance(state.role, Leader) and (work := work_seconds(piece.size_bytes)):
                 # First this node applies the large entries, then the followers do. Extend the
                 # check-quorum deadline, because nodes do not answer while they apply entries.
                 until = state.now + 2 * work + 2 * state.config.election_timeout
@@ -326,7 +326,7 @@ class RaftCore:
         return True
 
     def _report_role(self) -> None:
-        state, reported = self._state, self._reported_role
+        state, reported = self.state, self._reported_role
         self._reported_hard_state = state.hard_state
         role, term, leader = state.role.name, state.current_term, state.leader
         if role != reported.role or term != reported.term or leader != reported.leader:
@@ -334,7 +334,7 @@ class RaftCore:
             self._outbox.answer(self._reported_role)
 
     def _report_configuration(self) -> None:
-        state = self._state
+        state = self.state
         index = state.configurations.latest_index
         is_committed = index <= state.commit_index
         is_reported = index == self._reported_configuration
@@ -347,9 +347,9 @@ class RaftCore:
     # Messages. Followers, rule 1: "Respond to RPCs from candidates and leaders."
 
     def _received(self, event: Received) -> None:
-        message, node_id = event.message, self._state.node_id
+        message, node_id = event.message, self.state.node_id
         if message.target != node_id or message.source == node_id or not is_valid(message):
-            self._state.invalid_messages += 1
+            self.state.invalid_messages += 1
         elif self._check_term(message):
             self._handle_message[type(message)](message)
 
@@ -359,10 +359,11 @@ class RaftCore:
         All Servers, rule 2: "If RPC request or response contains term T > currentTerm: set
         currentTerm = T, convert to follower."
         """
-        state = self._state
-        if message.term > state.current_term:
+        state = self.state
+        current_term = state.hard_state.current_term
+        if message.term > current_term:
             return self._is_exempt(message) or self._adopt_term(message)
-        if message.term == state.current_term or isinstance(message, RequestVote):
+        if message.term == current_term or isinstance(message, RequestVote):
             return True
         # AppendEntries and InstallSnapshot, step 1: reply false if term < currentTerm. A former
         # leader learns from the reply that it must step down. The reply also matters if this node
@@ -382,7 +383,7 @@ class RaftCore:
           election (section 6; dissertation, sections 3.10 and 4.2.3).
         """
         if isinstance(message, RequestVote):
-            return message.is_prevote or (has_live_leader(self._state) and not message.is_transfer)
+            return message.is_prevote or (has_live_leader(self.state) and not message.is_transfer)
         return isinstance(message, RequestVoteReply) and message.is_prevote and message.is_granted
 
     def _adopt_term(self, message: Message) -> bool:
@@ -390,7 +391,7 @@ class RaftCore:
 
         Return whether the two terms are now equal.
         """
-        state = self._state
+        state = self.state
         term = self._term_limit.allowed(
             message.term, current_term=state.current_term, now=state.now
         )
@@ -406,65 +407,65 @@ class RaftCore:
         return is_reached
 
     def _request_vote(self, request: RequestVote) -> None:
-        state = self._state
+        state = self.state
         if request.source in state.configuration.retired:
             inform_removed(state, request, self._outbox)
         self._outbox.send(answer_vote_request(state, request))
 
     def _request_vote_reply(self, reply: RequestVoteReply) -> None:
-        count_vote(self._state, reply, self._outbox)
+        count_vote(self.state, reply, self._outbox)
 
     def _append_entries(self, message: AppendEntries) -> None:
-        state = self._state
+        state = self.state
         follow_leader(state, message.source, self._outbox)
         reply = receive_entries(state, message)
         is_unstored = reply.match_index > state.log.stable_index
         self._outbox.send(reply, acknowledges_log=is_unstored)
 
     def _append_entries_reply(self, reply: AppendEntriesReply) -> None:
-        state = self._state
+        state = self.state
         if isinstance(state.role, Leader):
             receive_append_reply(state, state.role, reply)
             if reply.is_success and reply.match_index > state.commit_index:
                 self._advance(state.role)
-            elif state.configuration.promotions:
+            elif state.configurations.latest.promotions:
                 continue_change(state, state.role)
 
     def _timeout_now(self, _: TimeoutNow) -> None:
         # The message has the current term, so the leader of this term sent it.
-        state = self._state
+        state = self.state
         if isinstance(state.role, Follower) and is_voter(state.configuration, state.node_id):
             state.elections_started += 1
             start_election(state, self._outbox, is_transfer=True)
 
     def _install_snapshot(self, message: InstallSnapshot) -> None:
-        follow_leader(self._state, message.source, self._outbox)
-        receive_offer(self._state, message, self._outbox)
+        follow_leader(self.state, message.source, self._outbox)
+        receive_offer(self.state, message, self._outbox)
 
     def _install_snapshot_reply(self, reply: InstallSnapshotReply) -> None:
-        state = self._state
+        state = self.state
         if isinstance(state.role, Leader):
             receive_snapshot_reply(state, state.role, reply)
             self._advance(state.role)
 
     def _read_index(self, message: ReadIndex) -> None:
-        if isinstance(self._state.role, Leader):
-            receive_read_index(self._state.role, message)
+        if isinstance(self.state.role, Leader):
+            receive_read_index(self.state.role, message)
 
     def _read_index_reply(self, reply: ReadIndexReply) -> None:
-        receive_read_index_reply(self._state, reply, self._outbox)
+        receive_read_index_reply(self.state, reply, self._outbox)
 
     # Other events.
 
     def _time_passed(self, _: TimePassed) -> None:
-        state = self._state
+        state = self.state
         if isinstance(state.role, Leader):
             self._lead(state.role)
         elif state.now >= state.election_at:
             election_timeout_elapsed(state, self._outbox)
 
     def _lead(self, leader: Leader) -> None:
-        state = self._state
+        state = self.state
         if self._is_disk_stalled() and len(state.configuration.voters) > 1:
             # Step down because the disk is stalled. The leader can still send heartbeats, so the
             # followers would never replace it by themselves.
@@ -476,12 +477,12 @@ class RaftCore:
             forget_departed(state, leader)
 
     def _is_disk_stalled(self) -> bool:
-        since, state = self._outbox.oldest_write_began(), self._state
+        since, state = self._outbox.oldest_write_began(), self.state
         return since is not None and state.now - since > state.config.disk_stall_max
 
     def _advance(self, leader: Leader) -> None:
         """Commit what a quorum has stored, then continue a change of the members."""
-        state = self._state
+        state = self.state
         advance_commit_index(state, leader)
         if state.configurations.latest is leader.settled:
             return
@@ -489,7 +490,7 @@ class RaftCore:
         resign_if_removed(state, leader, self._outbox)
 
     def _founded(self, event: Founded) -> None:
-        state = self._state
+        state = self.state
         state.configurations.found(event.configuration)
         if state.snapshot is not None:
             # The cluster starts from a backup, which does not contain its members. Followers refuse
@@ -498,7 +499,7 @@ class RaftCore:
         state.restart_election_timer()
 
     def _proposed(self, event: Proposed) -> None:
-        state = self._state
+        state = self.state
         if state.is_halted:
             # Reject the commands: the state machine is halted, possibly until an operator acts.
             self._outbox.answer(Rejected(leader=None))
@@ -508,10 +509,10 @@ class RaftCore:
             self._outbox.answer(Rejected(leader=state.leader))
 
     def _read_asked(self, event: ReadAsked) -> None:
-        ask_read(self._state, event, self._outbox)
+        ask_read(self.state, event, self._outbox)
 
     def _change_asked(self, event: ChangeAsked) -> None:
-        state = self._state
+        state = self.state
         if isinstance(state.role, Leader):
             self._outbox.answer(begin_change(state, state.role, event.target))
             self._advance(state.role)
@@ -519,14 +520,14 @@ class RaftCore:
             self._outbox.answer(ChangeRejected(state.leader, "this node does not lead"))
 
     def _transfer_asked(self, event: TransferAsked) -> None:
-        state = self._state
+        state = self.state
         if isinstance(state.role, Leader):
             begin_transfer(state, state.role, event.target, self._outbox)
         else:
             self._outbox.answer(TransferEnded(event.target, "this node does not lead"))
 
     def _stored(self, event: Stored) -> None:
-        state = self._state
+        state = self.state
         self._outbox.stored(event.mark)
         state.log.stored(event.mark)
         if isinstance(state.role, Leader):
@@ -538,23 +539,23 @@ class RaftCore:
 
     def _entries_read(self, event: EntriesRead) -> None:
         self._is_reading = False
-        self._state.log.fill_window(event.entries)
+        self.state.log.fill_window(event.entries)
 
     def _snapshot_stored(self, event: SnapshotStored) -> None:
-        snapshot_stored(self._state, event.snapshot, self._outbox)
+        snapshot_stored(self.state, event.snapshot, self._outbox)
 
     def _snapshot_fetched(self, event: SnapshotFetched) -> None:
-        snapshot_fetched(self._state, event.snapshot, self._outbox)
+        snapshot_fetched(self.state, event.snapshot, self._outbox)
 
     def _snapshot_lost(self, event: SnapshotLost) -> None:
-        snapshot_lost(self._state, event.snapshot, self._outbox)
+        snapshot_lost(self.state, event.snapshot, self._outbox)
 
     def _applying_halted(self, event: ApplyingHalted) -> None:
-        self._state.is_halted = True
-        self._state.last_applied = event.applied_index
+        self.state.is_halted = True
+        self.state.last_applied = event.applied_index
 
     def _applying_resumed(self, _: ApplyingResumed) -> None:
-        self._state.is_halted = False
+        self.state.is_halted = False
 
 
 TERM_STEP_MAX: Final = 2**24

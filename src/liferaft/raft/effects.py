@@ -228,7 +228,7 @@ class Outbox:
 
     def is_stored(self, hard_state: HardState) -> bool:
         """Return whether this term and vote are on stable storage."""
-        return self._hard_state_mark <= self._stored_mark and self._is_handed(hard_state)
+        return self._hard_state_mark <= self._stored_mark and hard_state == self._handed_hard_state
 
     def take(self, hard_state: HardState, log: RaftLog, now: float) -> list[Effect]:
         """Return the queued effects, one `Persist` for all new state, and the queued messages.
@@ -238,27 +238,19 @@ class Outbox:
         vote or an acknowledgement.
         """
         effects, self._answers = self._answers, []
-        if log.handed_index != log.last_index or not self._is_handed(hard_state):
-            self._persist(hard_state, log, effects)
-            self._writes.append((self._last_mark, now))
+        handed = self._handed_hard_state
+        is_changed = hard_state is not handed and hard_state != handed
+        if is_changed or log.handed_index != log.last_index:
+            mark = self._last_mark = self._last_mark + 1
+            if is_changed:
+                self._handed_hard_state, self._hard_state_mark = hard_state, mark
+            effects.append(Persist(mark, hard_state if is_changed else None, log.hand_out(mark)))
+            self._writes.append((mark, now))
         if not self._messages:
             return effects
         messages, self._messages = self._messages, []
         all_stored = self._last_mark if self._last_mark > self._stored_mark else 0
         term_stored = 0 if self.is_stored(hard_state) else all_stored
-        effects += [
-            Send(message, all_stored if acknowledges_log else term_stored)
-            for message, acknowledges_log in messages
-        ]
+        for message, acknowledges_log in messages:
+            effects.append(Send(message, all_stored if acknowledges_log else term_stored))
         return effects
-
-    def _is_handed(self, hard_state: HardState) -> bool:
-        return hard_state is self._handed_hard_state or hard_state == self._handed_hard_state
-
-    def _persist(self, hard_state: HardState, log: RaftLog, effects: list[Effect]) -> None:
-        is_changed = not self._is_handed(hard_state)
-        mark = self._last_mark = self._last_mark + 1
-        entries = log.hand_out(mark)
-        if is_changed:
-            self._handed_hard_state, self._hard_state_mark = hard_state, mark
-        effects.append(Persist(mark, hard_state if is_changed else None, entries))

@@ -34,7 +34,7 @@ def observe(core: RaftCore) -> Observation:
     progress = state.role.progress if isinstance(state.role, Leader) else {}
     return Observation(
         hard_state=state.hard_state,
-        role=core.role,
+        role=state.role.name,
         commit_index=state.commit_index,
         last_applied=state.last_applied,
         last_index=state.log.last_index,
@@ -56,7 +56,7 @@ def check_state(core: RaftCore) -> None:
         raise InvariantViolated(
             f"the log has an entry of term {state.log.last_term} in term {state.current_term}"
         )
-    if isinstance(state.role, Candidate | Leader) and state.hard_state.voted_for != state.node_id:
+    if isinstance(state.role, (Candidate, Leader)) and state.hard_state.voted_for != state.node_id:
         raise InvariantViolated(f"{state.node_id} is {state.role.name} without its own vote")
     if isinstance(state.role, Leader):
         _check_leader(state, state.role)
@@ -93,15 +93,19 @@ def _check_leader(state: RaftState, leader: Leader) -> None:
         is_valid = (
             progress.match_index < progress.next_index <= state.log.last_index + 1
             and progress.round_acked <= progress.round_sent <= leader.round
-            and progress.inflight_bytes == sum(size for _, size in progress.inflight)
-            and all(progress.match_index < last for last, _ in progress.inflight)
         )
-        if not is_valid:
+        inflight_bytes = 0
+        for last, size_bytes in progress.inflight:
+            is_valid &= progress.match_index < last
+            inflight_bytes += size_bytes
+        if not is_valid or progress.inflight_bytes != inflight_bytes:
             raise InvariantViolated(f"the progress of {peer} contradicts itself: {progress}")
 
 
 def check_transition(before: Observation, after: Observation) -> None:
     """Raise `InvariantViolated` if a correct node cannot change from `before` to `after`."""
+    if before == after:
+        return
     _check_hard_state(before.hard_state, after.hard_state)
     for name in ("commit_index", "last_applied"):
         if getattr(after, name) < getattr(before, name):
@@ -147,6 +151,8 @@ def _check_leadership(before: Observation, after: Observation) -> None:
 
 def _is_same_log(before: Observation, after: Observation, index: int) -> bool:
     """Return whether both logs have the same terms up to `index`, ignoring compacted entries."""
+    if before.runs == after.runs and index <= before.last_index <= after.last_index:
+        return True
     base = max(before.runs[0].first, after.runs[0].first)
     return base >= index or _terms(before, base, index) == _terms(after, base, index)
 

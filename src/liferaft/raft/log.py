@@ -155,17 +155,19 @@ class RaftLog:
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries. They must continue the log, and terms never decrease."""
-        if entries[0].index != self.last_index + 1 or entries[0].term < self.last_term:
+        last_term = self._run_terms[-1]
+        if entries[0].index != self.last_index + 1 or entries[0].term < last_term:
             raise InvariantViolated(
                 f"entry {entries[0].index} of term {entries[0].term} cannot follow"
-                f" entry {self.last_index} of term {self.last_term}"
+                f" entry {self.last_index} of term {last_term}"
             )
-        if entries[-1].term != self.last_term:
+        if entries[-1].term != last_term:
             for entry in entries:
                 self._begin_run(entry.term, entry.index)
-        sizes = accumulate(map(entry_bytes, entries), initial=self._end_bytes)
-        next(sizes)
-        self._ends.extend(sizes)
+        ends, end = self._ends, self._end_bytes
+        for entry in entries:
+            end += len(entry.data) + ENTRY_OVERHEAD_BYTES  # `entry_bytes` without a call per entry
+            ends.append(end)
         self._tail.extend(entries)
         self.last_index = entries[-1].index
 
@@ -244,8 +246,9 @@ class RaftLog:
         if offset < 0:
             return self._window_piece(first, last, bytes_max)
         before = self._ends[offset - 1] if offset else self._trimmed_bytes
-        limit = last - self._tail_first + 1
-        stop = max(bisect_right(self._ends, before + bytes_max, offset, limit), offset + 1)
+        stop = last - self._tail_first + 1
+        if self._ends[stop - 1] - before > bytes_max:
+            stop = max(bisect_right(self._ends, before + bytes_max, offset, stop), offset + 1)
         return Piece(tuple(self._tail[offset:stop]), self._ends[stop - 1] - before)
 
     def _window_piece(self, first: int, last: int, bytes_max: int) -> Piece | None:

@@ -11,7 +11,7 @@ import msgspec
 
 from liferaft.errors import ConfigurationError
 from liferaft.raft.configuration import checked, decoded
-from liferaft.raft.types import CONFIGURATION, Entry, NodeId, Snapshot
+from liferaft.raft.types import COMMAND, CONFIGURATION, Entry, NodeId, Snapshot
 
 NUMBER_MAX: Final = 2**62
 """The highest valid term, index and round. Adding 1 to it still fits into 64 bits on the wire and
@@ -207,7 +207,7 @@ def is_valid(message: Message) -> bool:
 
     The core checks every message once, when it is received. All handlers rely on the result.
     """
-    if not (0 <= message.term <= NUMBER_MAX and _is_valid_name(message.source)):
+    if not (0 <= message.term <= NUMBER_MAX and 0 < len(message.source) <= NODE_ID_CHARACTERS_MAX):
         return False
     return _VALIDATORS[type(message)](message)
 
@@ -251,12 +251,11 @@ def _is_valid_snapshot(snapshot: Snapshot, term: int) -> bool:
     return is_place and _are_indexes(snapshot.size_bytes, snapshot.checksum)
 
 
-def _is_valid_name(name: NodeId) -> bool:
-    return 0 < len(name) <= NODE_ID_CHARACTERS_MAX
-
-
 def _are_indexes(*numbers: int) -> bool:
-    return min(numbers) >= 0 and max(numbers) <= NUMBER_MAX
+    for number in numbers:  # noqa: SIM110 - all() is slower, and this runs for every message
+        if not 0 <= number <= NUMBER_MAX:
+            return False
+    return True
 
 
 def _is_valid_append(message: AppendEntries) -> bool:
@@ -265,17 +264,19 @@ def _is_valid_append(message: AppendEntries) -> bool:
         return False
     for entry in message.entries:
         index += 1
-        if entry.index != index or entry.term < term or not 0 <= entry.kind <= KIND_MAX:
+        if entry.index != index or entry.term < term:
             return False
-        if entry.kind == CONFIGURATION and not _is_configuration(entry.data):
+        if entry.kind != COMMAND and not _is_valid_internal_entry(entry):
             return False
         term = entry.term
     return term <= message.term and index <= NUMBER_MAX
 
 
-def _is_configuration(data: bytes) -> bool:
+def _is_valid_internal_entry(entry: Entry) -> bool:
+    if entry.kind != CONFIGURATION:
+        return 0 <= entry.kind <= KIND_MAX
     try:
-        decoded(data)
+        decoded(entry.data)
     except ConfigurationError:
         return False
     return True

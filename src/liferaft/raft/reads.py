@@ -55,8 +55,6 @@ def ask_read(state: RaftState, event: ReadAsked, outbox: Outbox) -> None:
 
 def begin_reads(state: RaftState, leader: Leader) -> None:
     """Save the read index of all new reads and begin a round of heartbeats for them."""
-    if not (leader.reads_asked or leader.remote_reads_asked):
-        return
     # 1. Wait until an entry of the current term is committed.
     if state.commit_index < leader.term_start:
         return
@@ -80,8 +78,6 @@ def answer_confirmed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
 
     A quorum confirms a read by answering the read's round of heartbeats, or a later round.
     """
-    if not leader.reads:
-        return
     rounds = {peer: progress.round_acked for peer, progress in leader.progress.items()}
     rounds[state.node_id] = leader.round
     confirmed_round = quorum_reached(rounds, state.configuration)

@@ -92,6 +92,9 @@ def replicate(state: RaftState, leader: Leader, outbox: Outbox) -> int | None:
     missing: int | None = None
     last_index = state.log.last_index
     for peer, progress in leader.progress.items():
+        is_current = progress.next_index > last_index and progress.round_sent == leader.round
+        if is_current and progress.state is not SNAPSHOT:
+            continue  # the common case: this follower was sent all entries and the last heartbeat
         if needs_offer(state, progress):
             assert state.snapshot is not None, "a snapshot replaces the entries that were compacted"
             progress.offer(state.snapshot)
@@ -151,7 +154,7 @@ def _append_entries(
     state: RaftState, number: int, peer: NodeId, prev_log_index: int, entries: tuple[Entry, ...]
 ) -> AppendEntries:
     return AppendEntries(
-        term=state.current_term,
+        term=state.hard_state.current_term,
         source=state.node_id,
         target=peer,
         prev_log_index=prev_log_index,
@@ -206,17 +209,19 @@ def receive_entries(state: RaftState, message: AppendEntries) -> AppendEntriesRe
     #    prevLogTerm."
     elif not log.has(prev_log_index, message.prev_log_term):
         return refuse_entries(state, message)
-    _append_new(state, entries)
+    if entries:
+        _append_new(state, entries)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new
     #    entry)." Later entries in the follower's log must not be committed, because they may
     #    conflict with the leader's log.
     last_new_index = prev_log_index + len(entries)
-    state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
+    if message.leader_commit > state.commit_index:
+        state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
     # If the message has entries, the reply is sent only after they are stored. The reply to a
     # heartbeat must not wait for the disk, so it acknowledges only entries that are stored already.
     match_index = last_new_index if message.entries else min(last_new_index, log.stable_index)
     return AppendEntriesReply(
-        term=state.current_term,
+        term=state.hard_state.current_term,
         source=state.node_id,
         target=message.source,
         is_success=True,
@@ -248,7 +253,7 @@ def refuse_entries(state: RaftState, message: AppendEntries) -> AppendEntriesRep
     """Return a rejection (steps 1 and 2) that names the last entry where the logs could match."""
     conflict = state.log.last_at_or_below(message.prev_log_index, message.prev_log_term)
     return AppendEntriesReply(
-        term=state.current_term,
+        term=state.hard_state.current_term,
         source=state.node_id,
         target=message.source,
         is_success=False,

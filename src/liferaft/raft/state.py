@@ -263,8 +263,9 @@ class RaftState:
     @property
     def election_at(self) -> float:
         """The time at which the election timeout elapses."""
-        is_following = isinstance(self.role, Follower)
-        return self.election_deadline + (self.allowance if is_following else 0.0)
+        if self.commit_index < self.log.last_index and isinstance(self.role, Follower):
+            return self.election_deadline + self.allowance
+        return self.election_deadline
 
     def restart_election_timer(self) -> None:
         """Choose a new election timeout from [T, 2T), where T is the configured one.
@@ -273,7 +274,8 @@ class RaftState:
         that they are resolved quickly."
         """
         timeouts = 1 + self.random.random()
-        if is_outranked(self.configuration, self.node_id, except_for=self.leader):
+        latest = self.configurations.latest
+        if latest.priorities and is_outranked(latest, self.node_id, except_for=self.leader):
             # Wait one extra timeout, so that a voter of higher priority starts its election first.
             # The leader's priority is ignored, because the leader may have failed.
             timeouts += 1

@@ -41,11 +41,8 @@ def begin_transfer(state: RaftState, leader: Leader, target: NodeId | None, outb
         leader.transfer = Transfer(chosen, state.now + state.config.election_timeout)
 
 
-def continue_transfer(state: RaftState, leader: Leader, outbox: Outbox) -> None:
+def continue_transfer(state: RaftState, leader: Leader, transfer: Transfer, outbox: Outbox) -> None:
     """Send `TimeoutNow` once the target has the whole log; cancel the transfer after a timeout."""
-    transfer = leader.transfer
-    if transfer is None:
-        return
     # The target is still a voter, because the members cannot change during a transfer.
     progress = leader.progress[transfer.target]
     if state.now >= transfer.deadline:
