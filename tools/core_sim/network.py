@@ -123,7 +123,7 @@ class CoreNetwork:
 
     def send(self, source: int, target: int, messages: Sequence[Message]) -> None:
         """Send the messages of one turn to one peer; faults may drop some."""
-        frame = [Received(message) for message in messages]
+        frame = list(map(Received, messages))
         if not self._is_reliable:
             self._send_with_faults(source, target, frame)
             return

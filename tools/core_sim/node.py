@@ -197,7 +197,7 @@ class Machine:
     def turn(self) -> None:
         """Let the node process its waiting events, if there are any and the machine is not busy."""
         process = self.process
-        if process is None or not process.has_work:
+        if process is None or not (process.executor.events or process.has_requests):
             return
         if self.slowness and not self._is_free():
             return
@@ -275,7 +275,8 @@ class Process:
     """A node process between its start and its end."""
 
     def __init__(self, machine: "Machine", environment: "Environment", random: Random) -> None:
-        self._has_requests = False
+        self.has_requests = False
+        """Whether commands or reads wait for a turn."""
         self.registers = RegisterMachine()
         self._machine = machine
         self._environment = environment
@@ -318,20 +319,15 @@ class Process:
             self._snapshots.recover(held.stored)
         self._arm_timer()
 
-    @property
-    def has_work(self) -> bool:
-        """Whether events, commands or reads wait for a turn."""
-        return self._has_requests or bool(self.executor.events)
-
     def propose(self, command: bytes, proposal: Proposal) -> None:
         """Queue a command for the next turn."""
         self.executor.proposals.add(command, proposal)
-        self._has_requests = True
+        self.has_requests = True
 
     def read(self, read: Read) -> None:
         """Queue a read for the next turn."""
         self.executor.reads.add(read, self._environment.reads)
-        self._has_requests = True
+        self.has_requests = True
 
     def change(self, target: Configuration, answer: ChangeAnswer) -> None:
         """Request a membership change in the next turn."""
@@ -345,7 +341,7 @@ class Process:
     def turn(self) -> None:
         """Run one turn and check it; crash afterwards if the machine's trigger fires."""
         machine, executor, watcher = self._machine, self.executor, self._environment.watcher
-        self._has_requests = False
+        self.has_requests = False
         was_busy_leader = self.role.role == "leader" and len(executor.proposals) > 0
         watcher.before_turn(machine)
         events, effects = executor.run_turn(machine.local_time())

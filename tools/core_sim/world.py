@@ -401,7 +401,7 @@ class CoreWorld:
             before, self._before = self._before, None
             check_state(core)
             check_transition(before, look_at(core))
-        elif effects and isinstance(effects[0], RoleChanged):
+        elif effects and type(effects[0]) is RoleChanged:
             check_state(core)
 
     def members_committed(self, machine: Machine, effect: ConfigurationChanged) -> None:

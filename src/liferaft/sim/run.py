@@ -112,7 +112,7 @@ class TraceDigest:
         effects: Sequence[Effect],
     ) -> None:
         """Add a batch of events that a node processed, and its effects, to the digest."""
-        self.add((now, node_id, core.role, events, effects))
+        self.add((now, node_id, core.state.role.name, events, effects))
 
     def add(self, fact: object) -> None:
         """Add a value to the digest. msgspec must be able to encode it."""

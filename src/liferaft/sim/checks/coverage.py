@@ -6,7 +6,6 @@ run reached. Marks are detected from outside, in the events, effects and state o
 code under test needs no instrumentation.
 """
 
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
@@ -204,7 +203,7 @@ class Coverage:
     """Counts how often each mark was hit."""
 
     def __init__(self) -> None:
-        self._hits: Counter[str] = Counter()
+        self._hits = dict.fromkeys(_KNOWN, 0)
         self._before: dict[NodeId, _Before] = {}
         self._led: dict[NodeId, int] = {}
         self._cores: Callable[[], Mapping[NodeId, RaftCore]] = dict
@@ -215,13 +214,12 @@ class Coverage:
 
     def hit(self, mark: str) -> None:
         """Count one occurrence of a coverage mark. An unknown name fails an assertion."""
-        assert mark in _KNOWN, mark
+        assert mark in self._hits, mark
         self._hits[mark] += 1
 
     def counts(self) -> dict[str, int]:
         """Return how often each mark was hit; omit marks with no hits."""
-        known = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
-        return {mark: self._hits[mark] for mark in known if self._hits[mark]}
+        return {mark: count for mark, count in self._hits.items() if count}
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
         """Record the state of a node before its first turn."""
@@ -242,9 +240,10 @@ class Coverage:
         del now
         before = self._before[node_id]
         for event in events:
-            look = _EVENTS.get(type(event))
+            seen = event.message if type(event) is Received else event
+            look = _EVENTS.get(type(seen))
             if look is not None:
-                look(self, before, core, event)
+                look(self, before, core, seen)
         for effect in effects:
             look = _EFFECTS.get(type(effect))
             if look is not None:
@@ -254,11 +253,6 @@ class Coverage:
         self._before[node_id] = after
 
     # Coverage marks that are detected in events.
-
-    def _received(self, before: _Before, core: RaftCore, event: Received) -> None:
-        look = _RECEIVED.get(type(event.message))
-        if look is not None:
-            look(self, before, core, event.message)
 
     def _vote_request(self, before: _Before, core: RaftCore, request: RequestVote) -> None:
         if request.term < before.term:
@@ -294,7 +288,7 @@ class Coverage:
             self.hit("a follower's log is longer than its leader's")
         if message.leader_commit > last:
             self.hit("a follower knows of a commit before it has the entries")
-        if not message.entries and core.commit_index > before.commit_index:
+        if not message.entries and core.state.commit_index > before.commit_index:
             self.hit("a follower learns of a commit by a heartbeat")
 
     def _new_entries(self, before: _Before, message: AppendEntries, last: int) -> None:
@@ -476,7 +470,7 @@ class Coverage:
 def _term_at(core: RaftCore, index: int) -> int | None:
     """Return the term of an entry, or None if the log does not contain it."""
     log = core.state.log
-    return core.term_at(index) if log.base_index <= index <= log.last_index else None
+    return log.term_at(index) if log.base_index <= index <= log.last_index else None
 
 
 def _observe(core: RaftCore, writes: _Writes) -> _Before:
@@ -494,7 +488,7 @@ def _observe(core: RaftCore, writes: _Writes) -> _Before:
     )
 
 
-_KNOWN: Final = frozenset((*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS))
+_KNOWN: Final = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
 
 
 def _hits(look: MarkDetector) -> Callable[..., None]:
@@ -507,12 +501,10 @@ def _hits(look: MarkDetector) -> Callable[..., None]:
 
 
 _EVENTS: Final[Mapping[type, Callable[..., None]]] = {
-    Received: Coverage._received,  # noqa: SLF001 - the class's own table
-    EntriesRead: Coverage._entries_read,  # noqa: SLF001
+    EntriesRead: Coverage._entries_read,  # noqa: SLF001 - the class's own table
     Stored: Coverage._stored,  # noqa: SLF001
     **{kind: _hits(look) for kind, look in OF_EVENTS.items()},
-}
-_RECEIVED: Final[Mapping[type[Message], Callable[..., None]]] = {
+    # A `Received` event is looked up by the type of its message.
     RequestVote: Coverage._vote_request,  # noqa: SLF001
     RequestVoteReply: Coverage._vote_reply,  # noqa: SLF001
     AppendEntries: Coverage._append_entries,  # noqa: SLF001

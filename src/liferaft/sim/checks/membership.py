@@ -84,7 +84,7 @@ class MembershipTracker:
                 self._changed(node_id, effect)
             elif type(effect) is TransferEnded:
                 self._transferred(node_id, effect)
-        self._was_leading[node_id] = core.role == "leader"
+        self._was_leading[node_id] = core.state.role.name == "leader"
 
     def _transferred(self, node_id: NodeId, effect: TransferEnded) -> None:
         if effect.problem is None:

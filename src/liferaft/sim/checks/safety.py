@@ -80,6 +80,7 @@ from liferaft.raft.events import (
 )
 from liferaft.raft.log import RaftLog
 from liferaft.raft.messages import (
+    AppendEntries,
     AppendEntriesReply,
     InstallSnapshotReply,
     Message,
@@ -108,7 +109,7 @@ class LogMatching:
     def check(self, node_id: NodeId, core: RaftCore, entries: Sequence[Entry]) -> None:
         """Raise `InvariantViolated` if another node has different entries at these positions."""
         first = entries[0].index
-        prior_term = core.term_at(first - 1)
+        prior_term = core.state.log.term_at(first - 1)
         recent, start = self._recent, first - self._recent_first
         is_joined = 0 <= start <= len(recent) and prior_term == (
             recent[start - 1].term if start else self._recent_prior_term
@@ -296,7 +297,7 @@ def check_confirmed(node_id: NodeId, node: NodeHistory, state: RaftState, messag
 
     Messages of an earlier term are not checked, because their entries may have been replaced.
     """
-    if message.term != state.current_term:
+    if message.term != state.hard_state.current_term:
         return
     log = state.log
     if type(message) is AppendEntriesReply or type(message) is InstallSnapshotReply:
@@ -419,7 +420,10 @@ def _check_log_kept(node_id: NodeId, node: NodeHistory, log: RaftLog, kept: int)
 def check_stored(node_id: NodeId, node: NodeHistory, log: RaftLog) -> None:
     """Compare the entries that a node regards as stored with its completed writes."""
     index, stored = log.stable_index, node.stored
-    overwritten = min((w.entries[0].index for w in node.pending if w.entries), default=index + 1)
+    overwritten = index + 1
+    for write in node.pending:
+        if write.entries and write.entries[0].index < overwritten:
+            overwritten = write.entries[0].index
     if index > len(stored) or index >= overwritten:
         raise InvariantViolated(
             f"stored: {node_id} regards {index} entries as stored, but {len(stored)} are, and "
@@ -509,7 +513,7 @@ def check_counted(
 def _has_quorum(
     core: RaftCore, index: int, configuration: Configuration, nodes: Mapping[NodeId, NodeHistory]
 ) -> bool:
-    term = core.term_at(index)
+    term = core.state.log.term_at(index)
     for voters in _majorities(configuration):
         lacking = len(voters) // 2 + 1
         for voter in voters:
@@ -545,7 +549,7 @@ def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) ->
         if type(event) is Received:
             message = event.message
             is_answer = type(message) is AppendEntriesReply or type(message) is InstallSnapshotReply
-            if is_answer and message.term == state.current_term:
+            if is_answer and message.term == state.hard_state.current_term:
                 node.last_received[message.source] = now
     if now < node.contact_until or not events:
         return
@@ -667,7 +671,7 @@ class SafetyChecker:
                 check_read(node_id, node, effect)
             elif type(effect) is not Send:
                 self._check_rare(node_id, node, effect)
-            elif not effect.after:
+            elif not effect.after and type(effect.message) is not AppendEntries:
                 check_confirmed(node_id, node, core.state, effect.message)
         if self._are_members_due:
             self._are_members_due = False
@@ -713,6 +717,9 @@ class SafetyChecker:
             return
         if type(node.role) is Leader:
             self._note_last_own(node, entries)
+        led_log = self._led_logs.get(core.state.hard_state.current_term)
+        if led_log is not None and led_log[first - 1 : last] == terms:
+            return
         earliest = max(node.hard_state.current_term, 1)
         logs = [self._led_logs.get(t) for t in range(earliest, core.current_term + 1)]
         if None not in logs and terms not in [log[first - 1 : last] for log in logs if log]:
@@ -740,12 +747,12 @@ class SafetyChecker:
             self._check_new_leader(node_id, node, core)
             node.led_term = core.current_term
             return
-        if core.current_term != node.led_term:
+        if core.state.hard_state.current_term != node.led_term:
             raise InvariantViolated(
                 f"one term, one leader's role: {node_id} was elected in term {node.led_term} and "
                 f"still leads in term {core.current_term}"
             )
-        rewritten = core.last_index < node.last_index
+        rewritten = core.state.log.last_index < node.last_index
         for effect in effects:
             if type(effect) is Persist and effect.entries:
                 rewritten |= effect.entries[0].index <= node.last_index
@@ -787,33 +794,33 @@ class SafetyChecker:
     def _check_commit(self, node_id: NodeId, node: NodeHistory, core: RaftCore) -> None:
         """Compare a node's committed entries with those that other nodes know as committed."""
         state, committed = core.state, self._committed_terms
-        commit_index = state.commit_index
+        log, commit_index = state.log, state.commit_index
         if commit_index < node.commit_index:
             raise InvariantViolated(
                 f"monotonic commit: {node_id} went back from {node.commit_index} to {commit_index}"
             )
         node.commit_index = commit_index
         known = min(commit_index, len(committed))
-        base_index = state.log.base_index
+        base_index = log.base_index
         if base_index > len(committed):
             raise InvariantViolated(
                 f"state machine safety: the log of {node_id} begins after index {base_index}, but "
                 f"only {len(committed)} entries are known as committed"
             )
-        if known and known >= base_index and core.term_at(known) != committed[known - 1]:
+        if known and known >= base_index and log.term_at(known) != committed[known - 1]:
             raise InvariantViolated(
                 f"state machine safety: entry {known} is committed with term "
-                f"{core.term_at(known)} on {node_id}, and with term {committed[known - 1]} on "
+                f"{log.term_at(known)} on {node_id}, and with term {committed[known - 1]} on "
                 "another node"
             )
         is_leader = type(state.role) is Leader and node.role is state.role
         if commit_index > known:
-            if is_leader and core.term_at(commit_index) != core.current_term:
+            if is_leader and log.term_at(commit_index) != core.current_term:
                 raise InvariantViolated(
                     f"own term: {node_id} leads term {core.current_term} and commits entry "
-                    f"{commit_index} of term {core.term_at(commit_index)} by counting replicas"
+                    f"{commit_index} of term {log.term_at(commit_index)} by counting replicas"
                 )
-            committed += [core.term_at(index) for index in range(known + 1, commit_index + 1)]
+            committed += [log.term_at(index) for index in range(known + 1, commit_index + 1)]
             self._committed_in[state.current_term] = commit_index
         if is_leader and node.members is not None:
             check_counted(node_id, core, node, self._nodes)

@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from itertools import pairwise
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from typing_extensions import override
 
@@ -292,8 +292,9 @@ def _write(content: bytearray, change: Write | Resize) -> None:
         return
     if not change.data:
         return
-    # A write beyond the end of the file fills the gap with zeros.
-    content.extend(bytes(max(0, change.offset - len(content))))
+    if change.offset > len(content):
+        # A write beyond the end of the file fills the gap with zeros.
+        content.extend(bytes(change.offset - len(content)))
     content[change.offset : change.offset + len(change.data)] = change.data
 
 
@@ -320,6 +321,8 @@ class FaultyFile(File):
     @override
     def read(self, offset: int, length: int) -> bytes:
         self._use("read")
+        if not self._disk.has_short_reads:
+            return bytes(self._inode.content[offset : offset + length])
         return read_fully(self._read_some, offset, length)
 
     def _read_some(self, length: int, offset: int) -> bytes:
@@ -394,7 +397,7 @@ class FaultyDisk(Disk):
         self._locked: list[str] = []
         self._faults: dict[Operation, tuple[int, int]] = {}
         self._waiting: deque[Callable[[], None]] = deque()
-        self._aborts: list[Callable[[], None]] = []
+        self._unfinished: deque[asyncio.Future[Any]] = deque()
         self._is_stuck = False
         self._stuck: list[Callable[[], None]] = []
         self._awaiting_writes: list[asyncio.Future[None]] = []
@@ -429,8 +432,7 @@ class FaultyDisk(Disk):
                 self._report_write()
             loop.call_later(self.latency(), self._end, life, end)
 
-        crashed = OSError(errno.EIO, "the machine has crashed")
-        self._aborts.append(partial(reject, future, crashed))
+        self._unfinished.append(future)
         if not self.volume.is_busy:
             begin()
         else:
@@ -445,7 +447,7 @@ class FaultyDisk(Disk):
             self._stuck.append(lambda: self._end(life, end))
             return
         self.volume.end_work()
-        self._aborts.pop(0)
+        self._unfinished.popleft()
         end()
         if self._waiting:
             self._waiting.popleft()()
@@ -488,8 +490,8 @@ class FaultyDisk(Disk):
 
     @override
     def names(self, directory: str) -> list[str]:
-        inside = [*self.volume.names, *sorted(self._directories)]
-        return sorted({path.rpartition("/")[2] for path in inside if _parent(path) == directory})
+        paths = [path.rpartition("/") for path in (*self.volume.names, *self._directories)]
+        return sorted({name for parent, _, name in paths if parent == directory})
 
     @override
     def make_directory(self, path: str) -> None:
@@ -550,9 +552,8 @@ class FaultyDisk(Disk):
         self._locked.clear()
         self._waiting.clear()
         self._stuck.clear()
-        aborts, self._aborts = self._aborts, []
-        for abort in aborts:
-            abort()
+        while self._unfinished:
+            reject(self._unfinished.popleft(), OSError(errno.EIO, "the machine has crashed"))
 
     async def wait_for_write(self) -> None:
         """Wait until a write is in progress, so that a `crash` can interrupt it."""

@@ -16,12 +16,12 @@ import asyncio
 import contextvars
 import heapq
 import math
-from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextvars import Context, ContextVar
 from typing import Any, Final, NoReturn, TypeVar, TypeVarTuple, Unpack
 
+import msgspec
 from typing_extensions import override
 
 from liferaft.errors import LiferaftError
@@ -87,7 +87,7 @@ class SimulatedMachine:
         self.clock: Final = clock
         self._context: Final = contextvars.copy_context()
         self._context.run(_here.set, self)
-        self.held: deque[_Handle] = deque()
+        self.held: list[_Handle] = []
 
     @property
     def context(self) -> Context:
@@ -98,40 +98,33 @@ class SimulatedMachine:
 _here: ContextVar[SimulatedMachine | None] = ContextVar("liferaft_simulated_host", default=None)
 
 
-class _Handle(asyncio.TimerHandle):
-    """A callback in the queue of the loop; `when` is only set for timers."""
+class _Handle(msgspec.Struct, eq=False):
+    """A callback in the queue of the loop, with the methods of `asyncio.TimerHandle`.
 
-    __slots__ = ()
-    _when: float
+    It is a `Struct`, because a run creates two thousand handles per virtual second, and the
+    constructor of a `Struct` runs no Python code. `callback` is None after `cancel`.
+    """
 
-    def __init__(
-        self,
-        callback: Callable[..., object],
-        args: tuple[object, ...],
-        loop: "VirtualLoop",
-        context: Context,
-    ) -> None:
-        # Skip the base class's __init__ and set only the attributes that the loop uses. This saves
-        # time, because a run creates millions of handles.
-        self._context = context
-        self._loop = loop
-        self._callback = callback
-        self._args = args
-        self._cancelled = False
+    callback: Callable[..., object] | None
+    args: tuple[object, ...]
+    context: Context
+    deadline: float = 0.0
 
-    @override
-    def __repr__(self) -> str:
-        return f"<callback {self._callback!r}{self._args!r}>"
-
-    @override
     def cancel(self) -> None:
-        self._cancelled = True
-        self._callback = _nothing
-        self._args = ()
+        self.callback = None
+        self.args = ()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+    def when(self) -> float:
+        return self.deadline
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
     """The event loop. True time starts at 0, and advances only when no callback is ready."""
+
+    _stopping: bool  # set by `BaseEventLoop.stop`
 
     def __init__(self) -> None:
         super().__init__()
@@ -139,7 +132,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.unhandled: Final[list[dict[str, Any]]] = []
         self._timers: list[tuple[float, int, _Handle]] = []
         self._timer_count = 0
-        self._now_ready: deque[_Handle] = deque()
+        self._now_ready: list[_Handle] = []
         self._paused: list[SimulatedMachine] = []
 
     # Methods that override those of asyncio's event loop.
@@ -160,9 +153,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Run the callback after all callbacks that are already ready."""
         # An empty Context is falsy, so compare with None.
         context = contextvars.copy_context() if context is None else context
-        handle = _Handle(callback, args, self, context)
+        handle = _Handle(callback, args, context)
         self._now_ready.append(handle)
-        return handle
+        return handle  # type: ignore[return-value] # it has the same methods
 
     @override
     def call_soon_threadsafe(
@@ -185,9 +178,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Run the callback when the clock of the calling machine shows `when`."""
         host = _here.get()
         due = when if host is None else host.clock.due(when)
-        handle = self.call_at_true(due, callback, *args, context=context)
-        handle._when = when  # noqa: SLF001 - a class of this module
-        return handle
+        return self._add_timer(due, when, callback, args, context)
 
     @override
     def call_later(
@@ -198,7 +189,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
         """Run the callback after `delay` seconds on the clock of the calling machine."""
-        return self.call_at(self.time() + delay, callback, *args, context=context)
+        host = _here.get()
+        if host is None:
+            due = when = self.true_time + delay
+        else:
+            when = host.clock.read(self.true_time) + delay
+            due = host.clock.due(when)
+        return self._add_timer(due, when, callback, args, context)
 
     @override
     def run_in_executor(
@@ -226,14 +223,23 @@ class VirtualLoop(asyncio.BaseEventLoop):
         callback: Callable[[Unpack[ArgumentsT]], object],
         *args: *ArgumentsT,
         context: Context | None = None,
-    ) -> "_Handle":
+    ) -> asyncio.TimerHandle:
         """Run the callback when the loop's `true_time` reaches `when`, ignoring machine clocks."""
+        return self._add_timer(when, when, callback, args, context)
+
+    def _add_timer(
+        self,
+        true: float,
+        local: float,
+        callback: Callable[..., object],
+        args: tuple[object, ...],
+        context: Context | None,
+    ) -> asyncio.TimerHandle:
         context = contextvars.copy_context() if context is None else context
-        handle = _Handle(callback, args, self, context)
-        handle._when = when  # noqa: SLF001 - a class of this module
+        handle = _Handle(callback, args, context, local)
         self._timer_count += 1
-        heapq.heappush(self._timers, (when, self._timer_count, handle))
-        return handle
+        heapq.heappush(self._timers, (true, self._timer_count, handle))
+        return handle  # type: ignore[return-value] # it has the same methods
 
     def pause(self, host: SimulatedMachine) -> None:
         """Stop running code of this machine until `resume`. Its clock continues."""
@@ -258,40 +264,41 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         asyncio expects one iteration per call; running all of them in one call is faster.
         """
-        timers, ready = self._timers, self._now_ready
+        timers, paused = self._timers, self._paused
         while True:
-            if not ready:
-                self._advance_time()
-            now = self.true_time
-            while timers and timers[0][0] <= now:
+            ready, self._now_ready = self._now_ready, []
+            while not ready and timers:
+                when, _, handle = heapq.heappop(timers)
+                if handle.callback is not None:
+                    ready.append(handle)
+                    if when > self.true_time:  # noqa: PLR1730 - max() is slower
+                        self.true_time = when
+            if not ready and not self._stopping:
+                raise SimulationStuck("deadlock: all tasks wait, and no timer is set")
+            while timers and timers[0][0] <= self.true_time:
                 ready.append(heapq.heappop(timers)[2])
-            for _ in range(len(ready)):
-                handle = ready.popleft()
-                if handle._cancelled or (self._paused and self._is_held(handle)):  # noqa: SLF001
+            for handle in ready:
+                callback = handle.callback
+                if callback is None or (paused and self._is_held(handle)):
                     continue
                 try:
-                    handle._context.run(handle._callback, *handle._args)  # noqa: SLF001
+                    if handle.args:
+                        handle.context.run(callback, *handle.args)
+                    else:
+                        handle.context.run(callback)  # faster than unpacking an empty tuple
                 except (SystemExit, KeyboardInterrupt):
+                    # The loop runs again to cancel its tasks, which need the remaining callbacks.
+                    self._now_ready[:0] = ready[ready.index(handle) + 1 :]
                     raise
                 except BaseException as error:  # noqa: BLE001 - any exception must end the run
-                    message = f"{handle!r} raised {error!r}"
+                    message = f"<callback {callback!r}{handle.args!r}> raised {error!r}"
                     self.call_exception_handler({"message": message, "exception": error})
-            if self._stopping:  # type: ignore[attr-defined] # set by BaseEventLoop.stop
+            if self._stopping:
                 return
-
-    def _advance_time(self) -> None:
-        """Advance the clock to the next timer."""
-        timers = self._timers
-        while timers and timers[0][2]._cancelled:  # noqa: SLF001 - a class of this module
-            heapq.heappop(timers)
-        if timers:
-            self.true_time = max(self.true_time, timers[0][0])
-        elif not self._stopping:  # type: ignore[attr-defined] # set by BaseEventLoop.stop
-            raise SimulationStuck("deadlock: all tasks wait, and no timer is set")
 
     def _is_held(self, handle: _Handle) -> bool:
         """Return whether the callback's machine is paused; if so, keep it for `resume`."""
-        host = handle._context.get(_here)  # noqa: SLF001
+        host = handle.context.get(_here)
         if host is None or host not in self._paused:
             return False
         host.held.append(handle)
@@ -332,7 +339,3 @@ def run_simulated(main: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
             error = context.get("exception")
             raise LiferaftError(f"unhandled: {context['message']}: {error!r}") from error
     return result
-
-
-def _nothing() -> None:
-    """Do nothing. A cancelled handle refers to this function, so its callback can be freed."""

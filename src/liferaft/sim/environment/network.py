@@ -97,17 +97,14 @@ class SimulatedNetwork:
     def __init__(self, random: random_module.Random, conditions: Conditions | None = None) -> None:
         self.statistics: Final = NetworkStatistics()
         self._random = random
-        self._conditions: list[Conditions] = [conditions or FAIR]
+        self.conditions = conditions or FAIR
+        """The conditions now in effect: the most recently set ones that were not undone."""
+        self._conditions = [self.conditions]
         self._listeners: dict[str, _SimulatedListener] = {}
         self._transports: dict[str, list[_SimulatedTransport]] = {}
         self._cuts: Counter[tuple[str, str]] = Counter()
         self._slow: dict[tuple[str, str], float] = {}
         self._healed = asyncio.Event()
-
-    @property
-    def conditions(self) -> Conditions:
-        """The network conditions now in effect: the most recently set ones that were not undone."""
-        return self._conditions[-1]
 
     def host(self, name: str, machine: SimulatedMachine | None = None) -> Network:
         """Return the network as seen by the host with this name, whose code runs on `machine`."""
@@ -118,12 +115,13 @@ class SimulatedNetwork:
     def set_conditions(self, conditions: Conditions) -> Undo:
         """Apply these conditions until they are undone. The latest ones have priority."""
         # Store a copy, so that `undo` can find it by identity even if the same object is set twice.
-        mine = msgspec.structs.replace(conditions)
+        mine = self.conditions = msgspec.structs.replace(conditions)
         self._conditions.append(mine)
         note(_described(mine))
 
         def undo() -> None:
             self._conditions[:] = [each for each in self._conditions if each is not mine]
+            self.conditions = self._conditions[-1]
 
         return undo
 
@@ -174,6 +172,7 @@ class SimulatedNetwork:
         self._cuts.clear()
         self._slow.clear()
         del self._conditions[1:]
+        self.conditions = self._conditions[0]
         self._notify_healed()
 
     def crash(self, name: str) -> None:
@@ -190,7 +189,7 @@ class SimulatedNetwork:
 
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether frames in this direction are dropped."""
-        return bool(self._cuts) and self._cuts[source, target] > 0
+        return self._cuts.get((source, target), 0) > 0 if self._cuts else False
 
     def listener(self, name: str) -> "_SimulatedListener | None":
         """Return the listener of a host, or None."""
@@ -331,7 +330,7 @@ class _SimulatedTransport:
         self._receiver: Receiver | None = None
         self._outbox: list[bytes] = []
         self._inbox: list[bytes] = []
-        self._is_closed = False
+        self.is_closed = False
         self._is_read_due = False
         self._last_arrival = 0.0
         self._closed = self._loop.create_future()
@@ -340,18 +339,14 @@ class _SimulatedTransport:
     def peer(self) -> str:
         return f"memory:{self._peer}"
 
-    @property
-    def is_closed(self) -> bool:
-        return self._is_closed
-
     def start(self, receiver: Receiver) -> None:
         self._receiver = receiver
         self._schedule_read()
 
     def send(self, frame: Sendable) -> None:
-        if self._is_closed:
+        if self.is_closed:
             return
-        self._outbox.append(joined(frame))
+        self._outbox.append(frame if type(frame) is bytes else joined(frame))
         if len(self._outbox) == 1:
             self._loop.call_soon(self._write, context=self.context)
 
@@ -359,7 +354,7 @@ class _SimulatedTransport:
         """Do nothing, because `send` does not gather frames."""
 
     def close(self) -> None:
-        if not self._is_closed:
+        if not self.is_closed:
             self._write()
             if not self._network.is_cut(self.local, self._peer):
                 due = self._loop.true_time + self._network.delay(self.local, self._peer)
@@ -388,7 +383,7 @@ class _SimulatedTransport:
 
     def vanish(self, *, is_notified: bool) -> None:
         """Close the connection of a crashed process, without calling its receiver."""
-        if self._is_closed:
+        if self.is_closed:
             return
         statistics = self._network.statistics
         if is_notified and not self._network.is_cut(self.local, self._peer):
@@ -396,7 +391,7 @@ class _SimulatedTransport:
             self._arrive_after(self._network.delay(self.local, self._peer), self.other.lose)
         else:
             statistics.silences += 1
-        self._is_closed = True
+        self.is_closed = True
         self._outbox.clear()
         self._closed.set_result(None)
 
@@ -405,19 +400,19 @@ class _SimulatedTransport:
     def _write(self) -> None:
         """Transmit all frames that `send` has queued since the last call."""
         frames, self._outbox = self._outbox, []
-        if self._is_closed or not frames:
+        if self.is_closed or not frames:
             return
-        network = self._network
+        network, conditions = self._network, self._network.conditions
         network.statistics.sent += len(frames)
         if network.is_cut(self.local, self._peer):
             network.statistics.cut_off += len(frames)
-        elif network.conditions.bytes_per_second < inf and network.conditions.is_fair:
-            self._write_slowly(frames, network.conditions.bytes_per_second)
-        elif network.conditions.is_fair:
-            self._arrive_in_order(network.delay(self.local, self._peer), frames)
-        else:
+        elif conditions is not FAIR and not conditions.is_fair:
             for frame in frames:
                 self._write_unreliably(frame)
+        elif conditions.bytes_per_second < inf:
+            self._write_slowly(frames, conditions.bytes_per_second)
+        else:
+            self._arrive_in_order(network.delay(self.local, self._peer), frames)
 
     def _write_slowly(self, frames: Iterable[bytes], bytes_per_second: float) -> None:
         """Send frames one after the other, each with a delay that corresponds to its length."""
@@ -441,7 +436,7 @@ class _SimulatedTransport:
             self._loop.call_at_true(end, self.other.arrive, (frame,), context=self.other.context)
 
     def _notify_sending_paused(self, *, is_paused: bool) -> None:
-        if not self._is_closed and self._receiver is not None:
+        if not self.is_closed and self._receiver is not None:
             if is_paused:
                 self._receiver.sending_paused()
             else:
@@ -450,7 +445,7 @@ class _SimulatedTransport:
     def report_progress(self) -> None:
         """Report that a part of a frame has arrived."""
         is_cut = self._network.is_cut(self._peer, self.local)
-        if not self._is_closed and self._receiver is not None and not is_cut:
+        if not self.is_closed and self._receiver is not None and not is_cut:
             self._receiver.bytes_received()
 
     def _write_unreliably(self, frame: bytes) -> None:
@@ -471,7 +466,7 @@ class _SimulatedTransport:
 
     def arrive(self, frames: Iterable[bytes]) -> None:
         """Receive frames, unless the direction was cut while they were under way."""
-        if self._is_closed or self._network.is_cut(self._peer, self.local):
+        if self.is_closed or self._network.is_cut(self._peer, self.local):
             return
         self._inbox += frames
         if not self._is_read_due:
@@ -484,13 +479,13 @@ class _SimulatedTransport:
 
     def _read(self) -> None:
         self._is_read_due = False
-        if not self._is_closed and self._receiver is not None and self._inbox:
+        if not self.is_closed and self._receiver is not None and self._inbox:
             frames, self._inbox = self._inbox, []
             self._receiver.frames_received(frames)
 
     def _end(self, reason: LiferaftError | None) -> None:
-        if not self._is_closed:
-            self._is_closed = True
+        if not self.is_closed:
+            self.is_closed = True
             self._closed.set_result(None)
             self._loop.call_soon(self._notify_closed, reason, context=self.context)
 
