@@ -121,8 +121,8 @@ class SweepReport(msgspec.Struct, frozen=True):
     """The result of a sweep; times in seconds.
 
     `calls` is the number of system calls of each kind in the script, and `points` the number of
-    planned kills. `kills` and `second_kills` count the kills that took effect. The others were
-    planned for calls that the script did not reach.
+    planned kills. `kills` and `second_kills` count the kills that took effect. If the script
+    ends before a planned call, it runs again and is killed at its last call of that kind.
     """
 
     is_ok: bool
@@ -219,7 +219,8 @@ class Sweep:
         """Kill the script at this point, and record the problems after its recovery."""
         self._clear()
         kill = Injection((point.call,), "signal=SIGKILL", point.number)
-        acknowledged, status, _ = await self._run_script(kill, operations=self._options.operations)
+        operations = self._options.operations
+        acknowledged, status, counts = await self._run_script(kill, operations=operations)
         problems = _check_script(acknowledged, status)
         self._acknowledged += len(acknowledged)
         if status == KILLED:
@@ -235,6 +236,11 @@ class Sweep:
             self._problems += [f"killed at {point}: {problem}" for problem in problems]
         else:
             shutil.rmtree(evidence, ignore_errors=True)
+        made = counts.get(point.call, 0)
+        if status == 0 and 0 < made < point.number:
+            # Some calls depend on time: for example, the node checks its directory twice a second.
+            # This run made fewer calls than the counted one, so kill the script at its last call.
+            await self._try(msgspec.structs.replace(point, number=made))
 
     async def _kill_recovery(self, point: CrashPoint) -> list[str]:
         kill = Injection((point.call,), "signal=SIGKILL", point.again)

@@ -1,6 +1,5 @@
 """Crash-point sweeps find the losses of a faulty log, and none in a correct one."""
 
-import math
 import sys
 from pathlib import Path
 
@@ -107,10 +106,7 @@ async def test_a_kill_at_any_system_call_loses_no_acknowledged_item(tmp_path: Pa
     report = await sweep(options, tmp_path)
 
     assert () == report.problems
-    # The node checks its directory twice a second. A run that is faster than the one in which the
-    # calls were counted makes fewer `openat` calls, and does not reach the last of those points.
-    assert 12 == report.points
-    assert report.kills >= 12 - math.ceil(12 * report.calls["openat"] / sum(report.calls.values()))
+    assert 12 == report.points == report.kills
     assert report.second_kills > 0
     assert {"fdatasync", "fsync", "ftruncate", "openat", "pwrite64", "rename"} <= set(report.calls)
     assert report.acknowledged > 0
@@ -140,6 +136,18 @@ async def test_a_log_that_does_not_sync_is_detected(tmp_path: Path) -> None:
     assert 1 == report.kills
     assert "killed at pwrite64 41: " in report.problems[0]
     assert (tmp_path / "killed-at-pwrite64-41").is_dir()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.usefixtures("strace")
+async def test_a_point_that_the_script_does_not_reach_is_replaced_by_its_last_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tools.chaos.sweep.plan", lambda *_, **__: (CrashPoint("openat", 60_000),))
+    report = await sweep(SweepOptions(("openat",), operations=1), tmp_path)
+
+    assert ((), 1) == (report.problems, report.kills)
 
 
 @pytest.mark.slow
