@@ -195,7 +195,7 @@ class NodeCluster:
 
     async def wait_equal(self) -> None:
         """Wait until all running nodes have applied the same commands as the leader."""
-        async with asyncio.timeout(300):
+        async with asyncio.timeout(60):
             while self._applied_indexes_differ():  # noqa: ASYNC110 - virtual time
                 await asyncio.sleep(0.01)
         assert len({self.machines[node_id].digest() for node_id in self.nodes}) == 1

@@ -2,12 +2,13 @@
 
 import ast
 import re
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.docs.guard import ROOT, SOURCE, Guard, copy_sources, run_test, take_out
+from tests.docs.guard import ROOT, SOURCE, Guard, RunWithout, guard_runner
 from tests.docs.guards_around_the_core import GUARDS as AROUND_THE_CORE
 from tests.docs.guards_of_the_core import GUARDS as OF_THE_CORE
 
@@ -56,12 +57,28 @@ def test_every_guard_is_in_the_source_once(guard: Guard) -> None:
     assert 1 == file.read_text(encoding="utf-8").count(guard.text)
 
 
+@pytest.fixture(scope="module")
+def run_without(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunWithout]:
+    with guard_runner(tmp_path_factory.mktemp("guards")) as run:
+        yield run
+
+
 @pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.parametrize("guard", GUARDS, ids=lambda guard: f"{guard.trap}-{guard.where}")
-def test_without_the_guard_its_test_fails(guard: Guard, tmp_path: Path) -> None:
-    source = copy_sources(tmp_path / "src")
-    take_out(guard, source)
-    done = run_test(guard.test, source)
+def test_without_the_guard_its_test_fails(guard: Guard, run_without: RunWithout) -> None:
+    status, output = run_without(guard)
 
-    assert 1 == done.returncode, done.stdout + done.stderr
+    assert pytest.ExitCode.TESTS_FAILED == status, output
+    assert f"FAILED {guard.test}" in output
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("guard", [OF_THE_CORE[0], AROUND_THE_CORE[0]], ids=["core", "node"])
+def test_with_the_guard_back_its_test_passes(guard: Guard, run_without: RunWithout) -> None:
+    """Otherwise the failures above could be caused by the way in which the tests are run."""
+    run_without(guard)
+    status, output = run_without(guard._replace(without=guard.text))
+
+    assert pytest.ExitCode.OK == status, output
