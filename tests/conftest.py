@@ -1,6 +1,7 @@
 """Setup that applies to all tests."""
 
 import asyncio
+import gc
 import signal
 
 import pytest
@@ -14,9 +15,12 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Leave the main thread without a current event loop.
+    """Leave the main thread without a current event loop, and shorten garbage collections.
 
     looptime asks for the current loop around synchronous tests too. asyncio would then create one
     that is never closed, and the resulting warning would fail the next test.
     """
     asyncio.set_event_loop(None)
+    # Each full collection would need 0.2 s to visit the imported modules and the collected tests.
+    gc.collect()
+    gc.freeze()

@@ -5,6 +5,8 @@ In virtual time, a seed always gives the same run.
 """
 
 import asyncio
+from bisect import bisect_left
+from itertools import accumulate
 from random import Random
 from typing import Any, Final
 
@@ -86,18 +88,6 @@ class Clients:
         verdict = check(Register(0), self.history, timeout=20.0)
         assert verdict.outcome is not Outcome.UNDECIDED
         return verdict.outcome is Outcome.LINEARIZABLE
-
-    def largest_acknowledged(self, before: float) -> int:
-        """Return the largest number whose write was acknowledged before."""
-        return max(
-            (
-                int(str(each.argument))
-                for each in self.history
-                if each.function == "write"
-                if each.returned_at is not None and each.returned_at < before
-            ),
-            default=0,
-        )
 
 
 def run_at(cluster: SimulatedCluster, node_id: str, rate: float) -> None:
@@ -238,11 +228,18 @@ def test_linearizable_reads_are_linearizable_under_faults(seed: int, reads: Read
 
 def beyond(clients: Clients, bound: float) -> list[Operation]:
     """Return the reads that lack a write acknowledged this number of seconds before the call."""
+    writes = sorted(
+        (each.returned_at, int(str(each.argument)))
+        for each in clients.history
+        if each.function == "write" and each.returned_at is not None
+    )
+    times = [time for time, _ in writes]
+    largest = list(accumulate((number for _, number in writes), max, initial=0))
     return [
         each
         for each in clients.history
         if each.function == "read"
-        and int(str(each.result)) < clients.largest_acknowledged(each.invoked_at - bound)
+        and int(str(each.result)) < largest[bisect_left(times, each.invoked_at - bound)]
     ]
 
 

@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -15,6 +15,14 @@ import pytest
 from liferaft.errors import DiskFailed
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.fork import CAN_FORK, FROZEN_BY_PYTHON_MAX, run_forked
+
+
+@pytest.fixture(autouse=True)
+def nothing_frozen() -> Iterator[None]:
+    """Undo the `gc.freeze` of tests/conftest.py, because it changes what `run_forked` does."""
+    gc.unfreeze()
+    yield
+    gc.freeze()
 
 
 async def test_the_copy_sees_the_state_at_the_time_of_the_fork() -> None:
