@@ -38,6 +38,7 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Effect
 from liferaft.raft.events import Event
+from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node import replicated_node
@@ -167,6 +168,7 @@ class World:
         self._stop_tasks: set[asyncio.Task[None]] = set()
         self.client_hosts: Final[list[str]] = []
         self._starting: dict[NodeId, asyncio.Task[None]] = {}
+        self._drivers: dict[NodeId, Driver] = {}
         self._stopping: list[NodeId] = []
         self._dead: dict[NodeId, bool] = {}
         self.triggers: Final = Triggers()
@@ -270,7 +272,9 @@ class World:
     def _make_node(self, node_id: NodeId) -> ClusterNode:
         self._start_counts[node_id] += 1
         life = self._start_counts[node_id]
+        self._report_writes()
         self.safety.node_started(node_id)
+        self._drivers.pop(node_id, None)
         objects = self._objects()
         node = replicated_node(
             NodeConfig(
@@ -548,7 +552,10 @@ class World:
             return  # ignore a task that is left over from before the node crashed
         core = driver.core
         try:
+            if type(core.state.role) is Leader and self.safety.has_new_commit(node_id, core):
+                self._report_writes()
             self.safety.observe(node_id, core, events, effects)
+            self._drivers[node_id] = driver
             self.members.observe(node_id, core, effects)
             self.programs.check(core.state.configurations.latest)
             now = running_loop().true_time
@@ -558,6 +565,16 @@ class World:
             self.violate(violation)
             raise
         self.triggers.turn(node_id, events, effects)
+
+    def _report_writes(self) -> None:
+        """Tell the `SafetyChecker` which writes are complete.
+
+        A follower acknowledges a write at once, but the `Stored` event is part of its next turn.
+        Before that turn, the leader can commit the entries, or the follower can crash.
+        """
+        for node_id, driver in self._drivers.items():
+            mark = driver._executor._stored_mark  # noqa: SLF001 - only the simulator needs it
+            self.safety.write_completed(node_id, mark)
 
 
 class DiskDamage:

@@ -602,6 +602,14 @@ class SafetyChecker:
         """Record that a node starts: it may have lost everything that was not stored."""
         self._nodes.setdefault(node_id, NodeHistory()).begin_life()
 
+    def has_new_commit(self, node_id: NodeId, core: RaftCore) -> bool:
+        """Return whether a node's commit index has changed since its last observed turn."""
+        return core.state.commit_index != self._nodes[node_id].commit_index
+
+    def write_completed(self, node_id: NodeId, mark: int) -> None:
+        """Record completed writes that a node has not passed to its core as `Stored` yet."""
+        _note_stored(self._nodes[node_id], mark)
+
     def disk_lost(self, node_id: NodeId) -> None:
         """Record that a node's disk was damaged or replaced on purpose: it may lose any data."""
         self._nodes[node_id] = NodeHistory(was_lost=True, is_unknown=True)
