@@ -14,7 +14,7 @@ import pytest
 
 from liferaft.errors import DiskFailed
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.fork import CAN_FORK, FROZEN_BY_PYTHON_MAX, run_forked
+from liferaft.storage.fork import CAN_FORK, FROZEN_BY_PYTHON_MAX, Progress, run_forked
 
 
 @pytest.fixture(autouse=True)
@@ -300,3 +300,61 @@ def test_collapse_memory_does_not_allocate_memory_for_unused_pages() -> None:
     _, growth = collapse_in_process(100_000, unused_bytes=2**28)
 
     assert growth < 50_000
+
+
+def hanging() -> Iterator[bytes]:
+    signal.pause()
+    yield b""
+
+
+async def test_a_hanging_copy_is_killed_and_the_next_one_gets_twice_the_time(
+    copies: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.storage.disk.STALL_TIMEOUT", 0.02)
+    monkeypatch.setattr(signal, "setitimer", lambda *_: None)  # only the parent ends the copies
+    disk = SystemDisk()
+
+    for seconds in ("0.02", "0.04"):
+        with pytest.raises(DiskFailed, match=f"no progress for {seconds} s and was killed"):
+            await disk.write_in_background(hanging(), b"".join)
+    await asyncio.get_running_loop().shutdown_default_executor()
+
+    for copy in copies:
+        with pytest.raises(ProcessLookupError):
+            os.kill(copy, 0)
+
+
+async def test_each_chunk_of_the_copy_counts_as_progress() -> None:
+    progress = Progress()
+
+    def work() -> bytes:
+        return bytes(
+            [
+                *(progress.has_advanced() for _ in progress.reporting([b""] * 3)),
+                progress.has_advanced(),
+            ]
+        )
+
+    assert bytes([True, True, True, False]) == await run_forked(work, progress)
+
+
+async def test_a_copy_that_makes_progress_may_exceed_the_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    advances = [False] * 10 + [True, *[False] * 9] * 3
+    monkeypatch.setattr(Progress, "has_advanced", lambda _: advances.pop())
+    monkeypatch.setattr(signal, "setitimer", lambda *_: None)
+
+    with pytest.raises(DiskFailed, match="no progress"):
+        await run_forked(lambda: next(hanging()), Progress(0.01))
+
+    assert [] == advances
+
+
+async def test_a_hanging_copy_ends_without_the_help_of_its_parent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(Progress, "has_advanced", lambda _: True)
+
+    with pytest.raises(DiskFailed, match="without a result"):
+        await run_forked(lambda: next(hanging()), Progress(0.01))

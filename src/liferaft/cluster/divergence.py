@@ -490,4 +490,5 @@ def _digested(pieces: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
         if part not in parts:
             parts[part] = hashlib.blake2b(digest_size=DIGEST_BYTES)
         parts[part].update(piece)
+        yield b""  # each chunk shows that the forked process does not hang
     yield msgspec.msgpack.encode({part: each.hexdigest() for part, each in parts.items()})

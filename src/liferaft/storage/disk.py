@@ -26,7 +26,14 @@ from typing import Final, Protocol, TypeVar
 from typing_extensions import override
 
 from liferaft.errors import DataDirectoryError, DiskFailed
-from liferaft.storage.fork import CAN_FORK, collapse_memory, exit_without_parent, run_forked
+from liferaft.storage.fork import (
+    CAN_FORK,
+    STALL_TIMEOUT,
+    STALL_TIMEOUT_MAX,
+    Progress,
+    collapse_memory,
+    run_forked,
+)
 
 ResultT = TypeVar("ResultT")
 
@@ -281,6 +288,7 @@ class SystemDisk(Disk):
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._is_closed = False
+        self._stall_timeout = STALL_TIMEOUT
         self._speed = DiskSpeed()
 
     @override
@@ -343,8 +351,14 @@ class SystemDisk(Disk):
         self, chunks: Iterable[bytes], write: Callable[[Iterable[bytes]], bytes]
     ) -> Awaitable[bytes]:
         if CAN_FORK:
-            return run_forked(partial(write, exit_without_parent(chunks, os.getpid())))
+            progress = Progress(self._stall_timeout, self._extend_stall_timeout)
+            return run_forked(partial(write, progress.reporting(chunks)), progress)
         return self.run_concurrently(partial(write, list(chunks)))
+
+    def _extend_stall_timeout(self) -> None:
+        # The child may have been slow in one step, such as the `snapshot()` of a large object. With
+        # a fixed timeout, no snapshot of that object would ever succeed.
+        self._stall_timeout = min(2 * self._stall_timeout, STALL_TIMEOUT_MAX)
 
     async def close(self) -> None:
         """Finish the work that was given to `run`, then end the thread. May be called again."""

@@ -6,6 +6,10 @@ The kernel copies a memory page only when the parent or the child changes it.
 
 The child closes all inherited sockets, lock files and terminals. It exits when the parent ends.
 
+A child can hang, for example on a lock that another thread held at the fork. The parent kills a
+child that reports no progress for `STALL_TIMEOUT` seconds. The total time is not limited, because
+it grows with the state.
+
 fork(2) copies the page tables of the process, and the process cannot run during that time: about
 20 ms per GiB of memory in pages of 4 KiB, but 1 ms in huge pages of 2 MiB. So `collapse_memory`
 moves the memory to huge pages before the fork. Linux 6.1 and later do this on request while the
@@ -41,6 +45,15 @@ FROZEN_BY_PYTHON_MAX: Final = 2_000
 """With this many frozen objects or more, the application is assumed to have called `gc.freeze`.
 Python 3.12 itself freezes only a few hundred objects."""
 
+STALL_TIMEOUT: Final = 30.0
+"""Seconds without progress after which the first hanging child is killed."""
+
+STALL_TIMEOUT_MAX: Final = 1_920.0
+"""The limit for the timeout, which doubles with each killed child."""
+
+_CHECKS: Final = 10
+"""The number of checks of a child's progress in one timeout."""
+
 _READ_BYTES = 65_536
 _NICENESS = 10
 """The child runs with lower priority, so that it does not delay the calls that the node serves."""
@@ -54,14 +67,55 @@ class _Outcome(msgspec.Struct, frozen=True):
     errno: int = 0
 
 
-def run_forked(work: Callable[[], bytes]) -> Awaitable[bytes]:
+class Progress:
+    """Tells the parent that a child is working, through one byte of shared memory.
+
+    `timeout` is the number of seconds that the child may work without progress. The parent calls
+    `on_stall` when it kills the child.
+    """
+
+    def __init__(
+        self, timeout: float = STALL_TIMEOUT, on_stall: Callable[[], None] = lambda: None
+    ) -> None:
+        self.timeout: Final = timeout
+        self.on_stall: Final = on_stall
+        self._parent = os.getpid()
+        self._flag = mmap.mmap(-1, 1)
+
+    def reporting(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks in the child, and report each as progress."""
+        for chunk in chunks:
+            self.report()
+            yield chunk
+
+    def report(self) -> None:
+        """Report progress in the child, or exit if the parent has ended."""
+        if os.getppid() != self._parent:
+            os._exit(1)
+        self._flag[0] = 1
+        # SIGALRM ends a child that hangs after its parent was killed.
+        signal.setitimer(signal.ITIMER_REAL, 2 * self.timeout)
+
+    def has_advanced(self) -> bool:
+        """Return whether the child has reported progress since the previous call."""
+        if not self._flag[0]:
+            return False
+        self._flag[0] = 0
+        return True
+
+
+def run_forked(work: Callable[[], bytes], progress: Progress | None = None) -> Awaitable[bytes]:
     """Start `work` in a forked child and return an awaitable of its result.
 
     Awaiting the result raises `OSError` if a system call failed in the child, and `DiskFailed` for
     any other exception. Cancelling the awaitable kills the child. `work` must not use the event
     loop, nor a lock that another thread may hold: only the thread that forks exists in the child,
     so the lock would never be released.
+
+    If `work` reports no `progress` within the timeout, the child is killed, and awaiting the result
+    raises `DiskFailed`.
     """
+    progress = progress or Progress()
     parent = os.getpid()
     reader, writer = os.pipe()
     began = time.monotonic()
@@ -74,25 +128,20 @@ def run_forked(work: Callable[[], bytes]) -> Awaitable[bytes]:
         os.close(writer)
         raise
     if child == 0:
-        _run_in_child(work, writer, parent)
+        _run_in_child(work, writer, parent, progress)
     os.close(writer)
     _log.debug("fork stopped the process for %.1f ms", (time.monotonic() - began) * 1e3)
-    return _Child(child, reader).result
+    return _Child(child, reader, progress).result
 
 
-def exit_without_parent(chunks: Iterable[bytes], parent: int) -> Iterator[bytes]:
-    """Yield the chunks, but exit as soon as the process `parent` has ended."""
-    for chunk in chunks:
-        if os.getppid() != parent:
-            os._exit(1)
-        yield chunk
-
-
-def _run_in_child(work: Callable[[], bytes], writer: int, parent: int) -> NoReturn:
+def _run_in_child(
+    work: Callable[[], bytes], writer: int, parent: int, progress: Progress
+) -> NoReturn:
     """Do the work, report the outcome, and exit without running any exit handler."""
     try:
         try:
             _close_all_but(writer)
+            progress.report()
             outcome = _Outcome(work())
         except OSError as error:
             outcome = _Outcome(problem=error.strerror or str(error), errno=error.errno or 0)
@@ -114,7 +163,7 @@ def _write_all(descriptor: int, data: bytes) -> None:
 def _close_all_but(descriptor: int) -> None:
     gc.disable()
     signal.set_wakeup_fd(-1)
-    for number in (signal.SIGINT, signal.SIGTERM):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGALRM):
         signal.signal(number, signal.SIG_DFL)
     # Redirect the standard streams to /dev/null. A program that reads the parent's output until
     # end-of-file must not wait for the child.
@@ -159,7 +208,8 @@ _shared_objects: Final = _SharedObjects()
 class _Child:
     """The parent's handle for a forked child. `result` is done when the child has exited."""
 
-    def __init__(self, child: int, reader: int) -> None:
+    def __init__(self, child: int, reader: int, progress: Progress) -> None:
+        self._progress = progress
         self._child = child
         self._reader = reader
         self._parts: list[bytes] = []
@@ -168,6 +218,30 @@ class _Child:
         os.set_blocking(reader, False)
         self._loop.add_reader(reader, self._read)
         self.result.add_done_callback(self._clean_up)
+        self._check_later(0)
+
+    def _check_later(self, idle_checks: int) -> None:
+        # Count checks instead of reading the clock. If both processes were paused, the clock has
+        # advanced, but the child has had no time to work.
+        interval = self._progress.timeout / _CHECKS
+        self._timer = self._loop.call_later(interval, self._check, idle_checks + 1)
+
+    def _check(self, idle_checks: int) -> None:
+        if self.result.done():
+            return
+        if self._progress.has_advanced():
+            idle_checks = 0
+        if idle_checks < _CHECKS:
+            self._check_later(idle_checks)
+            return
+        os.kill(self._child, signal.SIGKILL)
+        self._progress.on_stall()
+        self.result.set_exception(
+            DiskFailed(
+                f"the forked process made no progress for {self._progress.timeout:g} s and was"
+                " killed. Check the disk, and make sure that snapshot() and codecs take no locks"
+            )
+        )
 
     def _read(self) -> None:
         """Read the outcome. End-of-file means that the child has exited."""
@@ -181,10 +255,11 @@ class _Child:
             self._conclude()
 
     def _conclude(self) -> None:
-        if not self._parts:
+        try:
+            outcome = msgspec.msgpack.decode(b"".join(self._parts), type=_Outcome)
+        except msgspec.DecodeError:
             self.result.set_exception(DiskFailed("the forked process ended without a result"))
             return
-        outcome = msgspec.msgpack.decode(b"".join(self._parts), type=_Outcome)
         if outcome.errno:
             self.result.set_exception(OSError(outcome.errno, outcome.problem))
         elif outcome.problem:
@@ -195,6 +270,7 @@ class _Child:
 
     def _clean_up(self, result: asyncio.Future[bytes]) -> None:
         """Close the pipe and reap the child, which still runs only if the result was cancelled."""
+        self._timer.cancel()
         self._loop.remove_reader(self._reader)
         os.close(self._reader)
         if result.cancelled():
