@@ -4,7 +4,7 @@ This module exports all public names. Each is imported on first use, so that `im
 fast.
 
 `serve` and `connect` (in `liferaft.api`) are the place to start. A replicated object is an ordinary
-class whose nodes are started with `liferaft node`; clients use the same `connect`.
+class whose nodes are started with `liferaft node` or `Node`; clients use the same `connect`.
 
 The packages, from the top:
 
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
         InvalidArgument,
         InvariantViolated,
         LiferaftError,
+        NodeExited,
         NoLeader,
         NoSuchObject,
         NotYet,
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
+    from liferaft.ops.embedded.node import Node
     from liferaft.replicated.determinism import (
         after,
         cancel_timer,
@@ -107,6 +109,8 @@ __all__ = [
     "Memory",
     "NoLeader",
     "NoSuchObject",
+    "Node",
+    "NodeExited",
     "NotYet",
     "OutcomeUnknown",
     "Overloaded",
@@ -175,6 +179,7 @@ _MODULES: Final = {
     "codec": "liferaft.rpc.wire.custom",
     "Limits": "liferaft.rpc.server.server",
     "Memory": "liferaft.rpc.protocol.incoming",
+    "Node": "liferaft.ops.embedded.node",
     "Tls": "liferaft.transport.tls",
     "Tokens": "liferaft.rpc.server.access",
     "new_token": "liferaft.rpc.server.access",

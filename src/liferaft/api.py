@@ -15,6 +15,7 @@ from typing import TypeVar, get_args
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, InterfaceError
+from liferaft.replicated.features import check_needs_no_node
 from liferaft.rpc.client.balancing import Balance, BalancedConnection
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.bridge import Bridge
@@ -59,6 +60,8 @@ def serve(
     address cannot be used, and `ConfigurationError`. A method may be `def` or `async def` in either
     the interface or the object, so type checkers do not compare the two.
 
+    A class that uses timers or `NotYet` needs `liferaft.Node`, and raises `InterfaceError` here.
+
     Args:
         implementation: the object whose methods are called.
         interface: the class that declares these methods.
@@ -91,6 +94,7 @@ def serve(
         limits=limits,
         memory=memory,
         tokens=tokens,
+        check=check_needs_no_node,
     )
     return stub.start()
 
@@ -126,6 +130,7 @@ async def aserve(
         limits=limits,
         memory=memory,
         tokens=tokens,
+        check=check_needs_no_node,
     )
     return await stub.astart()
 
@@ -230,6 +235,43 @@ async def aconnect(
         network=_network(network, tls, is_insecure=is_insecure),
     )
     core = await StubCore.aconnect(new_connection)
+    stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
+    return stub
+
+
+def connect_in_background(
+    interface: TypeForm[InterfaceT],
+    address: str,
+    *,
+    name: str,
+    timeout: float | None,
+    reads: Reads,
+    interceptors: Sequence[Interceptor],
+    tls: Tls | None,
+    token: str,
+    is_insecure: bool,
+) -> InterfaceT:
+    """Return a stub without waiting for its connection, for `liferaft.Node.stub`.
+
+    The stub is blocking or async, as the interface declares its methods.
+    """
+    reflected = Interface.of(interface)
+    is_async = any(each.is_async for each in reflected.methods.values())
+    _check_form(reflected, is_async=is_async)
+    new_connection = _connector(
+        reflected,
+        address,
+        name=name + read_mode_suffix(reads),
+        timeout=timeout,
+        balance="failover",
+        interceptors=interceptors,
+        callback_interceptors=(),
+        metadata=read_mode_metadata(reads),
+        token=token,
+        is_insecure=is_insecure or tls is not None,
+        network=SystemNetwork(tls=tls, is_insecure=is_insecure),
+    )
+    core = StubCore.connect_in_background(new_connection, is_async=is_async)
     stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
     return stub
 

@@ -27,6 +27,7 @@ library has a class with the same meaning, the exception derives from that class
     |   |-- PermissionDenied (PermissionError)  the token's roles do not allow the call
     |   `-- Overloaded                   a limit of the server is reached; try again later
     |-- CannotApply                      this node cannot apply an entry of the log
+    |-- NodeExited                       the process of a `liferaft.Node` ended unexpectedly
     |-- Removed                          this node was removed from its cluster
     |-- ReplicaDiverged                  this node's state differs from the other replicas
     |-- RemoteError                      the method raised an exception that it does not declare
@@ -172,6 +173,10 @@ class ChangeRefused(Refused):
 
 class ReadOnly(Refused):
     """The method is a command, but the stub was connected with `reads=` for queries only."""
+
+
+class NodeExited(LiferaftError):
+    """The process of a `liferaft.Node` ended, although the application did not stop it."""
 
 
 class Removed(LiferaftError):

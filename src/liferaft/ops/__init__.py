@@ -1,6 +1,7 @@
 """Runs nodes and local clusters as processes, and injects network faults into real connections.
 
 - `node` runs one node in this process; `liferaft node` uses it.
+- `embedded` has `liferaft.Node`, with which an application starts its own node.
 - `settings` reads the settings of a node from its configuration file and the environment.
 - `processes.LocalCluster` starts a cluster of `liferaft node` processes on this machine, and kills,
   pauses or isolates them. `child` makes sure that no process outlives its parent.

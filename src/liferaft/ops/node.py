@@ -11,7 +11,7 @@ import socket
 import threading
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from types import FrameType
 from typing import Final, Self
@@ -25,9 +25,12 @@ from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ConfigurationError
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.ops.settings import NodeSettings
+from liferaft.raft.effects import RoleChanged
 from liferaft.replicated.node import replicated_node
 from liferaft.storage.disk import SystemDisk
-from liferaft.transport.base import Network
+from liferaft.storage.memory import MemoryDisk
+from liferaft.transport.address import Address
+from liferaft.transport.base import Listener, Network, Transport
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
 
@@ -57,20 +60,30 @@ class NodeOptions(msgspec.Struct, frozen=True):
 
 
 async def serve_node(
-    options: NodeOptions, *, stop: asyncio.Event, on_listening: Callable[[str], None]
+    options: NodeOptions,
+    *,
+    stop: asyncio.Event,
+    on_listening: Callable[[str], None],
+    on_role: Callable[[RoleChanged], None] | None = None,
+    make_disk: Callable[[], SystemDisk | MemoryDisk] = SystemDisk,
+    socket_path: str = "",
 ) -> None:
     """Run the node until `stop` is set, then stop it cleanly.
 
-    `on_listening` is called with a sentence for the log when the node accepts connections. Raises
-    the exceptions of `ClusterNode.start`, and the error with which the node failed.
+    `on_listening` is called with a sentence for the log when the node accepts connections, and
+    `on_role` when its role or its leader changes. With `socket_path`, the node also listens at that
+    Unix socket.
+
+    Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
     """
     config = options.config
-    async with _network(options) as network, AsyncExitStack() as stack:
-        disk = SystemDisk()
+    async with _network(options, socket_path) as network, AsyncExitStack() as stack:
+        disk = make_disk()
         stack.push_async_callback(disk.close)
         # Do not use the seed here: a restarted node must not use the same session ids again.
         random = random_module.Random()
         node = replicated_node(config, options.objects, network=network, disk=disk, random=random)
+        node.on_role = on_role
         await node.start()
         stack.push_async_callback(node.stop)
         on_listening(
@@ -94,10 +107,12 @@ async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> Non
 
 
 @asynccontextmanager
-async def _network(options: NodeOptions) -> AsyncIterator[Network]:
+async def _network(options: NodeOptions, socket_path: str) -> AsyncIterator[Network]:
     """Provide the network of the node, with faults only if they were requested."""
     config = options.config
-    network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    network: Network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    if socket_path and config.address != f"unix:{socket_path}":
+        network = _AlsoListening(network, Address("unix", socket_path))
     if not options.control and options.leak == Leak():
         yield network
         return
@@ -110,6 +125,36 @@ async def _network(options: NodeOptions) -> AsyncIterator[Network]:
     controller = ConnectionController(leaky)
     async with await aserve(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
         yield leaky
+
+
+class _AlsoListening:
+    """A `Network` whose listener accepts connections at a second address, too."""
+
+    def __init__(self, network: Network, second: Address) -> None:
+        self.frame_bytes_max = network.frame_bytes_max
+        self._network = network
+        self._second = second
+
+    async def connect(self, address: Address) -> Transport:
+        return await self._network.connect(address)
+
+    async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
+        first = await self._network.listen(address, accept)
+        try:
+            return _ListenerPair(first, await self._network.listen(self._second, accept))
+        except BaseException:
+            await first.close()
+            raise
+
+
+class _ListenerPair:
+    def __init__(self, first: Listener, second: Listener) -> None:
+        self.address = first.address
+        self._listeners = (first, second)
+
+    async def close(self) -> None:
+        for listener in self._listeners:
+            await listener.close()
 
 
 def check_directory(data: Path) -> None:
@@ -213,8 +258,9 @@ class NodeThread(threading.Thread):
     def request_stop(self) -> None:
         """Make the node stop gracefully. Any thread may call this."""
         self._is_stop_requested = True
-        if self._loop is not None and self._must_stop is not None and not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._must_stop.set)
+        if self._loop is not None and self._must_stop is not None:
+            with suppress(RuntimeError):  # the node has stopped, and its event loop is closed
+                self._loop.call_soon_threadsafe(self._must_stop.set)
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

@@ -4,7 +4,7 @@ The names come from the operator who starts the process, never from the network.
 """
 
 import importlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from liferaft.errors import ConfigurationError
 
@@ -15,19 +15,25 @@ def load_objects(specs: Sequence[str]) -> dict[str, object]:
     Raises `ConfigurationError` if a class cannot be found or called, or if two objects have the
     same name.
     """
-    objects: dict[str, object] = {}
+    classes: dict[str, type] = {}
     for spec in specs:
         name, _, path = spec.rpartition("=")
         found = _find_class(spec, path)
         name = name or found.__name__
-        if name in objects:
+        if name in classes:
             raise ConfigurationError(f"two objects are called {name!r}: give each its own name")
+        classes[name] = found
+    if not classes:
+        raise ConfigurationError("no object is named: give one as NAME=module:Class")
+    return make_objects(classes)
+
+
+def make_objects(classes: Mapping[str, type]) -> dict[str, object]:
+    """Return a new object of each class, by name. Raises `ConfigurationError`."""
+    for name in classes:
         if name.startswith("_"):
             raise ConfigurationError(f"{name!r} begins with _, which is reserved for liferaft")
-        objects[name] = _make(found)
-    if not objects:
-        raise ConfigurationError("no object is named: give one as NAME=module:Class")
-    return objects
+    return {name: _make(found) for name, found in classes.items()}
 
 
 def find_named(path: str) -> object:

@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final, NoReturn
 
 import msgspec
 
-from liferaft.errors import InvalidArgument, StubClosed
+from liferaft.errors import InvalidArgument, StubClosed, UsageError
 from liferaft.rpc.protocol import deadline as ambient
 from liferaft.rpc.protocol.bridge import (
     FORKED,
@@ -73,6 +73,26 @@ class StubCore:
         connection = new_connection()
         await _open(connection)
         return cls(connection, LoopRunner(asyncio.get_running_loop()), new_connection)
+
+    @classmethod
+    def connect_in_background(
+        cls, new_connection: Callable[[], Connection], *, is_async: bool
+    ) -> "StubCore":
+        """Start to connect, on the running loop if `is_async`. Calls wait for the connection."""
+        connection = new_connection()
+        if is_async:
+            try:
+                runner = LoopRunner(asyncio.get_running_loop())
+            except RuntimeError:
+                raise UsageError(
+                    f"{connection.interface.name} has `async def` methods, and no event loop is"
+                    " running: create the stub in a coroutine, or use an interface with `def`"
+                ) from None
+        else:
+            runner = Bridge.acquire()
+        core = cls(connection, runner, new_connection)
+        runner.do(connection.open)
+        return core
 
     @classmethod
     def after_fork(cls) -> None:

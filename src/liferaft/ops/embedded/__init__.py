@@ -1,0 +1,11 @@
+"""`liferaft.Node`: a node that an application starts, and that runs in a process of its own.
+
+In one process, a busy application would delay heartbeats and cause elections, and the node could
+not fork safely for snapshots while the application's threads hold locks.
+
+- `node` has the public class, which reads the settings and makes stubs.
+- `process` starts the node's process, receives its reports, and stops it.
+- `main` is the program of the node's process.
+- `messages` defines the messages between the two processes, which use a pair of Unix sockets.
+- `classes` tells the node's process where the hosted classes are, and loads them there.
+"""
