@@ -50,7 +50,7 @@ wheel-test: .venv/.ready
 	@$(PYTHON) -m venv --clear .venv/wheel
 	@.venv/wheel/bin/pip install -q -c constraints.txt '.[cli]'
 	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py -k README
-	@.venv/wheel/bin/pip install -q -c constraints.txt '.[all]' numpy pandas pydantic pytest
+	@.venv/wheel/bin/pip install -q -c constraints.txt '.[all]' fastapi numpy pandas pydantic pytest
 	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py
 
 # Tools for maintainers. `.venv/bin/python -m tools.chaos --help` shows the options of a tool.

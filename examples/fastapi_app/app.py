@@ -1,0 +1,49 @@
+"""A web application whose copies share their state without a database server."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from fastapi import FastAPI, HTTPException, Request
+from fastapi.responses import JSONResponse
+from tickets import AsyncTickets, Tickets
+
+import liferaft
+
+node = liferaft.Node({"Tickets": Tickets}, config="node.toml")
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    """Run the node as long as the application. The start does not wait for a leader."""
+    async with node:
+        app.state.tickets = node.stub(AsyncTickets)
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.put("/tickets/{buyer}")
+async def buy(buyer: str) -> dict[str, int]:
+    """Sell a ticket. The response is sent after a majority of the nodes has stored the sale."""
+    return {"ticket": await app.state.tickets.buy(buyer)}
+
+
+@app.get("/tickets")
+async def sold() -> dict[str, dict[str, int]]:
+    """List the tickets that all copies have sold."""
+    return {"sold": await app.state.tickets.sold()}
+
+
+@app.get("/health")
+async def health() -> dict[str, str | bool]:
+    """Fail if the node of this copy has ended."""
+    if not node.is_running:
+        raise HTTPException(503, str(node.failure))
+    return {"node": node.id, "is_leader": node.is_leader}
+
+
+@app.exception_handler(liferaft.LiferaftError)
+async def unavailable(_: Request, error: liferaft.LiferaftError) -> JSONResponse:
+    """Report a failed call, for example while the cluster has no leader."""
+    return JSONResponse({"detail": type(error).__name__}, status_code=503)
