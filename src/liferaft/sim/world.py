@@ -51,7 +51,7 @@ from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.fault_log import FaultLog, note
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.loop import Clock, SimulatedMachine, running_loop
+from liferaft.sim.environment.loop import Clock, SimulatedMachine, VirtualLoop, running_loop
 from liferaft.sim.environment.network import SimulatedNetwork
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.triggers import Trigger, Triggers
@@ -275,7 +275,7 @@ class World:
         self._report_writes()
         self.safety.node_started(node_id)
         self._drivers.pop(node_id, None)
-        objects = self._objects()
+        objects, loop = self._objects(), running_loop()
         node = replicated_node(
             NodeConfig(
                 node_id=node_id,
@@ -291,14 +291,14 @@ class World:
             network=self.network.host(node_id, self.machines[node_id]),
             disk=Mount(self.disks[node_id]),
             random=self.random(f"{node_id} life {life}"),
-            wall_clock=lambda: self.machines[node_id].clock.wall(running_loop().true_time),
-            work_clock=lambda: running_loop().true_time,
+            wall_clock=lambda: self.machines[node_id].clock.wall(loop.true_time),
+            work_clock=lambda: loop.true_time,
             level=self.programs.started(node_id),
             make_machine=ReplicatedMachine
             if self._replicas is None
             else partial(CheckedMachine, self._replicas, node_id),
             checks_changed=True,
-            observer=partial(self._observe, node_id, life),
+            observer=partial(self._observe, loop, node_id, life),
         )
         self.nodes[node_id] = node
         self.instances[node_id] = objects
@@ -542,6 +542,7 @@ class World:
 
     def _observe(
         self,
+        loop: VirtualLoop,
         node_id: NodeId,
         life: int,
         driver: Driver,
@@ -558,9 +559,8 @@ class World:
             self._drivers[node_id] = driver
             self.members.observe(node_id, core, effects)
             self.programs.check(core.state.configurations.latest)
-            now = running_loop().true_time
             for observer in self._observers:
-                observer.turn(node_id, now, core, events, effects)
+                observer.turn(node_id, loop.true_time, core, events, effects)
         except InvariantViolated as violation:
             self.violate(violation)
             raise

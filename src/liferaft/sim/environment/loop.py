@@ -58,7 +58,7 @@ class Clock:
         for the same time, without end.
         """
         true = self._true + (local - self._local) / self._rate
-        while self.read(true) < local:
+        while self._local + (true - self._true) * self._rate < local:  # `read` without a call
             true = math.nextafter(true, math.inf)
         return true
 

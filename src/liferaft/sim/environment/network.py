@@ -102,7 +102,8 @@ class SimulatedNetwork:
         self._conditions = [self.conditions]
         self._listeners: dict[str, _SimulatedListener] = {}
         self._transports: dict[str, list[_SimulatedTransport]] = {}
-        self._cuts: Counter[tuple[str, str]] = Counter()
+        self.cuts: Counter[tuple[str, str]] = Counter()
+        """How many faults have cut each direction (source, target). Open ones are not listed."""
         self._slow: dict[tuple[str, str], float] = {}
         self._healed = asyncio.Event()
 
@@ -130,14 +131,14 @@ class SimulatedNetwork:
 
         A direction that several callers have cut is open again when all of them have undone it.
         """
-        self._cuts.update(directions)
+        self.cuts.update(directions)
         for source, target in directions:
             note(f"{source} → {target}")
         pending = [directions]
 
         def undo() -> None:
             if pending:
-                self._cuts.subtract(pending.pop())
+                self.cuts -= Counter(pending.pop())
                 self._notify_healed()
 
         return undo
@@ -169,7 +170,7 @@ class SimulatedNetwork:
 
     def heal(self) -> None:
         """Undo all faults."""
-        self._cuts.clear()
+        self.cuts.clear()
         self._slow.clear()
         del self._conditions[1:]
         self.conditions = self._conditions[0]
@@ -189,7 +190,7 @@ class SimulatedNetwork:
 
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether frames in this direction are dropped."""
-        return self._cuts.get((source, target), 0) > 0 if self._cuts else False
+        return (source, target) in self.cuts
 
     def listener(self, name: str) -> "_SimulatedListener | None":
         """Return the listener of a host, or None."""
@@ -404,7 +405,7 @@ class _SimulatedTransport:
             return
         network, conditions = self._network, self._network.conditions
         network.statistics.sent += len(frames)
-        if network.is_cut(self.local, self._peer):
+        if (self.local, self._peer) in network.cuts:
             network.statistics.cut_off += len(frames)
         elif conditions is not FAIR and not conditions.is_fair:
             for frame in frames:
@@ -466,7 +467,7 @@ class _SimulatedTransport:
 
     def arrive(self, frames: Iterable[bytes]) -> None:
         """Receive frames, unless the direction was cut while they were under way."""
-        if self.is_closed or self._network.is_cut(self._peer, self.local):
+        if self.is_closed or (self._peer, self.local) in self._network.cuts:
             return
         self._inbox += frames
         if not self._is_read_due:
