@@ -35,6 +35,7 @@ MACHINES = (
     "tests/rpc/protocol/test_session_machine.py",
     "tests/storage/wal/test_log_random_operations.py",
     "tests/check/test_twin.py",
+    "tests/rpc/protocol/test_references.py::test_creating_and_dropping_many_references_leaks_none",
 )
 
 
@@ -61,7 +62,7 @@ def _seeds(command: Sequence[str], batch: int, seconds: float) -> bool:
 
 
 def _machines(seconds: float) -> bool:
-    """Run the state machines of hypothesis; one whose time is up counts as passed."""
+    """Run the tests that are longer in a soak; one whose time is up counts as passed."""
     environment = os.environ | {"LIFERAFT_TEST_PROFILE": "soak"}
     has_held = True
     for path in MACHINES:

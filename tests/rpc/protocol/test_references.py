@@ -36,6 +36,7 @@ from liferaft.transport.base import Network
 from liferaft.transport.frames import joined
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
+from tests.profiles import PROFILE
 from tests.rpc.objects import connection_of
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -698,7 +699,7 @@ def test_creating_and_dropping_many_references_leaks_none() -> None:
 
     with liferaft.serve(MakerObject(), Maker, "127.0.0.1:0", threads=0) as server:
         maker = liferaft.connect(Maker, server.address)
-        for _ in range(100_000):
+        for _ in range(100_000 if PROFILE == "soak" else 10_000):
             assert maker.make() is not None
         gc.collect()
         maker.make().ping()
