@@ -19,7 +19,7 @@ from liferaft.raft.messages import RequestVote
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 OLD = {"n1": "old:1", "n2": "old:2"}
 

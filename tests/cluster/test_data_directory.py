@@ -16,7 +16,7 @@ from liferaft.storage.inspection import inspect
 from liferaft.storage.repair import repair
 from tests.cluster.harness import NodeCluster
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 def disk_of(cluster: NodeCluster, node_id: str) -> FaultyDisk:

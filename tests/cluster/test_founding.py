@@ -29,7 +29,7 @@ from liferaft.storage.directory import Directory, Founding, Identity, open_direc
 from liferaft.storage.snapshots.backup import restore_backup
 from tests.cluster.harness import NodeCluster
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 THREE = ("n1", "n2", "n3")
 

@@ -15,7 +15,7 @@ from liferaft.raft.types import Configuration
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from tests.cluster.harness import NodeCluster
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 async def bound(cluster: NodeCluster) -> None:

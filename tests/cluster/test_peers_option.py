@@ -8,7 +8,7 @@ import pytest
 
 from tests.cluster.harness import NodeCluster
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 async def running() -> NodeCluster:

@@ -29,7 +29,7 @@ from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snaps
 from liferaft.transport.memory import MemoryNetwork
 from tests.cluster.harness import ListMachine, NodeCluster
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 def snapshot_index(cluster: NodeCluster, node_id: str) -> int:

@@ -145,6 +145,7 @@ def open_shell(directory: Path) -> Iterator[Shell]:
     path = f"{BIN}{os.pathsep}{os.environ['PATH']}"
     environment = os.environ | {"PATH": path, "PYTHONUNBUFFERED": "1", "no_proxy": "127.0.0.1"}
     environment["REPOSITORY"] = str(ROOT)
+    environment["PYTEST_ADDOPTS"] = "-p no:schemathesis"  # it needs seconds to load
     with subprocess.Popen(
         ["bash"],
         stdin=subprocess.PIPE,

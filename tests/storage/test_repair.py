@@ -19,7 +19,7 @@ from liferaft.storage.wal.records import SEGMENT_HEADER_BYTES
 from tests.storage.logs import DIRECTORY, make_entries, open_log, read_log
 from tests.storage.test_inspection import FIRST, make_directory, make_log
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 BACKUP = f"{DIRECTORY}/damaged-1"
 

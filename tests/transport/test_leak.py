@@ -17,7 +17,7 @@ from liferaft.transport.leaky import (
     LeakyDirection,
 )
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 class Line:

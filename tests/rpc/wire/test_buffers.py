@@ -391,11 +391,14 @@ def test_a_retransmitted_call_carries_its_buffers_and_the_remaining_timeout() ->
     assert array.ctypes.data == address(frame.buffers[1])
 
 
+@pytest.mark.looptime(noop_cycles=0)
 async def test_large_buffers_get_through_a_leaky_connection() -> None:
     inner = MemoryNetwork()
     leak = Leak(loss=0.2, duplicate=0.2, delay_max=0.01)
     network = LeakyNetwork(inner, seed=5, outgoing=leak, incoming=leak)
-    async with await liferaft.aserve(StoreObject(), Store, "memory:store", network=inner):
+    # No threads, because virtual time would not wait for them.
+    server = await liferaft.aserve(StoreObject(), Store, "memory:store", network=inner, threads=0)
+    async with server:
         store = await liferaft.aconnect(Store, "memory:store", network=network, timeout=60)
         for number in range(8):
             array = np.full(COUNT, float(number))

@@ -51,7 +51,7 @@ def segments(disk: FaultyDisk) -> list[int]:
     return segment_numbers(disk.names(DIRECTORY))
 
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 
 async def test_compact_drops_only_segments_that_a_snapshot_covers(

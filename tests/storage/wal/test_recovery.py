@@ -32,7 +32,7 @@ from tests.storage.logs import (
     read_log,
 )
 
-pytestmark = pytest.mark.looptime
+pytestmark = pytest.mark.looptime(noop_cycles=0)
 
 FIRST = HardState(1, "n1")
 
