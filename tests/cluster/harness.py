@@ -17,6 +17,7 @@ from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import DamagedSnapshot, NoSuchObject
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Entry, NodeId
+from liferaft.replicated.versions import Versions
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
 from liferaft.transport.memory import MemoryNetwork
@@ -29,6 +30,7 @@ class ListMachine:
         self.lines: list[bytes] = []
         self.applied_index = 0
         self.prepared = 0
+        self.versions = Versions({})
 
     def apply(self, entry: Entry) -> bytes:
         assert entry.index > self.applied_index
@@ -59,8 +61,8 @@ class ListMachine:
             yield "lines", line
 
     @property
-    def code(self) -> int:
-        return 1
+    def checkpoint_interval(self) -> float:
+        return 60.0
 
     @property
     def is_initial(self) -> bool:

@@ -258,6 +258,8 @@ def test_a_diverged_node_stops_answering_at_once() -> None:
 class Machine:
     """A state machine whose state is one word."""
 
+    checkpoint_interval = INTERVAL
+
     def __init__(self) -> None:
         self.state = b"right"
         self.error: ConfigurationError | None = None

@@ -13,11 +13,10 @@ from liferaft.replicated.command import Command, CommandKind, pack, unpack
     wall_now=st.floats(allow_nan=False),
     reading=st.integers(0, 2**64 - 1),
     seed=st.integers(0, 2**64 - 1),
-    code=st.integers(0, 2**64 - 1),
     frame=st.binary(),
 )
 def test_a_packed_command_can_be_unpacked(
-    session: bytes, wall_now: float, reading: int, seed: int, code: int, frame: bytes
+    session: bytes, wall_now: float, reading: int, seed: int, frame: bytes
 ) -> None:
     data = pack(
         CommandKind.CALL,
@@ -25,11 +24,10 @@ def test_a_packed_command_can_be_unpacked(
         wall_now=wall_now,
         reading=reading,
         seed=seed,
-        code=code,
         frame=frame,
     )
 
-    assert Command(CommandKind.CALL, session, wall_now, reading, seed, code, frame) == unpack(data)
+    assert Command(CommandKind.CALL, session, wall_now, reading, seed, frame) == unpack(data)
 
 
 def test_the_client_frame_is_the_last_part_of_the_entry() -> None:
@@ -38,7 +36,7 @@ def test_the_client_frame_is_the_last_part_of_the_entry() -> None:
     )
 
     assert data.endswith(b"the frame")
-    assert 49 == len(data) - len(b"the frame")
+    assert 41 == len(data) - len(b"the frame")
 
 
 def test_an_entry_that_is_too_short_stops_the_node() -> None:

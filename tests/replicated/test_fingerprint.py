@@ -1,22 +1,28 @@
 import importlib
+import importlib.metadata
 import os
+import platform
 import subprocess
 import sys
 import textwrap
 from pathlib import Path
 from unittest import mock
 
+import msgspec
 import pytest
+from attr import evolve
 
 import liferaft
+from liferaft.cluster.active_code import can_execute
 from liferaft.recipes.lock import LeaseLock
 from liferaft.replicated.fingerprint import (
     _definitions,
     _statements,
     _tree_of,
     class_fingerprint,
-    fingerprint_of,
+    environment_of,
 )
+from liferaft.replicated.machine import ReplicatedMachine
 
 SHOP = '''
 import os
@@ -197,11 +203,27 @@ def test_names_and_classes_of_served_objects_count() -> None:
         def method(self) -> int:
             return 1
 
-    lock = fingerprint_of({"Lock": LeaseLock()})
+    hosted: list[dict[str, object]] = [
+        {"Lock": LeaseLock()},
+        {"Lock": LeaseLock()},
+        {"Other": LeaseLock()},
+        {"Lock": Other()},
+    ]
+    active, *others = (ReplicatedMachine(each).versions.report.own for each in hosted)
 
-    assert fingerprint_of({"Lock": LeaseLock()}) == lock
-    assert fingerprint_of({"Other": LeaseLock()}) != lock
-    assert fingerprint_of({"Lock": Other()}) != lock
+    assert [True, False, False] == [can_execute(own, active) for own in others]
+
+
+def test_the_environment_has_python_and_the_distributions_that_the_class_uses() -> None:
+    class User:
+        def method(self) -> object:
+            return msgspec.json.encode(os.sep), evolve, liferaft.now()
+
+    assert environment_of([User]) == {
+        "python": platform.python_version(),
+        "attrs": importlib.metadata.version("attrs"),
+        "msgspec": msgspec.__version__,
+    }
 
 
 def test_a_class_without_source_has_a_fingerprint_of_its_compiled_code() -> None:
@@ -229,6 +251,6 @@ def test_liferaft_itself_does_not_count_for_classes_of_users(
     module = importlib.import_module("uses_liferaft")
     before = class_fingerprint(module.A)
     monkeypatch.setattr("liferaft.now", liferaft.random)
-    monkeypatch.setattr("liferaft.replicated.fingerprint._fingerprints", {})
+    monkeypatch.setattr("liferaft.replicated.fingerprint._summaries", {})
 
     assert class_fingerprint(module.A) == before

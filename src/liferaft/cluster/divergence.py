@@ -155,6 +155,10 @@ ENTRIES: Final = 1 << 20
 """The maximum number of entries between two checkpoints; about a minute on a busy cluster. It
 applies when log time hardly advances because leaders change frequently."""
 
+MIXED_FACTOR: Final = 8
+"""How much more often states are compared while the members have different versions of Python or of
+libraries. Such a difference can change the effect of a command, although the class is the same."""
+
 OnCheckpoint = Callable[[int, int | None], None]
 """Called at each checkpoint with its index and a checksum of the results since the last one.
 
@@ -176,6 +180,7 @@ class Checkpoints:
 
     def __init__(self) -> None:
         self._interval = math.inf
+        self._is_frequent = False
         self._on_checkpoint: OnCheckpoint = _ignore
         self._answers = 0
         self._has_all_results = False
@@ -188,6 +193,17 @@ class Checkpoints:
         """Report a checkpoint every `interval` seconds of log time from now on."""
         self._interval, self._on_checkpoint = interval, on_checkpoint
         self.begin(index, log_time)
+
+    @property
+    def interval(self) -> float:
+        """The present number of seconds of log time between two checkpoints."""
+        return self._interval / MIXED_FACTOR if self._is_frequent else self._interval
+
+    def set_frequent(self, log_time: float, *, is_frequent: bool) -> None:
+        """Shorten the interval by `MIXED_FACTOR`, or end that. All replicas do it at one entry."""
+        before, self._is_frequent = self.interval, is_frequent
+        if self.interval != before:
+            self._next_time = (log_time // self.interval + 1) * self.interval
 
     def begin(self, index: int, log_time: float) -> None:
         """Start looking for checkpoints after entry `index`, for example after a restore."""
@@ -206,7 +222,7 @@ class Checkpoints:
         self._answers, self._has_all_results = 0, True
         if self._interval < math.inf:
             self._next_index = (index // ENTRIES + 1) * ENTRIES
-            self._next_time = (log_time // self._interval + 1) * self._interval
+            self._next_time = (log_time // self.interval + 1) * self.interval
 
 
 COMPARISON_OBJECT: Final = "_replicas"
@@ -260,6 +276,10 @@ class ComparedMachine(Protocol):
     def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None], /) -> None:
         """Call `on_checkpoint` after each checkpoint; see `Checkpoints`."""
 
+    @property
+    def checkpoint_interval(self) -> float:
+        """The present value of `Checkpoints.interval`."""
+
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         """Yield the state that all replicas must have in common, as (part, piece).
 
@@ -291,7 +311,6 @@ class Comparison:
         self._node_id = node_id
         self._cluster = cluster
         self._machine = machine
-        self._interval = interval
         self._disk = disk
         self._reach = reach
         self._configuration = configuration
@@ -364,7 +383,7 @@ class Comparison:
         now = self._loop.time()
         if self._taking is not None or now < self._next_at:
             return
-        self._next_at = now + self._interval / 2
+        self._next_at = now + self._machine.checkpoint_interval / 2
         self._prepare_fork_later()
         try:
             digests = _digested(self._machine.digest_pieces())
@@ -382,7 +401,7 @@ class Comparison:
         if self._prepare_timer is not None:
             self._prepare_timer.cancel()
         self._prepare_timer = self._loop.call_later(
-            READY_AFTER * self._interval, self._prepare_fork
+            READY_AFTER * self._machine.checkpoint_interval, self._prepare_fork
         )
 
     def _prepare_fork(self) -> None:

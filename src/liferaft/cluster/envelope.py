@@ -39,14 +39,14 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     - `level`: the feature level of its program. It is 0 if another node forwards the message.
     - `address`: the address for other nodes, empty if unknown. The receiver needs it to reply if
       its own log does not contain this address yet.
-    - `code`: the fingerprint of the hosted classes (`replicated.fingerprint`).
+    - `code`: the encoded `active_code.CodeReport`. The receiver decodes it only when it changes.
     - `boot_id`: a random number, drawn at each start of the node.
     """
 
     disk_id: str = ""
     level: int = 0
     address: str = ""
-    code: int = 0
+    code: bytes = b""
     boot_id: int = 0
 
 

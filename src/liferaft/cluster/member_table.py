@@ -46,7 +46,7 @@ class MemberTable:
 
     def __init__(self, node_id: NodeId, own: NodeInfo) -> None:
         self.node_id: Final = node_id
-        self.own: Final = own
+        self.own = own
         self._founding: Founding | None = None
         self._disks: Mapping[NodeId, str] = {}
         self.addresses = Addresses(StoredPeers())
@@ -76,6 +76,10 @@ class MemberTable:
     def disks(self) -> Mapping[NodeId, str]:
         """The ids of the members' disks, from the founding and from the configuration."""
         return self._disks
+
+    def announce_code(self, code: bytes) -> None:
+        """Send this `NodeInfo.code` in all further envelopes."""
+        self.own = self._infos[self.node_id] = replace(self.own, code=code)
 
     def joined(self, founding: Founding) -> None:
         """Store the identity of the node's cluster and the disks of its founders."""

@@ -32,7 +32,7 @@ from liferaft.cluster.admin.interface import (
     StateDigest,
 )
 from liferaft.cluster.admin.service import Admin
-from liferaft.cluster.code_versions import CodeVersions
+from liferaft.cluster.code_versions import CodeVersions, HostedCode
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.divergence import (
     COMPARISON_OBJECT,
@@ -118,8 +118,8 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
     """The state machine of a node, as far as this package uses it."""
 
     @property
-    def code(self) -> int:
-        """The fingerprint of the code that executes the commands."""
+    def versions(self) -> HostedCode:
+        """The classes of this node, and the active code."""
 
     @property
     def is_initial(self) -> bool:
@@ -171,7 +171,6 @@ class ClusterNode:
         self._work_clock = work_clock
         self._loop = asyncio.get_running_loop()
         self._event_log = EventLog(config.node_id)
-        self._codes = CodeVersions(config.node_id, machine.code)
         self._failure: asyncio.Future[LiferaftError] = self._loop.create_future()
         self._duplicate_logged_at = float("-inf")
         self._directory: Directory | None = None
@@ -226,7 +225,6 @@ class ClusterNode:
                 directory.disk_id,
                 self._level,
                 address=str(parse_address(config.peers[config.node_id])),
-                code=self._machine.code,
                 boot_id=self._random.getrandbits(63),
             ),
         )
@@ -406,6 +404,12 @@ class ClusterNode:
     def _make_parts(self, driver: Driver, peers: Peers) -> None:
         """Create the components that depend on the driver."""
         config = self.config
+        self._codes = CodeVersions(
+            driver,
+            self._machine.versions,
+            announce=self.member_table.announce_code,
+            is_initial=lambda: self._machine.is_initial,
+        )
         self._parts.push_async_callback(self._codes.stop)
         self._state_transfer = StateTransfer(
             config.node_id,
@@ -413,7 +417,7 @@ class ClusterNode:
             driver,
             self._machine,
             reach=peers.reach_snapshots,
-            has_leaders_code=lambda: self._codes.has_leaders_code(driver),
+            can_use_leaders_state=self._codes.can_use_leaders_state,
         )
         self._parts.push_async_callback(self._state_transfer.stop)
         self.comparison = Comparison(
@@ -490,9 +494,10 @@ class ClusterNode:
 
         Nothing is stopped here: the code that awaits `wait_failed` stops the node.
         """
-        # For a storage error, a removal or a divergence, the message is enough for an operator. Any
-        # other error is a bug in liferaft, and needs its traceback.
-        shown = None if isinstance(error, StorageError | Removed | ReplicaDiverged) else error
+        # For these errors, the message is enough for an operator. Any other error is a bug in
+        # liferaft, and needs its traceback.
+        explained = StorageError | Removed | ReplicaDiverged | ConfigurationError
+        shown = None if isinstance(error, explained) else error
         _log.critical("node %s ends: %s", self.config.node_id, error, exc_info=shown)
         if not self._failure.done():
             self._failure.set_result(error)
@@ -615,7 +620,12 @@ class ClusterNode:
             problem="" if driver.halt is None else str(driver.halt.error),
             waiting_queries=driver.waiting_queries,
             disk_problem=self._event_log.disk_problem,
+            versions=self._codes.status(),
         )
+
+    async def hold_version(self, *, is_held: bool) -> None:
+        """Keep the versions of the classes from rising, or let them rise."""
+        await self._codes.hold(is_held=is_held)
 
     def statistics(self) -> NodeStatistics:
         """Return the node's counters."""
@@ -662,7 +672,7 @@ class ClusterNode:
         table.note_acknowledged(source.disk_id, messages)
         table.note_message(peer, source, self._driver)
         if source.level:
-            self._codes.note_message(peer, source.code, self._driver)
+            self._codes.note_message(peer, source.code)
             self._shutdown.note_message(peer, source.boot_id)
         for message in messages:
             self._driver.post(Received(message))
@@ -737,7 +747,7 @@ class ClusterNode:
     def _role_changed(self, effect: RoleChanged) -> None:
         if self.on_role is not None:
             self.on_role(effect)
-        self._codes.check(self.driver, wait=2 * self.config.raft.election_timeout)
+        self._codes.role_changed()
         self._shutdown.role_changed()
 
     def _joined(self, directory: Directory) -> None:
@@ -757,7 +767,7 @@ class ClusterNode:
         self.member_table.learn(configuration)
         self.member_table.addresses.learn(dict(configuration.addresses))
         if self._driver is not None:
-            self._codes.check(self._driver)
+            self._codes.check()
         try:
             self._check_level(configuration)
         except ConfigurationError as error:

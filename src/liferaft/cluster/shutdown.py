@@ -160,7 +160,7 @@ class Shutdown:
         except ChangeRefused:
             # The driver has stopped or the state is incomplete, so no snapshot can be taken.
             return
-        except OSError as error:
+        except (LiferaftError, OSError) as error:
             _log.warning(
                 "node %s could not store its state before it stopped: %s. It applies the last"
                 " entries of its log again at its next start, which needs the same code",

@@ -20,6 +20,7 @@ from liferaft.cluster.snapshots import Reach, has_applied
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
+from liferaft.raft.quorum import is_quorum
 from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
 
@@ -52,7 +53,7 @@ class OverridableMachine(Protocol):
 class StateTransfer:
     """Lets a halted state machine continue, with a fetched state or an operator's override.
 
-    `has_leaders_code` tells whether this node runs the same code as the leader, or leads.
+    `can_use_leaders_state` tells whether this node's code can continue from the leader's state.
     """
 
     def __init__(
@@ -63,14 +64,14 @@ class StateTransfer:
         machine: OverridableMachine,
         *,
         reach: Reach,
-        has_leaders_code: Callable[[], bool],
+        can_use_leaders_state: Callable[[], bool],
     ) -> None:
         self._node_id = node_id
         self._cluster = cluster
         self._driver = driver
         self._machine = machine
         self._reach = reach
-        self._has_leaders_code = has_leaders_code
+        self._can_use_leaders_state = can_use_leaders_state
         self._task: asyncio.Task[None] | None = None
         self._storing: list[asyncio.Task[None]] = []
         self._explained: tuple[int, float] = (0, 0.0)
@@ -88,7 +89,7 @@ class StateTransfer:
         loop = asyncio.get_running_loop()
         since = loop.time()
         while (halt := self._driver.halt) is not None:
-            if halt.error.is_code and not self._has_leaders_code():
+            if halt.error.is_code and not self._can_use_leaders_state():
                 # Do not fetch a state yet. This node would halt again at the leader's next command,
                 # and its code might not be able to decode the state.
                 self._explain(
@@ -118,8 +119,7 @@ class StateTransfer:
             return False  # another node may apply the entry in a moment
         lacking = {self._node_id}
         lacking |= {each for each, answer in zip(others, answers, strict=True) if answer is False}
-        voters = configuration.voters
-        if len(lacking & set(voters)) <= len(voters) // 2:
+        if not is_quorum(lacking, configuration):
             self._explain(halt, "It waits until a majority of the nodes can be asked.")
         elif self._machine.override(halt, self._driver.core.last_index):
             _log.warning(

@@ -4,7 +4,7 @@ Every decision that needs a quorum uses this module: votes, commitment, reads an
 no decision can forget joint consensus, or count a learner.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import TypeVar
 
@@ -57,6 +57,11 @@ def vote_result(votes: Mapping[NodeId, bool], configuration: Configuration) -> V
     if VoteResult.PENDING in results:
         return VoteResult.PENDING
     return VoteResult.WON
+
+
+def is_quorum(nodes: Iterable[NodeId], configuration: Configuration) -> bool:
+    """Return whether `nodes` include a majority of the voters, and of the outgoing voters."""
+    return vote_result(dict.fromkeys(nodes, True), configuration) is VoteResult.WON
 
 
 def _majority_vote(votes: Mapping[NodeId, bool], voters: tuple[NodeId, ...]) -> VoteResult:

@@ -1,12 +1,13 @@
 """The format of a command in the log: a fixed header, then the bytes that the client sent.
 
-    kind      1 byte    1 open a session, 2 call a method, 3 only advance log time
-    session   16 bytes  the client session (zeros for kind 3)
+    kind      1 byte    1 open a session, 2 call a method, 3 only advance log time,
+                        4 change the active code
+    session   16 bytes  the client session (zeros for kinds 3 and 4)
     wall_now  8 bytes   float64, the leader's wall clock in seconds since 1970
     reading   8 bytes   uint64, the leader's monotonic clock in microseconds, for log time
     seed      8 bytes   uint64, for the command's random numbers
-    code      8 bytes   uint64, the fingerprint of the code that may execute it; 0 for any code
-    frame     the rest  the client's `Call` frame, unchanged (empty for kinds 1 and 3)
+    frame     the rest  kind 2: the client's `Call` frame, unchanged; kind 4, and kind 1 while no
+                        code is active: a `cluster.active_code.ActiveCode` in MessagePack
 
 All numbers are big-endian. The frame is not decoded on its way from the client's socket to the
 disk, the peers and the state machine.
@@ -18,7 +19,7 @@ from typing import Final, NamedTuple
 
 from liferaft.errors import InvariantViolated
 
-_HEADER: Final = struct.Struct(">B16sdQQQ")
+_HEADER: Final = struct.Struct(">B16sdQQ")
 HEADER_BYTES: Final = _HEADER.size
 SEED_BITS: Final = 64
 NO_SESSION: Final = bytes(16)
@@ -34,6 +35,7 @@ class CommandKind(IntEnum):
     OPEN_SESSION = 1
     CALL = 2
     TIME = 3
+    CODE = 4
 
 
 class Command(NamedTuple):
@@ -44,7 +46,6 @@ class Command(NamedTuple):
     wall_now: float
     reading: int
     seed: int
-    code: int
     frame: bytes | memoryview
 
 
@@ -56,10 +57,9 @@ def pack(
     reading: int,
     seed: int,
     frame: bytes = b"",
-    code: int = 0,
 ) -> bytes:
     """Return the command in the format of the log. A large frame can be appended later."""
-    return _HEADER.pack(kind, session, wall_now, reading, seed, code) + frame
+    return _HEADER.pack(kind, session, wall_now, reading, seed) + frame
 
 
 def unpack(data: bytes) -> Command:
@@ -70,6 +70,6 @@ def unpack(data: bytes) -> Command:
     """
     if len(data) < _HEADER.size:
         raise InvariantViolated(f"an entry of {len(data)} bytes is too short for a command")
-    kind, session, wall_now, reading, seed, code = _HEADER.unpack_from(data)
+    kind, session, wall_now, reading, seed = _HEADER.unpack_from(data)
     frame = data[_HEADER.size :] if len(data) < LARGE_BYTES else memoryview(data)[_HEADER.size :]
-    return Command(kind, session, wall_now, reading, seed, code, frame)
+    return Command(kind, session, wall_now, reading, seed, frame)

@@ -107,6 +107,7 @@ class ReplicatedDispatcher:
         self._kind = "lease" if reads is ReadKind.LEASE else "linearizable"
         self._machine = machine
         self._driver = driver
+        self._versions = machine.versions
         self._addresses = addresses
         self._proposer = proposer
         self._admission = admission
@@ -133,7 +134,8 @@ class ReplicatedDispatcher:
         if is_resumed:
             raise SessionExpired("the session was idle for too long and its replies are forgotten")
         opening = _Opening(self)
-        self._proposer.propose(CommandKind.OPEN_SESSION, opening, session=session)
+        code = self._versions.first_code()
+        self._proposer.propose(CommandKind.OPEN_SESSION, opening, session=session, frame=code)
         await opening.future
 
     def dispatch(self, request: Request) -> None:
@@ -184,6 +186,8 @@ class ReplicatedDispatcher:
         if request.is_beyond_limit:
             request.refuse(too_many_in_flight())
             return
+        if self._versions.differs and self._is_too_new(request):
+            return
         size_bytes = len(request.frame)
         if size_bytes > self._command_bytes_max:
             # Refuse the command: its log entry would be too large to send to the followers.
@@ -204,6 +208,18 @@ class ReplicatedDispatcher:
         of_object = self._of_object(request.call)
         frame = request.frame if of_object is request.call else encode(of_object)
         self._proposer.propose(CommandKind.CALL, command, session=request.session, frame=frame)
+
+    def _is_too_new(self, request: Request) -> bool:
+        """Refuse a command that the active class could not execute; return whether it is one."""
+        versions, name, method = self._versions, self._hosted.name, request.call.method
+        if not versions.is_new(name, method):
+            return False
+        core = self._driver.core
+        if core.role == "leader":
+            request.refuse(versions.refusal_of(name, method))
+        else:
+            request.redirect(self.address_of(core.leader))  # The version may have risen there.
+        return True
 
     def _of_object(self, call: Call) -> Call:
         """Return `call` without a read mode suffix, such as `@lease`, in its object name."""

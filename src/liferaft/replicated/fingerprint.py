@@ -1,8 +1,8 @@
 """Fingerprints of replicated classes: equal for equal code, in every process and Python version.
 
 The log holds commands, not their effects. A command that is executed again by changed code may
-produce a different state, so each command in the log names the fingerprint of the code that may
-execute it.
+produce a different state, so the log names the fingerprint of the code that may execute its
+commands (`versions`).
 
 The fingerprint covers the class, its bases, and the functions, classes and constants that they use,
 recursively, as far as they belong to the application: to the top-level package of the class, or to
@@ -28,9 +28,11 @@ import enum
 import fractions
 import functools
 import hashlib
+import importlib.metadata
 import importlib.util
 import inspect
 import logging
+import platform
 import re
 import sys
 import sysconfig
@@ -63,26 +65,45 @@ _PRINTED: Final = (
 """Types whose `repr` is the whole value, and the same in every Python version."""
 
 
-def fingerprint_of(objects: Mapping[str, object]) -> int:
-    """Return the fingerprint of the classes of `objects`, which are hosted under these names."""
-    digest = hashlib.blake2b(digest_size=FINGERPRINT_BYTES)
-    for name, instance in sorted(objects.items()):
-        digest.update(f"{name}\0{class_fingerprint(type(instance))}\0".encode())
-    return int.from_bytes(digest.digest(), "big")
+_summaries: Final[dict[type, tuple[str, set[str]]]] = {}
+"""The fingerprint of each class, and the libraries that it uses. The cache helps because a
+simulated cluster makes many objects of one class."""
 
 
-_fingerprints: Final[dict[type, str]] = {}
-"""The cached fingerprint of each class. The cache helps because a simulated cluster makes many
-objects of one class."""
+def _summary_of(cls: type) -> tuple[str, set[str]]:
+    if cls not in _summaries:
+        walk = _Walk(cls)
+        text = "\n".join(walk.described())
+        digest = hashlib.blake2b(text.encode(), digest_size=FINGERPRINT_BYTES)
+        _summaries[cls] = digest.hexdigest(), walk.libraries
+    return _summaries[cls]
 
 
 def class_fingerprint(cls: type) -> str:
     """Return the fingerprint of one class, as hexadecimal digits."""
-    if cls not in _fingerprints:
-        text = "\n".join(_Walk(cls).described())
-        digest = hashlib.blake2b(text.encode(), digest_size=FINGERPRINT_BYTES)
-        _fingerprints[cls] = digest.hexdigest()
-    return _fingerprints[cls]
+    return _summary_of(cls)[0]
+
+
+def environment_of(classes: Iterable[type]) -> dict[str, str]:
+    """Return the versions of Python and of the installed distributions that the classes use.
+
+    The fingerprint ignores them, although they too can change the effect of a command.
+    """
+    found = {"python": platform.python_version()}
+    libraries = {name for cls in classes for name in _summary_of(cls)[1]}
+    for package in sorted(libraries - sys.stdlib_module_names - {"", "liferaft"}):
+        found |= _distributions_of(package)
+    return found
+
+
+@functools.cache
+def _distributions_of(package: str) -> dict[str, str]:
+    try:
+        return {package: importlib.metadata.version(package)}
+    except importlib.metadata.PackageNotFoundError:
+        # Search only if the names differ, because the search reads every installed distribution.
+        names = importlib.metadata.packages_distributions().get(package, ())
+        return {name: importlib.metadata.version(name) for name in sorted(names)}
 
 
 def sources_of(cls: type) -> list[ast.AST]:
@@ -100,6 +121,8 @@ class _Walk:
         self._waiting: Final[list[type | types.FunctionType]] = []
         self._seen: Final[set[int]] = set()
         self.sources: Final[list[ast.AST]] = []
+        self.libraries: Final[set[str]] = set()
+        """The top-level packages that the class uses and the fingerprint does not cover."""
         self._find(root)
         while self._waiting:
             self._describe(self._waiting.pop())
@@ -130,6 +153,10 @@ class _Walk:
         except Exception as error:  # noqa: BLE001 - the function gets the same error from its import
             _log.debug("%s is not part of the fingerprint: %r", module_name, error)
 
+    def _note_library(self, module_name: str) -> None:
+        if not self._is_covered(module_name):
+            self.libraries.add(module_name.partition(".")[0])
+
     def _find(self, found: type | types.FunctionType) -> None:
         """Queue a class or function, unless it was seen or is not application code."""
         if id(found) not in self._seen and self._is_covered(found.__module__ or ""):
@@ -155,6 +182,7 @@ class _Walk:
                 if isinstance(each, ast.ImportFrom | ast.Import):
                     for module_name in scope.modules_of(each):
                         self._load(module_name)
+                        self._note_library(module_name.partition(".")[0])
                     scope.add_import(each)
             self._follow(node, scope)
         # Also include statements that change the class after its definition, like `Shop.FEE = 10`.
@@ -172,6 +200,7 @@ class _Walk:
         name = f"{used.module}.{used.name} ="
         definition = _definition_of(used.value)
         self._find(definition or type(used.value))
+        self._note_library(used.module)
         if name in self._described or not self._is_covered(used.module):
             return
         # Mark the variable as visited first, because its own statements refer to it again.

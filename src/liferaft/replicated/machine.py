@@ -20,6 +20,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from liferaft.cluster.active_code import ActiveCode
 from liferaft.cluster.divergence import Checkpoints, OnCheckpoint
 from liferaft.cluster.driver import Halt
 from liferaft.cluster.executor import EntryUnfinished
@@ -41,7 +42,6 @@ from liferaft.raft.types import Entry
 from liferaft.replicated import determinism
 from liferaft.replicated.command import HEADER_BYTES, Command, CommandKind, unpack
 from liferaft.replicated.determinism import CommandContext, QueryContext, running, running_in
-from liferaft.replicated.fingerprint import fingerprint_of
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
@@ -57,6 +57,7 @@ from liferaft.replicated.state.digest import (
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers
+from liferaft.replicated.versions import UPGRADE_METHOD, Versions, change_in
 from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import layers_of
@@ -77,6 +78,7 @@ _call_decoder: Final = msgspec.msgpack.Decoder(Call)
 _CALL: Final = int(CommandKind.CALL)
 _OPEN_SESSION: Final = int(CommandKind.OPEN_SESSION)
 _TIME: Final = int(CommandKind.TIME)
+_CODE: Final = int(CommandKind.CODE)
 
 _DETERMINISTIC: Final = (
     determinism.now,
@@ -123,6 +125,8 @@ class ReplicatedObject:
             )
         self.name: Final = name
         self.instance: Final = instance
+        self.version = 1
+        """The active version of the class. `Versions` sets it."""
         self.state: Final = state_of(instance)
         self.interface: Final = _interface_of(type(instance))
         self.queries: Final = frozenset(
@@ -204,6 +208,24 @@ class ReplicatedObject:
                 raise MemoryError from error
             self._log_exception(name, arguments, error)
 
+    def upgrade(self, versions: range) -> bytes:
+        """Call `liferaft_upgrade` for each version; return the first failure, or no bytes.
+
+        The version rises despite an exception, because all replicas have made the same changes.
+        """
+        method, failure = getattr(self.instance, UPGRADE_METHOD, None), b""
+        for version in versions:
+            self.version = version
+            try:
+                if method is not None:
+                    method(version)
+            except BaseException as error:
+                if _is_lack_of_memory(error):
+                    raise MemoryError from error
+                self._log_exception(UPGRADE_METHOD, encode((version,)), error)
+                failure = failure or encode_raised(0, error, (), has_traceback=False)
+        return failure
+
     def _failure_of(
         self, call: Call, error: BaseException, declared: Sequence[ExceptionCodec]
     ) -> bytes:
@@ -248,12 +270,12 @@ def _layers(instance: object, method: str) -> list[Any]:
 
 
 def _interface_of(cls: type) -> Interface:
-    """Return the interface for clients: without `restore`, which could replace the state."""
+    """Return the interface for clients: without the methods that only the node may call."""
     declared = Interface.of(cls)
     methods = {
         name: method
         for name, method in declared.methods.items()
-        if name not in CUSTOM_STATE_METHODS
+        if name not in (*CUSTOM_STATE_METHODS, UPGRADE_METHOD)
     }
     interface = Interface(declared.name, declared.cls, methods)
     # A client may use the class itself as its interface, so the handshake must accept all of its
@@ -326,6 +348,7 @@ class ReplicatedMachine:
     """All objects of a cluster, and the sessions of their clients.
 
     `accepts_changed_code` and `skipped_entry` are decisions of an operator: see `NodeConfig`.
+    For `environment`, see `Versions`.
 
     Raises `ConfigurationError` if two objects share a mutable value, and the errors of
     `ReplicatedObject`.
@@ -338,9 +361,8 @@ class ReplicatedMachine:
         accepts_changed_code: bool = False,
         skipped_entry: int = 0,
         wall_clock: Callable[[], float] = time.time,
+        environment: dict[str, str] | None = None,
     ) -> None:
-        self.code: Final = fingerprint_of(objects)
-        """The fingerprint of the code that executes the commands."""
         self._accepts_changed_code = accepts_changed_code
         self._accepted_until = 0
         self._skipped_entry = skipped_entry
@@ -350,6 +372,7 @@ class ReplicatedMachine:
         self.objects: Final = {
             name: ReplicatedObject(name, instance) for name, instance in objects.items()
         }
+        self.versions: Final = Versions(self.objects, environment)
         self.is_initial = True
         """Whether the objects are still as their constructors made them."""
         self.sessions: Final = SessionTable()
@@ -385,8 +408,16 @@ class ReplicatedMachine:
             raise EntryUnfinished
         command = unpack(entry.data)
         call = _call_of(command) if command.kind == _CALL else None
-        if call is not None:
-            self._check_applicable(entry.index, command.code, call.object, call.method)
+        if call is None:
+            if command.kind == _CODE:
+                return self._change_code(entry, command)
+            has_code = command.kind == _OPEN_SESSION and command.frame
+            if has_code and (first := change_in(command.frame, self.versions.active)):
+                self.versions.check_not_lower(first)
+                self._activate(first)
+        elif self.versions.differs or entry.index == self._skipped_entry:
+            obstacle = self.versions.obstacle_to_call(call, is_initial=self.is_initial)
+            self._check_applicable(entry.index, call.object, call.method, obstacle)
         self.applied_index = entry.index
         self.log_time.advance(entry.term, command.reading)
         if call is not None:
@@ -407,6 +438,11 @@ class ReplicatedMachine:
     def _run_due_timer(self, entry: Entry) -> bool:
         """Run the next timer that is due at the log time of `entry`; return False if none is."""
         command = unpack(entry.data[:HEADER_BYTES])
+        versions = self.versions
+        if command.kind == _CODE and not versions.rises_in(
+            change_in(entry.data[HEADER_BYTES:], versions.active)
+        ):
+            return False  # This entry does not advance log time; see `_change_code`.
         queue = self.timers.queue
         if self._timers_index != entry.index:
             # Timers that this entry arms wait for a later entry. Otherwise a timer that arms itself
@@ -416,7 +452,8 @@ class ReplicatedMachine:
         if timer is None:
             return False
         name, method, arguments = timer
-        self._check_applicable(entry.index, command.code, name, method)
+        obstacle = versions.obstacle(versions.active, name, method, is_initial=False)
+        self._check_applicable(entry.index, name, method, obstacle)
         self._timers_index = entry.index
         self.log_time.advance(entry.term, command.reading)
         queue.remove(timer)
@@ -434,15 +471,67 @@ class ReplicatedMachine:
             self.wakeups.check(f"{name}.{method}")
         return True
 
-    def _check_applicable(self, index: int, code: int, name: str, method: str) -> None:
-        """Raise `CannotApply` if this node must not execute the call; nothing has changed then."""
-        if code not in (0, self.code) and index > self._accepted_until:
-            hosted = self.objects.get(name)
-            if hosted is None or not hasattr(type(hosted.instance), method):
-                reason = "which this node does not have: it needs the newer class"
-            else:
-                reason = "and was written for other code of the hosted classes than this node has"
-            raise CannotApply(f"entry {index} calls {name}.{method}, {reason}", is_code=True)
+    def _change_code(self, entry: Entry, command: Command) -> bytes:
+        """Apply an entry that changes the active code; return the failure of `liferaft_upgrade`.
+
+        Only a rise of the version advances log time. When an edited class becomes active, no node
+        may have the old class any more, so no timer may become due.
+        """
+        versions, answer = self.versions, b""
+        change = change_in(command.frame, versions.active)
+        if change is not None:
+            versions.check_not_lower(change)
+            rises = versions.rises_in(change)
+            for name in rises:
+                obstacle = versions.obstacle(
+                    change, name, UPGRADE_METHOD, is_initial=self.is_initial
+                )
+                self._check_applicable(entry.index, name, UPGRADE_METHOD, obstacle)
+            for name in filter(self.objects.__contains__, rises):
+                failure = self._upgrade(entry, command, self.objects[name], rises[name])
+                answer = answer or failure
+            self._activate(change)
+        self.applied_index = entry.index
+        self._checkpoints.passed(entry.index, self.log_time.seconds, answer)
+        return answer
+
+    def _upgrade(
+        self, entry: Entry, command: Command, hosted: ReplicatedObject, versions: range
+    ) -> bytes:
+        self.is_initial = False
+        self.wakeups.wakes_all = True  # The result of any query may depend on the version.
+        self.log_time.advance(entry.term, command.reading)
+        for attribute in hosted.state.reset_new_attributes():
+            _log.error(
+                "%s.%s was changed before the version rose, so it may differ between the nodes. It"
+                " has its initial value again",
+                hosted.name,
+                attribute,
+            )
+        if entry.index == self._skipped_entry:
+            return b""
+        context = self._context
+        context.index, context.wall_now, context.seed = entry.index, command.wall_now, command.seed
+        try:
+            with running_in(context):
+                return hosted.upgrade(versions)
+        except MemoryError as error:
+            raise self._out_of_memory(entry.index, hosted.name, UPGRADE_METHOD) from error
+
+    def _activate(self, active: ActiveCode) -> None:
+        self._checkpoints.set_frequent(self.log_time.seconds, is_frequent=active.is_mixed)
+        self.versions.activate(active)
+
+    def _check_applicable(self, index: int, name: str, method: str, obstacle: str) -> None:
+        """Raise `CannotApply` if this node must not make the call; see `Versions.obstacle`."""
+        if obstacle and index > self._accepted_until:
+            # If timers of this entry have run, the state belongs to no log index.
+            self._is_state_incomplete = self._timers_index == index
+            raise CannotApply(
+                f"entry {index} calls {name}.{method}, {obstacle}",
+                is_code=True,
+                is_state_lost=self._is_state_incomplete,
+            )
         if index == self._skipped_entry and not self._is_skip_confirmed:
             raise CannotApply(f"entry {index}, a call of {name}.{method}, is to be skipped")
 
@@ -452,10 +541,14 @@ class ReplicatedMachine:
             return False  # Only a restart from the last snapshot restores a complete state.
         if halt.error.is_code:
             if self._accepts_changed_code:
-                self._accepted_until = last_index
+                self.accept_changed_code(until=last_index)
             return self._accepts_changed_code
         self._is_skip_confirmed = True
         return True
+
+    def accept_changed_code(self, *, until: int) -> None:
+        """Execute the entries up to the index `until`, even if other code is active for them."""
+        self._accepted_until = until
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the whole state at `applied_index` in chunks, which are made on demand.
@@ -465,11 +558,20 @@ class ReplicatedMachine:
         then useless, and the state is unchanged.
         """
         if self._is_state_incomplete:
-            raise Refused("the state is incomplete, because a command ran out of memory")
+            raise Refused("the state is incomplete, because an entry was only partly applied")
         index = self.applied_index
-        states = {name: hosted.state for name, hosted in self.objects.items()}
+        active = self.versions.active
+        # Leave out a newly hosted object before it is active: nodes with the old code refuse it.
+        states = {
+            name: hosted.state
+            for name, hosted in self.objects.items()
+            if name in active.classes or not active.revision or self._accepted_until
+        }
         for chunk in write_snapshot(
-            MachineHead(index, self.log_time), self.sessions.state(), self.timers.queue, states
+            MachineHead(index, self.log_time, active),
+            self.sessions.state(),
+            self.timers.queue,
+            states,
         ):
             if self._timers_index > self.applied_index:
                 raise InvariantViolated(
@@ -489,7 +591,7 @@ class ReplicatedMachine:
         hosted here, or a timer whose method is missing.
         """
         states = {name: hosted.state for name, hosted in self.objects.items()}
-        contents = read_snapshot(chunks, states)
+        contents = read_snapshot(chunks, states, self.versions.check_not_lower)
         self.timers.check_callable(contents.timers)
         return Prepared(self, contents)
 
@@ -505,6 +607,7 @@ class ReplicatedMachine:
                 f"a snapshot at {contents.machine.applied_index} is to replace the state at "
                 f"{self.applied_index}"
             )
+        self._activate(contents.machine.code)  # first, because `restore` may ask for the version
         for name, pieces in contents.objects.items():
             self.objects[name].state.install(pieces)
         self.is_initial = False
@@ -543,7 +646,10 @@ class ReplicatedMachine:
 
     def digest(self) -> str:
         """Return the digest of the whole state at `applied_index`."""
-        states = {name: self.encoded_state(name) for name in sorted(self.objects)}
+        states = {
+            name: encoded_state(name, hosted.instance, hosted.state.new_attributes)
+            for name, hosted in sorted(self.objects.items())
+        }
         return digest_of(states, self.sessions.state(), self.timers.queue)
 
     def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
@@ -551,6 +657,11 @@ class ReplicatedMachine:
         self._checkpoints.watch(
             interval, on_checkpoint, index=self.applied_index, log_time=self.log_time.seconds
         )
+
+    @property
+    def checkpoint_interval(self) -> float:
+        """The present number of seconds of log time between two checkpoints."""
+        return self._checkpoints.interval
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         """Yield the state that all replicas must have in common, as (part, piece).
@@ -566,7 +677,9 @@ class ReplicatedMachine:
             yield TIMERS_PART, piece
         for name in sorted(self.objects):
             hosted = self.objects[name]
-            yield from encoded_pieces(name, hosted.instance, hosted.state.shapes)
+            yield from encoded_pieces(
+                name, hosted.instance, hosted.state.shapes, hosted.state.new_attributes
+            )
 
     def encoded_state(self, name: str) -> bytes:
         """Return the state of one object as bytes; raises `NoSuchObject`."""

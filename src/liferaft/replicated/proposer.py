@@ -6,6 +6,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+import msgspec
+
+from liferaft.cluster.active_code import ActiveCode
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.pending import Proposal
 from liferaft.raft.types import NodeId
@@ -52,6 +55,7 @@ class Proposer:
         self._run_in_thread = run_in_thread
         self._large_proposals: set[asyncio.Task[None]] = set()
         self._tick_at(self._loop.time() + self._tick_interval)
+        machine.versions.propose = self._propose_code
         machine.timers.on_first_armed = self._tick_at_next_timer
 
     def propose(
@@ -70,7 +74,6 @@ class Proposer:
             wall_now=self._wall_clock(),
             reading=self._clock.read(self._loop.time()),
             seed=self._random.getrandbits(SEED_BITS),
-            code=self._machine.code,
             frame=b"" if is_large else frame,
         )
         if is_large:
@@ -79,6 +82,9 @@ class Proposer:
             task.add_done_callback(self._large_proposals.discard)
         else:
             self._driver.propose(command, proposal)
+
+    def _propose_code(self, change: ActiveCode, proposal: Proposal) -> None:
+        self.propose(CommandKind.CODE, proposal, frame=msgspec.msgpack.encode(change))
 
     async def _propose_large(self, header: bytes, frame: bytes, proposal: Proposal) -> None:
         """Join header and frame on another thread, so that the copy does not delay heartbeats."""

@@ -13,7 +13,7 @@ for a length whose checksum is wrong.
 
 The kinds of sections, with bodies in MessagePack:
 
-    MACHINE    once, first: the index of the last applied entry, and log time
+    MACHINE    once, first: the index of the last applied entry, log time, and the active code
     SESSIONS   any number: some sessions with their replies, the longest idle first
     TIMERS     any number: some pending timers, in the order in which they run
     OBJECT     the name of an object, and the names of the pieces that follow
@@ -26,12 +26,13 @@ the original. Reading does not change the present state.
 
 import io
 import struct
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
 from typing import Annotated, Final, TypeVar
 
 import msgspec
 
+from liferaft.cluster.active_code import ActiveCode
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.sessions import Session
@@ -181,6 +182,7 @@ class MachineHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     applied_index: Annotated[int, msgspec.Meta(ge=0)]
     log_time: LogTime
+    code: ActiveCode = msgspec.field(default_factory=ActiveCode)
 
 
 class _ObjectHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -214,14 +216,18 @@ def write_snapshot(
     return write_sections(_sections(machine, sessions, timers, objects))
 
 
-def read_snapshot(chunks: Iterable[bytes], objects: Mapping[str, ObjectState]) -> Contents:
+def read_snapshot(
+    chunks: Iterable[bytes],
+    objects: Mapping[str, ObjectState],
+    check_code: Callable[[ActiveCode], None],
+) -> Contents:
     """Return the state in a snapshot, for the objects that this node hosts.
 
     An object that is not in the snapshot gets its initial state. Raises `DamagedSnapshot` if the
     snapshot is damaged or incomplete, and `ConfigurationError` if it contains an object that this
-    node does not host.
+    node does not host. `check_code` can refuse the active code before any object is decoded.
     """
-    reader = _Reader(objects)
+    reader = _Reader(objects, check_code)
     for kind, body in read_sections(chunks):
         reader.take(kind, body)
     return reader.contents()
@@ -262,8 +268,11 @@ def _batches(items: Iterable[object]) -> Iterator[bytes]:
 class _Reader:
     """Decodes the sections of one snapshot."""
 
-    def __init__(self, objects: Mapping[str, ObjectState]) -> None:
+    def __init__(
+        self, objects: Mapping[str, ObjectState], check_code: Callable[[ActiveCode], None]
+    ) -> None:
         self._hosted = objects
+        self._check_code = check_code
         self._machine: MachineHead | None = None
         self._sessions: dict[bytes, Session] = {}
         self._timers = TimerQueue()
@@ -276,6 +285,7 @@ class _Reader:
             raise DamagedSnapshot("the section MACHINE is missing, repeated or not the first")
         if kind == SectionKind.MACHINE:
             self._machine = _decoded(body, MachineHead)
+            self._check_code(self._machine.code)
         elif kind == SectionKind.SESSIONS and not self._objects:
             self._sessions.update(_decoded(body, list[tuple[bytes, Session]]))
         elif kind == SectionKind.TIMERS and not self._objects:

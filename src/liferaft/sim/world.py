@@ -160,6 +160,9 @@ class World:
         self._objects = objects
         self._replicas = ReplicaChecker(self.violate) if compares_each_command else None
         self.instances: Final[dict[NodeId, Mapping[str, object]]] = {}
+        self.environments: Final[dict[NodeId, dict[str, str]]] = {}
+        """The versions of Python and of libraries that each node reports from its next start on.
+        The real versions would get into the log, and a run would then depend on the machine."""
         self.marks = Coverage()
         self._observers = observers
         self.programs: Final = Programs(self._hit)
@@ -276,6 +279,9 @@ class World:
         self.safety.node_started(node_id)
         self._drivers.pop(node_id, None)
         objects, loop = self._objects(), running_loop()
+        machine: Callable[..., ReplicatedMachine] = ReplicatedMachine
+        if self._replicas is not None:
+            machine = partial(CheckedMachine, self._replicas, node_id)
         node = replicated_node(
             NodeConfig(
                 node_id=node_id,
@@ -294,11 +300,9 @@ class World:
             wall_clock=lambda: self.machines[node_id].clock.wall(loop.true_time),
             work_clock=lambda: loop.true_time,
             level=self.programs.started(node_id),
-            make_machine=ReplicatedMachine
-            if self._replicas is None
-            else partial(CheckedMachine, self._replicas, node_id),
             checks_changed=True,
             observer=partial(self._observe, loop, node_id, life),
+            make_machine=partial(machine, environment=self.environments.get(node_id, {})),
         )
         self.nodes[node_id] = node
         self.instances[node_id] = objects

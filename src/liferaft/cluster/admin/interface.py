@@ -194,6 +194,10 @@ class NodeAdmin(Protocol):
         """Hand over leadership to `target`, or to the most suitable voter if it is empty."""
 
     @raises(ChangeRefused)
+    async def hold_version(self, *, is_held: bool) -> None:
+        """Keep the versions of the classes from rising, or let them rise; the log stores this."""
+
+    @raises(ChangeRefused)
     async def take_snapshot(self) -> TakenSnapshot:
         """Store a snapshot of the state with all acknowledged writes; only on the leader.
 

@@ -68,6 +68,9 @@ class AdministeredNode(Protocol):
     def status(self) -> NodeStatus:
         """Return the node's own view of itself and the cluster."""
 
+    async def hold_version(self, *, is_held: bool) -> None:
+        """Keep the versions of the classes from rising, or let them rise."""
+
     def statistics(self) -> NodeStatistics:
         """Return the node's counters."""
 
@@ -102,6 +105,14 @@ class Admin:
         """Return the state of one object."""
         await self._node.driver.wait_between_entries()
         return self._node.encoded_state(name)
+
+    async def hold_version(self, *, is_held: bool) -> None:
+        """Keep the versions of the classes from rising, or let them rise."""
+        # Without the barrier, a node with an outdated state could find the setting already made.
+        barrier = Barrier(_does_not_lead)
+        self._node.driver.read(barrier)
+        await barrier.reached
+        await self._node.hold_version(is_held=is_held)
 
     async def take_snapshot(self) -> TakenSnapshot:
         """Store a snapshot that includes all writes acknowledged so far."""

@@ -8,7 +8,7 @@ These bytes are never decoded. The module `encoding` encodes the state for snaps
 """
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -32,15 +32,18 @@ CUSTOM_STATE_METHODS: Final = frozenset({"snapshot", "restore"})
 _SCALARS: Final = (str, bytes, int, float, bool, type(None))
 
 
-def encoded_state(name: str, instance: object) -> bytes:
+def encoded_state(name: str, instance: object, left_out: Collection[str] = ()) -> bytes:
     """Return the state of the object `name` as bytes, which are the same for equal states.
 
-    Raises `ConfigurationError` if the state cannot be encoded.
+    The attributes `left_out` are ignored. Raises `ConfigurationError` if the state cannot be
+    encoded.
     """
     owner: Any = instance
     try:
         has_snapshot = callable(getattr(type(instance), "snapshot", None))
-        return _encode(_ordered(owner.snapshot() if has_snapshot else vars(instance)))
+        return _encode(
+            _ordered(owner.snapshot() if has_snapshot else _attributes(instance, left_out))
+        )
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise _not_encodable(name, instance, error) from error
 
@@ -51,27 +54,31 @@ memory is needed for a state of any size."""
 
 
 def encoded_pieces(
-    name: str, instance: object, shapes: Mapping[str, str]
+    name: str, instance: object, shapes: Mapping[str, str], left_out: Collection[str] = ()
 ) -> Iterator[tuple[str, bytes]]:
     """Yield the state of the object `name` as (part, piece).
 
     Equal states give equal pieces. A part is an attribute with its type from `shapes`, so two
-    versions of a class are compared only in their common attributes. The order of attributes is
-    ignored, because a newly added attribute comes last on nodes that restored an older snapshot.
-    Raises `ConfigurationError` if the state cannot be encoded.
+    versions of a class are compared only in their common attributes. The attributes `left_out`
+    are ignored. Raises `ConfigurationError` if the state cannot be encoded.
     """
     owner: Any = instance
     try:
         if callable(getattr(type(instance), "snapshot", None)):
             parts = {"snapshot()": owner.snapshot()}
         else:
-            parts = dict(sorted(vars(instance).items()))
+            parts = _attributes(instance, left_out)
         for part, value in parts.items():
             named = f"{name}.{part}#{shapes.get(part, '')}"
             for piece in _pieces(value):
                 yield named, piece
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise _not_encodable(name, instance, error) from error
+
+
+def _attributes(instance: object, left_out: Collection[str]) -> dict[str, object]:
+    # Sort the attributes, because a new one comes last on nodes that restored an older snapshot.
+    return {name: each for name, each in sorted(vars(instance).items()) if name not in left_out}
 
 
 def encoded_sessions(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:

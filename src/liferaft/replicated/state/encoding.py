@@ -10,7 +10,8 @@ Invariant: a restored object has the same pieces in the same order as the origin
 
 import inspect
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
 from typing import Any, Final, TypeAlias, get_type_hints
 
 import msgspec
@@ -24,6 +25,7 @@ from liferaft.replicated.state.attribute_types import (
 )
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.replicated.state.field_check import FieldCheck
+from liferaft.replicated.state.old_layout import OldLayout
 from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
 from liferaft.rpc.schema.interface import TypeWriter
 from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
@@ -66,11 +68,48 @@ class PlainState:
             self._codecs[name] = self._codec(name)
         self.shapes: Final = {name: _shape(self._hints[name]) for name in self._codecs}
         """Maps each attribute name to a short hash of its type."""
+        self.hints: Final = tuple(self._hints.values())
+        self.old_layout: OldLayout | None = None
+        """Set while a different class is active, which must be able to read the snapshots."""
         self.first: Final = _encode_initial_state(self)
 
     def names(self) -> tuple[str, ...]:
         """Return the names of the pieces, in their order."""
-        return tuple(vars(self._instance))
+        attributes, old = vars(self._instance), self.old_layout
+        if old is None:
+            return tuple(attributes)
+        changed = self._changed_new_attributes()
+        if changed and old.is_strict:
+            raise old.refusal(f"{self.class_name}.{changed[0]}")
+        return tuple(n for n in attributes if n in changed or n not in old.new_attributes)
+
+    @property
+    def new_attributes(self) -> Sequence[str]:
+        """The attributes that the active class does not have."""
+        return () if self.old_layout is None else self.old_layout.new_attributes
+
+    def reset_new_attributes(self) -> list[str]:
+        """Give the new attributes their initial values, and return those that had other values.
+
+        The nodes were restarted at different entries, so such values may differ between them.
+        """
+        attributes, changed = vars(self._instance), self._changed_new_attributes()
+        for name in changed:
+            attributes.pop(name, None)
+            attributes.update(self._initial(name))
+        return changed
+
+    def _changed_new_attributes(self) -> list[str]:
+        attributes = vars(self._instance)
+        return [
+            name
+            for name in self.new_attributes
+            if encoded_state(self.class_name, self._instance, attributes.keys() - {name})
+            != encoded_state(self.class_name, SimpleNamespace(**self._initial(name)))
+        ]
+
+    def _initial(self, name: str) -> Pieces:
+        return {name: self.decode(name, self.first[name])} if name in self.first else {}
 
     def absent(self) -> tuple[str, ...]:
         """Return the names of the declared attributes that do not exist at present."""
@@ -82,15 +121,17 @@ class PlainState:
         Raises `ConfigurationError` if a piece could not be restored.
         """
         round_trip.note(self._instance, self.class_name)
-        for name, value in vars(self._instance).items():
-            where = f"{self.class_name}.{name}"
+        for name in self.names():
+            value, where = vars(self._instance)[name], f"{self.class_name}.{name}"
             codec = self._codecs.get(name)
             if codec is None:
                 raise ConfigurationError(
                     f"{where} was added after the object was made, and has no declared type: "
                     f"{RESTORE_ADVICE}"
                 )
-            yield _encode_checked(value, codec, where, round_trip)
+            body = _encode_checked(value, codec, where, round_trip)
+            yield _in_old_layout(self.old_layout, body, value, codec, where)
+            del body  # Free this piece before the next one is encoded.
 
     def decode(self, name: str, body: bytes) -> object:
         """Return a decoded piece; raises `ConfigurationError` if the class has no such piece."""
@@ -132,12 +173,19 @@ class CustomState:
         restored = _restored_type(type(instance))
         self._codec: Final = _codec_for(self._where, restored)
         self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
+        self.hints: Final = (restored,)
+        self.old_layout: OldLayout | None = None
+        self.new_attributes: Final = ()
         self.first: Final = _encode_initial_state(self)
         self._try_to_restore()
 
     def names(self) -> tuple[str, ...]:
         """Return the name of the only piece."""
         return (CUSTOM_STATE,)
+
+    def reset_new_attributes(self) -> list[str]:
+        """Return no attributes, because only the class knows which of them are its state."""
+        return []
 
     def absent(self) -> tuple[str, ...]:
         """Return an empty tuple, because the result of `snapshot()` is never absent."""
@@ -154,7 +202,8 @@ class CustomState:
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
         # Parts of this state may share values: `restore` must recreate the sharing.
-        yield _encode_checked(state, self._codec, self._where, RoundTrip(may_share=True))
+        body = _encode_checked(state, self._codec, self._where, RoundTrip(may_share=True))
+        yield _in_old_layout(self.old_layout, body, state, self._codec, self._where)
 
     def decode(self, name: str, body: bytes) -> object:
         """Return the decoded piece; raises `ConfigurationError` for an unexpected `name`."""
@@ -251,6 +300,30 @@ def _encode_checked(value: object, codec: ValueCodec, where: str, round_trip: Ro
         raise ConfigurationError(
             f"{where} could not be restored from a snapshot: {error}; {RESTORE_ADVICE}"
         ) from error
+
+
+def _in_old_layout(
+    old: OldLayout | None, body: bytes, value: object, codec: ValueCodec, where: str
+) -> bytes:
+    """Return `body`, the encoded `value`, without the fields that the active class lacks."""
+    fields = [] if old is None else old.new_fields_in(codec.hint)
+    if old is None or not fields:
+        return body
+    try:
+        reduced = encode(old.without_new_fields(codec.hint, body))
+        restored = restore_ints(*codec.decode(reduced))
+    except (msgspec.MsgspecError, TypeError, ValueError) as error:
+        if old.is_strict:
+            raise ConfigurationError(
+                f"{where} has the new field {' and '.join(fields)}, which cannot be left out for"
+                f" nodes with the old class: {error}. No snapshot is written until the version"
+                " rises. A new field needs a default, in a record that is not stored by position"
+            ) from error
+        return body
+    before, after = (encoded_state(where, SimpleNamespace(v=each)) for each in (value, restored))
+    if before != after and old.is_strict:
+        raise old.refusal(f"{' or '.join(fields)} in {where}")
+    return reduced if before == after else body
 
 
 def _decode(codec: ValueCodec, body: bytes, where: str) -> object:
