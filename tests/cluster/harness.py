@@ -50,6 +50,9 @@ class ListMachine:
         self.prepared += 1
         return Lines(self, int(head), [bytes.fromhex(line.decode()) for line in lines])
 
+    def time_status(self) -> tuple[float, int]:
+        return 0.0, 0
+
     def digest(self) -> str:
         return repr(self.lines)
 

@@ -4,6 +4,7 @@ import sys
 from collections.abc import Callable
 
 from liferaft.cluster.driver import SLICE, ApplyQueue
+from liferaft.cluster.executor import EntryUnfinished
 from liferaft.raft.types import Entry, EntryKind
 
 
@@ -65,6 +66,26 @@ def test_a_slice_applies_an_entry_however_long_it_takes() -> None:
     applying.run_slice()
 
     assert [1] == applied
+
+
+def test_a_slice_ends_with_the_entry_that_an_earlier_slice_began() -> None:
+    """Otherwise each slice would end inside an entry, and a snapshot would wait for ever."""
+    begun: set[int] = set()
+
+    def apply(entry: Entry) -> bool:
+        if entry.index not in begun:
+            begun.add(entry.index)
+            raise EntryUnfinished
+        return True
+
+    applying = ApplyQueue(apply, lambda: len(begun))
+    applying.take(entries(1, 3))
+    seen = []
+    for _ in range(3):
+        applying.run_slice()
+        seen.append((len(applying), applying.is_inside_entry))
+
+    assert [(3, True), (2, False), (2, True)] == seen
 
 
 def test_nothing_is_applied_after_an_entry_that_cannot_be_applied() -> None:

@@ -278,7 +278,8 @@ class Driver:
         self._event_log = event_log
         self._on_configuration = on_configuration
         self._on_halt = on_halt
-        self._on_role = on_role
+        self.role_listeners: Final = [on_role]
+        """The functions that are called after each change of the role."""
         self._refusal_reasons: set[str] = set()
         self.halt: Halt | None = None
         """Why the state machine has stopped applying entries; None during normal operation."""
@@ -635,7 +636,8 @@ class Driver:
         self._event_log.role_changed()
         if effect.role != "leader":
             self._changes.lose_change()
-        self._on_role(effect)
+        for listener in self.role_listeners:
+            listener(effect)
 
     def _configuration_changed(self, effect: ConfigurationChanged) -> None:
         self._event_log.configuration_changed(effect)

@@ -125,6 +125,9 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
     def is_initial(self) -> bool:
         """Whether the state is still the initial one, unchanged by any command or snapshot."""
 
+    def time_status(self) -> tuple[float, int]:
+        """Return log time in seconds, and the number of pending timers."""
+
     def digest(self) -> str:
         """Return the digest of the whole state."""
 
@@ -602,6 +605,7 @@ class ClusterNode:
         """Return the node's view of itself and of the cluster."""
         driver = self.driver
         core = driver.core
+        log_time, pending_timers = self._machine.time_status()
         return NodeStatus(
             node_id=self.config.node_id,
             cluster_id=self.config.cluster_id,
@@ -618,6 +622,8 @@ class ClusterNode:
             reach=self._describe_reach(),
             cluster=self._cluster(),
             problem="" if driver.halt is None else str(driver.halt.error),
+            log_time=log_time,
+            pending_timers=pending_timers,
             waiting_queries=driver.waiting_queries,
             disk_problem=self._event_log.disk_problem,
             versions=self._codes.status(),

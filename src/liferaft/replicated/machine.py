@@ -644,6 +644,10 @@ class ReplicatedMachine:
         session = self.sessions.get(session_id)
         return None if session is None else _reply_of(session, number)
 
+    def time_status(self) -> tuple[float, int]:
+        """Return log time in seconds, and the number of pending timers."""
+        return self.log_time.seconds, len(self.timers)
+
     def digest(self) -> str:
         """Return the digest of the whole state at `applied_index`."""
         states = {

@@ -57,6 +57,7 @@ class Proposer:
         self._tick_at(self._loop.time() + self._tick_interval)
         machine.versions.propose = self._propose_code
         machine.timers.on_first_armed = self._tick_at_next_timer
+        driver.role_listeners.append(lambda _: self._tick_at_next_timer())
 
     def propose(
         self,
@@ -77,7 +78,8 @@ class Proposer:
             frame=b"" if is_large else frame,
         )
         if is_large:
-            task = self._loop.create_task(self._propose_large(command, frame, proposal))
+            term = self._driver.core.current_term
+            task = self._loop.create_task(self._propose_large(command, frame, proposal, term))
             self._large_proposals.add(task)
             task.add_done_callback(self._large_proposals.discard)
         else:
@@ -86,10 +88,17 @@ class Proposer:
     def _propose_code(self, change: ActiveCode, proposal: Proposal) -> None:
         self.propose(CommandKind.CODE, proposal, frame=msgspec.msgpack.encode(change))
 
-    async def _propose_large(self, header: bytes, frame: bytes, proposal: Proposal) -> None:
+    async def _propose_large(
+        self, header: bytes, frame: bytes, proposal: Proposal, term: int
+    ) -> None:
         """Join header and frame on another thread, so that the copy does not delay heartbeats."""
         command = await self._run_in_thread(partial(b"".join, (header, frame)))
-        self._driver.propose(command, proposal)
+        if self._driver.core.current_term == term:
+            self._driver.propose(command, proposal)
+        else:
+            # As the first reading of a later term, the old reading would add time that another
+            # leader has already counted, and leases would end early.
+            proposal.rejected(self._driver.core.leader, is_overloaded=False)
 
     def _tick(self) -> None:
         """Read the clock, so that it can detect a pause, and append a time entry if one is due."""
@@ -125,8 +134,10 @@ class Proposer:
         core, next_due = self._driver.core, self._machine.timers.queue.next_due
         if next_due is None or core.role != "leader":
             return
-        now = self._loop.time()
-        left = next_due - self._machine.log_time.at(core.current_term, self._clock.read(now))
+        now, log_time = self._loop.time(), self._machine.log_time
+        left = next_due - log_time.at(core.current_term, self._clock.read(now))
+        if log_time.term != core.current_term:
+            left = 0  # Log time stands still until the first entry of a new leader.
         at = now + max(left / MICROSECONDS, TIMER_RESOLUTION)
         if at < self._next_tick_at:
             self._next_tick.cancel()

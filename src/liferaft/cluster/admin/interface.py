@@ -42,6 +42,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `cluster`: the identity of its cluster, empty while it belongs to none.
     - `problem`: why the node does not apply committed entries, empty while it does.
     - `reach`: which voters the node can reach, as a text that explains why there is no leader.
+    - `log_time`: log time at the last applied entry, in seconds.
+    - `pending_timers`: the number of timers that have neither run nor been cancelled.
     - `waiting_queries`: the number of waiting and watched queries on this node.
     - `disk_problem`: why the node does not store new entries, empty while it does.
     """
@@ -62,6 +64,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     reach: str = ""
     disk_problem: str = ""
+    log_time: float = 0.0
+    pending_timers: int = 0
     waiting_queries: int = 0
     versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
 
