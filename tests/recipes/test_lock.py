@@ -82,6 +82,15 @@ def test_an_expired_lease_cannot_be_renewed_even_if_the_lock_is_free() -> None:
             cluster.run(lock.renew(held.token, 1.0))
 
 
+def test_a_query_sees_the_end_of_a_lease_without_any_command() -> None:
+    with cluster_of_a_lock() as cluster:
+        lock = cluster.stub(Lock, "lock")
+        cluster.run(lock.acquire("ann", 1.0))
+        cluster.sleep(1.1)
+
+        assert cluster.run(lock.held()) is None
+
+
 def test_trap_48_a_former_holder_cannot_change_the_protected_object() -> None:
     """The holder is paused for longer than its lease, and then continues its work."""
     with cluster_of_a_lock() as cluster:

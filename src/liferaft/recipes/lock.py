@@ -5,16 +5,16 @@ prevent that, but the protected resource can: each acquisition returns a greater
 before, and the resource rejects a token that is smaller than one it has seen (`Fence`). Without
 this check a lock makes collisions rare, but not impossible.
 
-Leases are measured in log time (`liferaft.monotonic`), so no wall clock can end or prolong them.
+A timer ends each lease. Timers use log time, so no wall clock can end or prolong a lease.
 Log time does not advance while there is no leader, so an election prolongs a lease.
 """
 
-import math
 from dataclasses import dataclass
 from typing import Protocol
 
-from liferaft.replicated.determinism import monotonic
+from liferaft.replicated.determinism import after, cancel_timer, monotonic
 from liferaft.replicated.machine import query
+from liferaft.replicated.timers import TIMER_SECONDS_MAX
 from liferaft.rpc.schema.interface import raises
 
 
@@ -23,8 +23,8 @@ class Held:
     """An acquired lock: its fencing token, the owner's name, and the end of the lease.
 
     `until` is in seconds of log time, which only commands can read. The holder measures its lease
-    on its own clock, starting before its call of `acquire` or `renew`, and must stop its work a
-    little before the lease ends.
+    on its own clock, starting before its call of `acquire` or `renew`, and must stop its work
+    after 90 % of the lease (docs/guides/timers.md).
     """
 
     token: int
@@ -84,7 +84,7 @@ class Lock(Protocol):
         """Release the lock; return whether this token held it."""
 
     def held(self) -> Held | None:
-        """Return the last acquisition that was not released; its lease may have expired."""
+        """Return the present acquisition, None if the lock is free."""
 
 
 class AsyncLock(Protocol):
@@ -102,7 +102,7 @@ class AsyncLock(Protocol):
         """Release the lock; return whether this token held it."""
 
     async def held(self) -> Held | None:
-        """Return the last acquisition that was not released; its lease may have expired."""
+        """Return the present acquisition, None if the lock is free."""
 
 
 class LeaseLock:
@@ -116,8 +116,9 @@ class LeaseLock:
     def acquire(self, owner: str, seconds: float) -> Held:
         """Acquire the lock for `seconds`."""
         until = _end_of(seconds)
-        if self._held is not None and monotonic() < self._held.until:
+        if self._held is not None:
             raise LockTaken(self._held)
+        after(seconds, self._expire)
         self._last_token += 1
         self._held = Held(self._last_token, owner, until)
         return self._held
@@ -129,8 +130,9 @@ class LeaseLock:
         An expired lease cannot be renewed, even if no other client has taken the lock.
         """
         until = _end_of(seconds)
-        if self._held is None or self._held.token != token or monotonic() >= self._held.until:
+        if self._held is None or self._held.token != token:
             raise LockLost(token)
+        after(seconds, self._expire)
         self._held = Held(token, self._held.owner, until)
         return self._held
 
@@ -138,13 +140,17 @@ class LeaseLock:
         """Release the lock."""
         is_held = self._held is not None and self._held.token == token
         if is_held:
+            cancel_timer(self._expire)
             self._held = None
         return is_held
 
     @query
     def held(self) -> Held | None:
-        """Return the last acquisition that was not released."""
+        """Return the present acquisition."""
         return self._held
+
+    def _expire(self) -> None:
+        self._held = None
 
 
 @dataclass
@@ -161,6 +167,9 @@ class Fence:
 
 
 def _end_of(seconds: float) -> float:
-    if not (math.isfinite(seconds) and seconds > 0):
-        raise ValueError(f"the lease is {seconds} seconds: it must be a positive number")
+    if not 0 < seconds <= TIMER_SECONDS_MAX:
+        raise ValueError(
+            f"the lease is {seconds} seconds: it must be a positive number of at most"
+            f" {TIMER_SECONDS_MAX:,}"
+        )
     return monotonic() + seconds
