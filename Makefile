@@ -55,10 +55,10 @@ wheel-test: .venv/.ready
 
 # Tools for maintainers. `.venv/bin/python -m tools.chaos --help` shows the options of a tool.
 
-# All long-running tests, with new random seeds: make soak SECONDS=3600
+# All long-running tests, with new random seeds: make soak SECONDS=3600 [PART=schedules]
 soak: SECONDS ?= 600
 soak: .venv/.ready
-	@$(BIN)/python -m tests.soak --seconds $(SECONDS)
+	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART))
 
 # Faults in a cluster of real processes.
 chaos: SECONDS ?= 60

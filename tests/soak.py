@@ -1,9 +1,10 @@
 """All long-running tests with new random seeds: `python -m tests.soak --seconds 3600`.
 
 The parts share the time and run one after the other: simulations of Raft cores and of whole
-clusters, the state machines of hypothesis, fuzzing, bit flips in files of a node, hostile clients,
-and fault injection on real processes. The exit status is 1 if a part has found a fault; its output
-shows how to repeat it.
+clusters, the schedules for replicated objects, the state machines of hypothesis, fuzzing, bit flips
+in files of a node, hostile clients, and fault injection on real processes. `--part` gives all the
+time to one part. The exit status is 1 if a part has found a fault; its output shows how to repeat
+it.
 """
 
 import argparse
@@ -14,10 +15,12 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 
 from tests.fuzz.targets import TARGETS
+from tests.replicated.schedules.harness import SEEDS
 
 SHARES = {
-    "core": 0.2,
-    "clusters": 0.25,
+    "core": 0.15,
+    "clusters": 0.2,
+    "schedules": 0.1,
     "machines": 0.1,
     "fuzz": 0.1,
     "flips": 0.05,
@@ -43,8 +46,11 @@ def main(arguments: Sequence[str]) -> int:
     """Run all parts and return 1 if one of them has found a fault."""
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--seconds", type=int, default=600)
-    seconds = max(SECONDS_MIN, parser.parse_args(arguments).seconds)
-    found = [name for name, share in SHARES.items() if not _PARTS[name](seconds * share)]
+    parser.add_argument("--part", choices=SHARES)
+    options = parser.parse_args(arguments)
+    seconds = max(SECONDS_MIN, options.seconds)
+    shares = {options.part: 1.0} if options.part else SHARES
+    found = [name for name, share in shares.items() if not _PARTS[name](seconds * share)]
     print(f"faults found by: {', '.join(found)}" if found else "no faults found")  # noqa: T201
     return 1 if found else 0
 
@@ -59,6 +65,22 @@ def _seeds(command: Sequence[str], batch: int, seconds: float) -> bool:
             return False
         first += batch
     return True
+
+
+def _schedules(seconds: float) -> bool:
+    """Run all schedules with new seeds until the time is up or one fails."""
+    first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
+    path = "tests/replicated/schedules"
+    count, has_held = 0, True
+    while has_held and time.monotonic() < end:
+        print(f"-- LIFERAFT_FIRST_SEED={first + count} pytest {path}", flush=True)  # noqa: T201
+        environment = os.environ | {"LIFERAFT_FIRST_SEED": str(first + count)}
+        command = [sys.executable, "-m", "pytest", "-q", "-n", "2", path]
+        has_held = subprocess.run(command, env=environment, check=False).returncode == 0
+        count += SEEDS
+    result = "all passed" if has_held else "some failed"
+    print(f"each schedule ran with {count} seeds from {first} on: {result}")  # noqa: T201
+    return has_held
 
 
 def _machines(seconds: float) -> bool:
@@ -85,6 +107,7 @@ def _run(module: str, *arguments: str) -> bool:
 _PARTS: Mapping[str, Callable[[float], bool]] = {
     "core": lambda seconds: _seeds(["tools.core_sim"], CORE_BATCH, seconds),
     "clusters": lambda seconds: _seeds(["liferaft", "sim"], FULL_BATCH, seconds),
+    "schedules": _schedules,
     "machines": _machines,
     "fuzz": lambda seconds: _run(
         "tests.fuzz.run", "--seconds", str(max(1, round(seconds / len(TARGETS))))

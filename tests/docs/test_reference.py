@@ -19,6 +19,7 @@ from liferaft import errors
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus, status_of
 from liferaft.recipes.todo import Todo, TodoList
+from liferaft.replicated.snapshot import SectionKind
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.storage.checksum import checksum
 from liferaft.testing.local import LocalClusterFactory
@@ -197,4 +198,7 @@ def test_the_files_of_a_node_can_be_read_with_the_page_of_the_formats(
     assert ["`version`", str(identity["version"])] in rows("files")
     assert 2 == read("Command header", call, ">")["kind"]
     assert "method='add'" in repr(decode_frame(call.read()))
-    assert kinds == {int(row[0]) for row in rows("files", "Snapshots") if row[0].isdigit()}
+    # The to-do list has no timers.
+    assert kinds | {SectionKind.TIMERS} == {
+        int(row[0]) for row in rows("files", "Snapshots") if row[0].isdigit()
+    }

@@ -137,6 +137,16 @@ def test_idle_time_counts_although_the_leader_dies() -> None:
         assert held.token < cluster.run(other.acquire("bob", 10.0)).token
 
 
+def test_idle_time_counts_for_a_class_that_reads_log_time_without_timers() -> None:
+    with SimulatedCluster(Clocks, seed=3) as cluster:
+        before, _ = cluster.run(cluster.stub(Clocks).read())
+        cluster.sleep(12.0)
+        cluster.kill(cluster.run(cluster.wait_leader))
+        after, _ = cluster.run(cluster.stub(Clocks).read())
+
+        assert after - before >= 12.0 - 5.0
+
+
 def test_a_cluster_that_needs_no_log_time_writes_no_time_entries() -> None:
     with SimulatedCluster(KeyValue, seed=3) as cluster:
         cluster.run(cluster.stub(KeyValue).put(b"k", b"v"))

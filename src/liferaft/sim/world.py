@@ -298,7 +298,7 @@ class World:
             disk=Mount(self.disks[node_id]),
             random=self.random(f"{node_id} life {life}"),
             wall_clock=lambda: self.machines[node_id].clock.wall(loop.true_time),
-            work_clock=lambda: loop.true_time,
+            work_clock=lambda: self.machines[node_id].work_seconds,
             level=self.programs.started(node_id),
             checks_changed=True,
             observer=partial(self._observe, loop, node_id, life),

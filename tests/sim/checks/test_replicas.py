@@ -41,6 +41,25 @@ class Shop:
     def clear(self) -> None:
         self.orders.clear()
 
+    def order_later(self, name: str) -> None:
+        liferaft.after(next(NUMBERS) + 9 if name == "rice" else 0.01, self.order, name)
+
+
+async def timing(shop: Any, random: Random) -> None:
+    await shop.order_later("salt")
+
+
+async def delaying(shop: Any, random: Random) -> None:
+    await shop.order_later("rice")
+
+
+async def leasing(leases: Any, random: Random) -> None:
+    name = random.choice("abcde")
+    if token := await leases.acquire(name, random.uniform(0.0, 0.3)):
+        await leases.renew(name, token, random.choice((0.0, 0.2)))
+        if random.random() < 0.3:
+            await leases.release(name, token)
+
 
 async def ordering(shop: Any, random: Random) -> None:
     await shop.order("milk")
@@ -74,6 +93,24 @@ def test_the_report_starts_with_the_value_and_the_first_command_that_differs() -
     )
     assert re.fullmatch(r"  n(\d): (\d+)  n(?!\1)\d: (?!\2$)\d+", one + other)
     assert "not deterministic" in advice
+
+
+def test_the_report_names_a_timer_that_is_not_deterministic() -> None:
+    assert "price differs after the timer Shop.order('salt')" in violation_of("timing")
+
+
+def test_the_report_names_the_command_that_arms_different_timers() -> None:
+    report = violation_of("delaying")
+
+    assert re.search(r"the timers.* differs after the command Shop.order_later\('rice'\)", report)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_deterministic_timers_give_equal_replicas_under_faults(seed: int) -> None:
+    target = "tests.replicated.schedules.harness:Leases"
+    options = SimulationOptions(target=target, workload=f"{__name__}:leasing", seconds=5.0)
+
+    assert run_seed(seed, options).outcomes["acknowledged"]
 
 
 def test_a_change_by_a_query_is_not_attributed_to_the_next_command() -> None:

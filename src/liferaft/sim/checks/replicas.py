@@ -7,7 +7,7 @@ command, and compares it with the state of each other node that executes the com
 
 import dataclasses
 import pickle
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
@@ -15,11 +15,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from typing_extensions import override
 
+from liferaft.cluster.executor import EntryUnfinished
 from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.replicated.timers import TimerCall
 from liferaft.rpc.wire.frames import Call
 
 COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -70,7 +72,8 @@ def compare_replicas(replicas: Mapping[NodeId, Mapping[str, object]]) -> Invaria
             return InvariantViolated(found.report((first, other)))
     return InvariantViolated(
         "equal replicas: the objects are equal, but the stored replies or the client sessions"
-        " differ. Check that the results and exceptions of all commands are deterministic."
+        " differ, or the timers do. Check that the results, exceptions and timers of all commands"
+        " are deterministic."
     )
 
 
@@ -84,9 +87,17 @@ class ReplicaChecker:
         self._has_failed = False
 
     def check(
-        self, node_id: NodeId, entry: Entry, moment: Moment, state: Mapping[str, object]
+        self,
+        node_id: NodeId,
+        entry: Entry,
+        moment: Moment,
+        state: Mapping[str, object],
+        timers: Sequence[TimerCall] = (),
     ) -> None:
-        """Compare a node's state with that of the first node that reached this moment."""
+        """Compare a node's state with that of the first node that reached this moment.
+
+        `timers` are the timers that the entry has run.
+        """
         if self._has_failed:
             return
         try:
@@ -105,7 +116,7 @@ class ReplicaChecker:
         if copy != expected and (found := _difference("", pickle.loads(expected), state)):  # noqa: S301
             self._has_failed = True
             nodes = first, f"{node_id} after a restart" if node_id == first else node_id
-            when = f" {moment.name.lower()} the command {_command_text(entry)}"
+            when = f" {moment.name.lower()} {_entry_text(entry, timers)}"
             self._violate(InvariantViolated(f"{found.report(nodes, when)}\n{moment.value}"))
 
 
@@ -123,15 +134,33 @@ class CheckedMachine(ReplicatedMachine):
         self._checker = checker
         self._checked_node = node_id
         self._instances = objects
+        self._unfinished: Entry | None = None
+        self._timers_run: list[TimerCall] = []
 
     @override
     def apply(self, entry: Entry) -> bytes:
-        if unpack(entry.data).kind != CommandKind.CALL:
-            return super().apply(entry)
-        self._checker.check(self._checked_node, entry, Moment.BEFORE, _state_of(self._instances))
-        reply = super().apply(entry)
-        self._checker.check(self._checked_node, entry, Moment.AFTER, _state_of(self._instances))
+        _, first_timer = next(iter(self.timers.queue), (0, None))
+        if entry is not self._unfinished:
+            if first_timer is None and unpack(entry.data).kind != CommandKind.CALL:
+                return super().apply(entry)
+            self._timers_run.clear()
+            self._compare(entry, Moment.BEFORE)
+        try:
+            reply = super().apply(entry)
+        except EntryUnfinished:
+            assert first_timer is not None
+            self._unfinished = entry
+            self._timers_run.append(first_timer)
+            raise
+        self._compare(entry, Moment.AFTER)
         return reply
+
+    def _compare(self, entry: Entry, moment: Moment) -> None:
+        state = _state_of(self._instances)
+        state["the due time in microseconds of the timers"] = {
+            call: due for due, call in self.timers.queue
+        }
+        self._checker.check(self._checked_node, entry, moment, state, self._timers_run)
 
 
 def _state_of(objects: Mapping[str, Any]) -> dict[str, object]:
@@ -145,10 +174,22 @@ def _state_of(objects: Mapping[str, Any]) -> dict[str, object]:
     return state
 
 
-def _command_text(entry: Entry) -> str:
-    call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
-    arguments = msgspec.msgpack.decode(call.arguments, type=list[msgspec.Raw])
-    return f"{call.object}.{call.method}({', '.join(_shown(_decoded(each)) for each in arguments)})"
+def _entry_text(entry: Entry, timers: Sequence[TimerCall]) -> str:
+    # An entry can run thousands of timers, so show one call of each method.
+    examples = {timer[:2]: timer for timer in timers}
+    parts = [f"the timer {_call_text(*timer)}" for timer in examples.values()]
+    if len(timers) > len(examples):
+        parts.append(f"{len(timers) - len(examples)} more of these timers")
+    command = unpack(entry.data)
+    if command.kind == CommandKind.CALL:
+        call = msgspec.msgpack.decode(command.frame, type=Call)
+        parts.append(f"the command {_call_text(call.object, call.method, bytes(call.arguments))}")
+    return " and ".join(parts) or f"entry {entry.index}"
+
+
+def _call_text(name: str, method: str, encoded: bytes) -> str:
+    arguments = msgspec.msgpack.decode(encoded, type=list[msgspec.Raw])
+    return f"{name}.{method}({', '.join(_shown(_decoded(each)) for each in arguments)})"
 
 
 def _decoded(raw: msgspec.Raw) -> object:

@@ -88,11 +88,34 @@ class SimulatedMachine:
         self._context: Final = contextvars.copy_context()
         self._context.run(_here.set, self)
         self.held: list[_Handle] = []
+        self.work_seconds = 0.0
+        """The total duration of the computations that `work` has simulated."""
+        self._busy_until: float | None = None
 
     @property
     def context(self) -> Context:
         """A new copy of the context, so that tasks do not share context variables."""
         return self._context.copy()
+
+    def work(self, seconds: float) -> None:
+        """Simulate a computation in the running callback: the next callback runs that much later.
+
+        The end of the computation also ends a pause of the machine.
+        """
+        loop = running_loop()
+        self.work_seconds += seconds
+        if self._busy_until is None:
+            self._busy_until = loop.true_time
+            loop.pause(self)
+            # The empty context belongs to no machine, so the pause does not hold this callback.
+            loop.call_soon(self._end_work, context=Context())
+        self._busy_until += seconds
+
+    def _end_work(self) -> None:
+        loop = running_loop()
+        assert self._busy_until is not None
+        loop.call_at_true(self._busy_until, loop.resume, self)
+        self._busy_until = None
 
 
 _here: ContextVar[SimulatedMachine | None] = ContextVar("liferaft_simulated_host", default=None)
