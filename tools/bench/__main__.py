@@ -24,6 +24,7 @@ from tools.bench.overload import Overload, bench_overload
 from tools.bench.page import describe_origin, format_tables, write_page
 from tools.bench.samples import Options, Results
 from tools.bench.sections import SECTIONS
+from tools.bench.timers import bench_timers
 from tools.command_line import run_app
 
 APP: Final = App(
@@ -164,6 +165,30 @@ def overload(
         Console().print(_overload_table(found))
         print("\n".join(_overload_notes(found)))
     return ExitStatus.OK if found.is_kept else ExitStatus.NEGATIVE
+
+
+@APP.command
+def timers(*, pending: Positive = 100_000, due: Positive = 20_000, seconds: Seconds = 1.0) -> int:
+    """Measure the cost of timers on three nodes. The exit status is not 0 after an election.
+
+    Parameters
+    ----------
+    pending
+        Number of pending timers.
+    due
+        Number of timers that are due at once.
+    seconds
+        Duration of each measurement of the command rate.
+    """
+    found = _run(bench_timers(pending=pending, due=due, seconds=seconds))
+    empty, armed, *moved = (f"{each / 2**20:.0f}" for each in found.memory_bytes)
+    print(f"commands/s: {found.rate_without:,.0f} without timers, {found.rate_with:,.0f} with")
+    print(f"leader's memory in MiB: {empty} without timers, {armed} with {pending:,}")
+    print(f"after each round of moving all timers: {', '.join(moved)}")
+    print(f"timers armed or moved per second: {found.moves_per_second:,.0f}")
+    print(f"longest command while {due:,} timers were due: {_milliseconds(found.longest_wait)}")
+    print(f"elections: {found.elections}")
+    return ExitStatus.NEGATIVE if found.elections else ExitStatus.OK
 
 
 def _run(work: Coroutine[Any, Any, Result]) -> Result:
