@@ -270,7 +270,7 @@ SNAPSHOTS = (
     Guard(
         30,
         "replicated.snapshot:_sections",
-        "for batch in _batches(sessions):",
+        "for batch in _batches(sessions.items()):",
         "for batch in _batches({}):",
         "tests/replicated/test_snapshot.py::test_a_restored_machine_is_equal_in_everything",
     ),

@@ -203,10 +203,10 @@ class ReplicatedObject:
                 call_unspecialized(method)
             else:
                 method()
-        except BaseException as error:
-            if _is_lack_of_memory(error):
-                raise MemoryError from error
-            self._log_exception(name, arguments, error)
+        except BaseException as raised:
+            if _is_lack_of_memory(raised):
+                raise MemoryError from raised
+            self._log_exception(name, arguments, raised)
 
     def upgrade(self, versions: range) -> bytes:
         """Call `liferaft_upgrade` for each version; return the first failure, or no bytes.

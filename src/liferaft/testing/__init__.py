@@ -5,6 +5,7 @@
     leaky_proxy         network faults in front of any TCP server (`proxy`)
 
 `simulated_cluster` checks Raft's safety properties while the test runs.
+`clock.ManualClock` runs a class with timers without a cluster.
 
 See docs/guides/testing.md and docs/guides/leaky.md.
 

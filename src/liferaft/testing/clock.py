@@ -1,0 +1,89 @@
+"""`ManualClock`: unit tests of a class with timers, without a cluster (docs/guides/timers.md)."""
+
+import math
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Generic, TypeVar, cast
+
+from liferaft.errors import InvalidArgument
+from liferaft.replicated.determinism import CommandContext, QueryContext, running_in
+from liferaft.replicated.log_time import MICROSECONDS, LogTime
+from liferaft.replicated.machine import ReplicatedObject
+from liferaft.replicated.proposer import TIMER_RESOLUTION
+from liferaft.replicated.timers import Timers
+
+ObjectT = TypeVar("ObjectT")
+
+
+class ManualClock(Generic[ObjectT]):
+    """Runs the commands, queries and timers of one object on a clock that the test advances.
+
+    Call the object's public methods through `stub`. Log time starts at 0 and `liferaft.now()` at
+    `start_wall`; `seed` determines the random numbers. Arguments and results are not copied. All
+    exceptions reach the test unchanged, including `NotYet` and those of timers.
+
+    Raises `InterfaceError` or `ConfigurationError` if a node would refuse the object.
+    """
+
+    def __init__(
+        self, instance: ObjectT, *, start_wall: float = 1_700_000_000.0, seed: int = 0
+    ) -> None:
+        hosted = ReplicatedObject(type(instance).__name__, instance)
+        self._start_wall = start_wall
+        self._log_time = LogTime()
+        self._timers = Timers({hosted.name: instance})
+        self._commands = CommandContext(self._log_time, self._timers)
+        self._commands.wall_now, self._commands.seed = start_wall, seed
+        self._queries = QueryContext(lambda: self._commands.wall_now)
+        methods = {
+            name: staticmethod(
+                partial(
+                    self._query if name in hosted.queries else self._command,
+                    getattr(instance, name),
+                )
+            )
+            for name in hosted.interface.methods
+        }
+        # The cast lets type checkers see the methods of the object.
+        self.stub: Final = cast("ObjectT", type(f"{hosted.name}Stub", (), methods)())
+
+    @property
+    def pending_timers(self) -> int:
+        """The number of timers that have neither run nor been cancelled."""
+        return len(self._timers)
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass, and run each timer at its due time."""
+        if not 0 <= seconds < math.inf:
+            raise InvalidArgument(
+                f"the clock cannot advance by {seconds} s: pass a finite number from 0 on"
+            )
+        log_time = self._log_time
+        end = log_time.now + round(seconds * MICROSECONDS)
+        self._run_due_timers()
+        while log_time.now < end:
+            due = self._timers.queue.next_due
+            if due == log_time.now:
+                # A timer has armed a timer without a delay. As in a cluster, time passes between
+                # them, so the loop ends even if that repeats for ever.
+                due += round(TIMER_RESOLUTION * MICROSECONDS)
+            log_time.now = end if due is None else min(due, end)
+            self._commands.wall_now = self._start_wall + log_time.seconds
+            self._run_due_timers()
+
+    def _run_due_timers(self) -> None:
+        queue = self._timers.queue
+        armed_count = queue.armed_count
+        while timer := queue.first_due(self._log_time.now, armed_count):
+            queue.remove(timer)
+            with running_in(self._commands):
+                self._timers.bind(timer)()
+
+    def _command(self, method: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+        self._run_due_timers()
+        with running_in(self._commands):
+            return method(*args, **kwargs)
+
+    def _query(self, method: Callable[..., object], /, *args: object, **kwargs: object) -> object:
+        with running_in(self._queries):
+            return method(*args, **kwargs)

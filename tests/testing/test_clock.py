@@ -1,0 +1,44 @@
+"""`ManualClock` follows the rules of a cluster."""
+
+import math
+
+import pytest
+
+import liferaft
+from liferaft.testing.clock import ManualClock
+from tests.replicated.schedules.harness import Leases
+from tests.replicated.test_timers import Alarms
+
+
+def test_each_timer_runs_at_its_due_time() -> None:
+    clock = ManualClock(leases := Leases())
+    for name, seconds in (("a", 2.0), ("b", 1.0), ("c", 4.0)):
+        clock.stub.acquire(name, seconds=seconds)
+    clock.advance(3.0)
+
+    assert ({"b": 1.0, "a": 2.0}, 1) == (leases.ended_at, clock.pending_timers)
+
+
+def test_a_due_timer_runs_before_a_command_and_cannot_stop_the_time() -> None:
+    clock = ManualClock(alarms := Alarms(), start_wall=100.0)
+    clock.stub.arm("again", 0.0)
+    clock.stub.ring_now("command")
+    assert ["again", "command"] == alarms.rung
+    clock.advance(1.0)
+
+    assert 101.0 == clock.stub.wall()
+
+
+def test_exceptions_of_queries_and_timers_reach_the_test() -> None:
+    clock = ManualClock(Alarms())
+    with pytest.raises(liferaft.UsageError, match="in a query"):
+        clock.stub.arm_in_query()
+    clock.stub.arm("exit", 1.0)
+    with pytest.raises(SystemExit):
+        clock.advance(1.0)
+
+
+@pytest.mark.parametrize("seconds", [-1.0, math.nan, math.inf])
+def test_the_clock_advances_only_by_a_finite_time(seconds: float) -> None:
+    with pytest.raises(liferaft.InvalidArgument, match="cannot advance"):
+        ManualClock(Alarms()).advance(seconds)
