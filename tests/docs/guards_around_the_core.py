@@ -121,7 +121,7 @@ DISK = (
     Guard(
         37,
         "storage.wal.log:WriteAheadLog._next_batch",
-        "None if self._stored.is_sealed else SEAL_AFTER",
+        "None if stored.is_sealed else SEAL_AFTER",
         "None",
         "tests/storage/wal/test_log.py::test_an_idle_log_seals_its_last_record_once",
     ),
@@ -152,7 +152,7 @@ CLIENTS = (
     Guard(
         40,
         "cluster.pending:Proposals.claim",
-        "if proposal is not None and term != entry.term:",
+        "if term != entry.term:",
         "if False:",
         "tests/cluster/test_pending_commands.py::test_an_entry_of_another_term_at_the_index_means_that_the_command_is_lost",
     ),
@@ -166,8 +166,8 @@ CLIENTS = (
     Guard(
         41,
         "replicated.machine:ReplicatedMachine._call",
-        "        if reply is None:\n",
-        "        if True:\n",
+        "        if call.number in session.replies:\n",
+        "        if False:\n",
         "tests/replicated/test_machine.py::test_a_repeated_command_gets_the_stored_reply_and_does_not_run_again",
     ),
     Guard(

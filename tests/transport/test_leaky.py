@@ -319,6 +319,9 @@ class ScriptedTransport:
     def send(self, frame: Sendable) -> None:
         self.calls.append("send")
 
+    def use_large_batches(self) -> None:
+        """Do nothing, because `send` does not gather frames."""
+
     def flush(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 

@@ -17,7 +17,9 @@ import math
 from collections import deque
 from collections.abc import Callable
 from enum import Enum
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
+
+import msgspec
 
 from liferaft.errors import ChangeRefused, InvariantViolated, OutcomeUnknown
 from liferaft.raft.effects import (
@@ -49,7 +51,8 @@ class Proposals:
     """Matches commands with the log entries that contain them."""
 
     def __init__(self) -> None:
-        self._queued: list[tuple[bytes, Proposal]] = []
+        self._commands: list[bytes] = []
+        self._queued: list[Proposal] = []
         self._asked: deque[list[Proposal]] = deque()
         self._accepted: dict[int, tuple[int, Proposal]] = {}
 
@@ -64,15 +67,17 @@ class Proposals:
 
     def add(self, command: bytes, proposal: Proposal) -> None:
         """Queue a command for the next `take`."""
-        self._queued.append((command, proposal))
+        self._commands.append(command)
+        self._queued.append(proposal)
 
     def take(self) -> tuple[bytes, ...]:
         """Return all queued commands, for one `Proposed` event; may be empty."""
         if not self._queued:
             return ()
-        queued, self._queued = self._queued, []
-        self._asked.append([proposal for _, proposal in queued])
-        return tuple(command for command, _ in queued)
+        commands = tuple(self._commands)
+        self._asked.append(self._queued)
+        self._commands, self._queued = [], []
+        return commands
 
     def accepted(self, effect: Accepted) -> None:
         """Assign the oldest unanswered batch to the log indexes at which it was appended."""
@@ -82,7 +87,8 @@ class Proposals:
                 f"{len(proposals)} commands were proposed and {effect.count} accepted"
             )
         for index, proposal in enumerate(proposals, effect.first):
-            self._lose(index, None)
+            if index in self._accepted:
+                self._lose(index, None)
             self._accepted[index] = (effect.term, proposal)
 
     def rejected(self, effect: Rejected) -> None:
@@ -92,8 +98,10 @@ class Proposals:
 
     def claim(self, entry: Entry) -> Proposal | None:
         """Return the proposal whose command is in this entry, None if it was not proposed here."""
-        term, proposal = self._accepted.pop(entry.index, (0, None))
-        if proposal is not None and term != entry.term:
+        if entry.index not in self._accepted:
+            return None
+        term, proposal = self._accepted.pop(entry.index)
+        if term != entry.term:
             proposal.lost(None)
             return None
         return proposal
@@ -198,6 +206,9 @@ class ReadKind(Enum):
     LEASE = "lease"
     FOLLOW = "follow"
 
+    # Each query looks up its kind in a dictionary, and `Enum.__hash__` is written in Python.
+    __hash__ = object.__hash__
+
 
 class Read(Protocol):
     """Waits for permission to read. Exactly one of the methods is called, once."""
@@ -234,7 +245,7 @@ class Barrier:
             self.reached.set_exception(self._on_rejected(leader))
 
 
-class _Batch(NamedTuple):
+class _Batch(msgspec.Struct, frozen=True):
     """Reads that were requested together at the time `asked_at`, which is -inf for lease reads."""
 
     reads: list[Read]

@@ -15,7 +15,9 @@ disk, the peers and the state machine.
 
 import struct
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from liferaft.errors import InvariantViolated
 
@@ -28,6 +30,9 @@ NO_SESSION: Final = bytes(16)
 LARGE_BYTES: Final = 1024 * 1024
 """From this size on, a command is not copied on the event loop if that can be avoided."""
 
+_COPIED_BYTES_MAX: Final = 2 * 1024
+"""Below this size, copying a frame is faster than making a memory view of it."""
+
 
 class CommandKind(IntEnum):
     """The kind of a command."""
@@ -38,7 +43,7 @@ class CommandKind(IntEnum):
     CODE = 4
 
 
-class Command(NamedTuple):
+class Command(msgspec.Struct, frozen=True, gc=False):
     """A command with its undecoded frame."""
 
     kind: int
@@ -68,8 +73,13 @@ def unpack(data: bytes) -> Command:
     Raises `InvariantViolated` if the entry contains no command. The checksums of the log were
     correct, so only a different version of liferaft can have written it.
     """
-    if len(data) < _HEADER.size:
-        raise InvariantViolated(f"an entry of {len(data)} bytes is too short for a command")
-    kind, session, wall_now, reading, seed = _HEADER.unpack_from(data)
-    frame = data[_HEADER.size :] if len(data) < LARGE_BYTES else memoryview(data)[_HEADER.size :]
+    try:
+        kind, session, wall_now, reading, seed = _HEADER.unpack_from(data)
+    except struct.error:
+        raise InvariantViolated(
+            f"an entry of {len(data)} bytes is too short for a command"
+        ) from None
+    frame = (
+        data[HEADER_BYTES:] if len(data) < _COPIED_BYTES_MAX else memoryview(data)[HEADER_BYTES:]
+    )
     return Command(kind, session, wall_now, reading, seed, frame)

@@ -51,12 +51,14 @@ from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK, ReadMode, bo
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode, encode_failure
-from liferaft.rpc.wire.frames import Call, Failure
+from liferaft.rpc.wire.frames import Failure
 
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
 
 READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
+
+_CALL: Final = CommandKind.CALL  # Looking up a member of an enum is slow in Python 3.11.
 
 _OVERLOADED: Final = "the leader's queue of commands is full: try again after a while"
 
@@ -103,6 +105,9 @@ class ReplicatedDispatcher:
         self._hosted = machine.objects[name]
         self.interface: Final[Interface] = self._hosted.interface
         self.is_durable: Final = True
+        self._unrestricted = {
+            name for name, each in self.interface.methods.items() if not each.roles
+        }
         self._reads = reads
         self._kind = "lease" if reads is ReadKind.LEASE else "linearizable"
         self._machine = machine
@@ -140,10 +145,11 @@ class ReplicatedDispatcher:
 
     def dispatch(self, request: Request) -> None:
         """Answer a query after the leader's confirmation, and a command after it is applied."""
-        refusal = _refusal_of(self._hosted, request)
+        method = request.call.method
+        refusal = None if method in self._unrestricted else _refusal_of(self._hosted, request)
         if refusal is not None:
             request.refuse(refusal)
-        elif request.call.method not in self._hosted.read_calls:
+        elif method not in self._hosted.read_calls:
             self._dispatch_command(request)
         elif request.is_beyond_limit:
             request.refuse(too_many_in_flight())
@@ -171,8 +177,9 @@ class ReplicatedDispatcher:
         self._admission.done(command.ticket, self._loop.time(), is_applied=is_applied)
 
     def _dispatch_command(self, request: Request) -> None:
-        key = (request.session, request.call.number)
-        reply = self._machine.answered(*key)
+        session, call, frame = request.session, request.call, request.frame
+        key = (session, call.number)
+        reply = self._machine.answered(session, call.number)
         if reply is not None:
             request.answer(reply)
             return
@@ -188,7 +195,7 @@ class ReplicatedDispatcher:
             return
         if self._versions.differs and self._is_too_new(request):
             return
-        size_bytes = len(request.frame)
+        size_bytes = len(frame)
         if size_bytes > self._command_bytes_max:
             # Refuse the command: its log entry would be too large to send to the followers.
             number, name = request.call.number, request.call.method
@@ -205,9 +212,9 @@ class ReplicatedDispatcher:
             request.refuse(Overloaded(_OVERLOADED, max(RETRY_AFTER, ticket)))
             return
         command = self._pending[key] = _Command(self, request, key, ticket)
-        of_object = self._of_object(request.call)
-        frame = request.frame if of_object is request.call else encode(of_object)
-        self._proposer.propose(CommandKind.CALL, command, session=request.session, frame=frame)
+        if READ_MODE_MARK in call.object:
+            frame = encode(replace(call, object=self._hosted.name))
+        self._proposer.propose(_CALL, command, session=session, frame=frame)
 
     def _is_too_new(self, request: Request) -> bool:
         """Refuse a command that the active class could not execute; return whether it is one."""
@@ -221,60 +228,44 @@ class ReplicatedDispatcher:
             request.redirect(self.address_of(core.leader))  # The version may have risen there.
         return True
 
-    def _of_object(self, call: Call) -> Call:
-        """Return `call` without a read mode suffix, such as `@lease`, in its object name."""
-        return replace(call, object=self._hosted.name) if READ_MODE_MARK in call.object else call
 
-
-class _Command:
+class _Command(msgspec.Struct, eq=False):
     """A command of a client that waits until its entry is applied."""
 
-    __slots__ = ("_dispatcher", "key", "request", "ticket")
-
-    def __init__(
-        self,
-        dispatcher: ReplicatedDispatcher,
-        request: Request,
-        key: tuple[bytes, int],
-        ticket: Ticket,
-    ) -> None:
-        self._dispatcher = dispatcher
-        self.request = request
-        self.key: Final = key
-        self.ticket: Final = ticket
+    dispatcher: ReplicatedDispatcher
+    request: Request
+    key: tuple[bytes, int]
+    ticket: Ticket
 
     def applied(self, outcome: bytes) -> None:
-        self._dispatcher.done(self, is_applied=True)
+        self.dispatcher.done(self, is_applied=True)
         self.request.answer(outcome)
 
     def lost(self, leader: NodeId | None) -> None:
         # The client may safely send the command again: the session table prevents a second
         # execution.
-        self._dispatcher.done(self)
-        self.request.redirect(self._dispatcher.address_of(leader))
+        self.dispatcher.done(self)
+        self.request.redirect(self.dispatcher.address_of(leader))
 
     def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
-        self._dispatcher.done(self)
+        self.dispatcher.done(self)
         if is_overloaded:
             self.request.refuse(Overloaded(_OVERLOADED, RETRY_AFTER))
         else:
-            self.request.redirect(self._dispatcher.address_of(leader))
+            self.request.redirect(self.dispatcher.address_of(leader))
 
 
-class _Query:
+class _Query(msgspec.Struct, eq=False):
     """A query of a client that waits for the leader's confirmation."""
 
-    __slots__ = ("_dispatcher", "_request")
-
-    def __init__(self, dispatcher: ReplicatedDispatcher, request: Request) -> None:
-        self._dispatcher = dispatcher
-        self._request = request
+    dispatcher: ReplicatedDispatcher
+    request: Request
 
     def ready(self) -> None:
-        self._dispatcher.answer(self._request)
+        self.dispatcher.answer(self.request)
 
     def rejected(self, leader: NodeId | None) -> None:
-        self._request.redirect(self._dispatcher.address_of(leader))
+        self.request.redirect(self.dispatcher.address_of(leader))
 
 
 class _Opening:

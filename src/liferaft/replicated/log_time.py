@@ -64,12 +64,13 @@ class LeaderClock:
 
     def __init__(self, pause_max: float, now: float) -> None:
         self._pause_max = round(pause_max * MICROSECONDS)
-        self._read_at = round(now * MICROSECONDS)
+        self._now = now
         self._reading = 0
 
     def read(self, now: float) -> int:
         """Return the reading in microseconds; `now` is the time of the event loop in seconds."""
-        read_at = round(now * MICROSECONDS)
-        self._reading += max(0, min(read_at - self._read_at, self._pause_max))
-        self._read_at = read_at
+        if now != self._now:  # The commands of a batch mostly have the same time.
+            passed = round(now * MICROSECONDS) - round(self._now * MICROSECONDS)
+            self._reading += max(0, min(passed, self._pause_max))
+            self._now = now
         return self._reading

@@ -42,7 +42,7 @@ from liferaft.raft.types import Entry
 from liferaft.replicated import determinism
 from liferaft.replicated.command import HEADER_BYTES, Command, CommandKind, unpack
 from liferaft.replicated.determinism import CommandContext, QueryContext, running, running_in
-from liferaft.replicated.log_time import LogTime
+from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
 from liferaft.replicated.snapshot import Contents, MachineHead, read_snapshot, write_snapshot
@@ -59,7 +59,7 @@ from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers
 from liferaft.replicated.versions import UPGRADE_METHOD, Versions, change_in
 from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK
-from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import encode, encode_expired, encode_failure, encode_raised
@@ -74,7 +74,7 @@ _log.addFilter(make_printable)
 
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
-_call_decoder: Final = msgspec.msgpack.Decoder(Call)
+_decode_call: Final = msgspec.msgpack.Decoder(Call).decode
 _CALL: Final = int(CommandKind.CALL)
 _OPEN_SESSION: Final = int(CommandKind.OPEN_SESSION)
 _TIME: Final = int(CommandKind.TIME)
@@ -108,6 +108,17 @@ def query(method: MethodT) -> MethodT:
     """Mark a method that only reads. It is answered without a log entry, and is linearizable."""
     setattr(method, _QUERY_MARK, True)
     return method
+
+
+class _Method(msgspec.Struct, frozen=True):
+    """Everything that `ReplicatedObject.execute` needs for one method, found with one lookup."""
+
+    signature: MethodSignature
+    is_query: bool
+    # The `FieldCheck` of a command's arguments, if they need one.
+    check: Callable[[Any], None] | None
+    # See `recursion`.
+    is_unspecialized: bool
 
 
 class ReplicatedObject:
@@ -157,9 +168,15 @@ class ReplicatedObject:
             for method, each in self.interface.methods.items()
             if method not in self.queries
         }
-        self._checks = {method: each.check for method, each in checks.items() if each.is_needed}
+        needed = {method: each.check for method, each in checks.items() if each.is_needed}
         cls: type = type(instance)
         self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
+        self._methods = {
+            method: _Method(
+                signature, method in self.queries, needed.get(method), method in self._unspecialized
+            )
+            for method, signature in self.interface.methods.items()
+        }
         # Maps (method, exception type) to the time at which that exception was last logged, and the
         # number of occurrences since then.
         self._logged: dict[tuple[str, str], tuple[float, int]] = {}
@@ -169,17 +186,25 @@ class ReplicatedObject:
 
         The reply to a query refers to a large result instead of copying it on the event loop.
         """
-        signature = self.interface.methods.get(call.method)
-        if signature is None:
+        method = self._methods.get(call.method)
+        if method is None:
             missing = NoSuchObject(f"{self.name} has no method {call.method}")
             return encode_failure(call.number, missing)
+        signature = method.signature
+        result: Any
         try:
-            arguments = signature.arguments.decode(call.arguments, self._checks.get(call.method))
-            method = signature.prepare(getattr(self.instance, call.method), arguments)
-            result = call_unspecialized(method) if call.method in self._unspecialized else method()
+            arguments = signature.arguments.decode(call.arguments, method.check)
+            function = getattr(self.instance, call.method)
+            if method.is_unspecialized:
+                result = call_unspecialized(signature.prepare(function, arguments))
+            elif signature.keyword_only:
+                result = signature.prepare(function, arguments)()
+            else:
+                result = function(*arguments)
             try:
-                result = signature.result.pack(result)
-                if call.method in self.queries:
+                if type(result) not in signature.result.plain:
+                    result = signature.result.pack(result)
+                if method.is_query:
                     return encode_reply(call.number, result)
                 return encode(Reply(call.number, result))
             except ENCODING_ERRORS as error:
@@ -285,9 +310,9 @@ def _interface_of(cls: type) -> Interface:
     return interface
 
 
-def _reply_of(session: Session, number: int) -> bytes | None:
-    """Return the stored reply to a call, None if the call was not executed yet."""
-    reply = session.replies.get(number)
+def _reply_of(session: Session, number: int) -> bytes:
+    """Return the stored reply to a call that was executed."""
+    reply = session.replies[number]
     if reply == DROPPED:
         text = "the call was executed, but its result is no longer stored: read the object"
         return encode_failure(number, OutcomeUnknown(text))
@@ -407,7 +432,12 @@ class ReplicatedMachine:
         if self.timers.queue.pending and self._run_due_timer(entry):
             raise EntryUnfinished
         command = unpack(entry.data)
-        call = _call_of(command) if command.kind == _CALL else None
+        try:
+            call = _decode_call(command.frame) if command.kind == _CALL else None
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            # Leaders accept only calls that can be decoded, so a different version of liferaft must
+            # have written this entry.
+            raise InvariantViolated(f"a command contains no valid call: {error}") from error
         if call is None:
             if command.kind == _CODE:
                 return self._change_code(entry, command)
@@ -420,19 +450,20 @@ class ReplicatedMachine:
             self._check_applicable(entry.index, call.object, call.method, obstacle)
         self.applied_index = entry.index
         self.log_time.advance(entry.term, command.reading)
+        log_time = self.log_time.now / MICROSECONDS
         if call is not None:
             self.is_initial = False
-            answer = self._call(command, call)
+            answer = self._call(command, call, log_time)
             if self.wakeups.check is not None:
                 self.wakeups.check(f"{call.object}.{call.method}")
         elif command.kind == _OPEN_SESSION:
-            is_open = self.sessions.open(command.session, self.log_time.seconds)
+            is_open = self.sessions.open(command.session, log_time)
             answer = b"" if is_open else encode_failure(0, Overloaded(_SESSIONS_FULL))
         elif command.kind == _TIME:
             answer = b""
         else:
             raise InvariantViolated(f"entry {entry.index} has the unknown kind {command.kind}")
-        self._checkpoints.passed(entry.index, self.log_time.seconds, answer)
+        self._checkpoints.passed(entry.index, log_time, answer)
         return answer
 
     def _run_due_timer(self, entry: Entry) -> bool:
@@ -623,7 +654,8 @@ class ReplicatedMachine:
 
     def execute_query(self, call: Call) -> CallFrame:
         """Execute a query on the present state and return the encoded reply; may raise `NotYet`."""
-        hosted = self.objects.get(call.object.partition(READ_MODE_MARK)[0])
+        objects = self.objects
+        hosted = objects.get(call.object) or objects.get(call.object.partition(READ_MODE_MARK)[0])
         if hosted is None:
             return _missing(call)
         if self._is_state_incomplete:
@@ -642,7 +674,9 @@ class ReplicatedMachine:
     def answered(self, session_id: bytes, number: int) -> bytes | None:
         """Return the stored reply to a call, None if there is none."""
         session = self.sessions.get(session_id)
-        return None if session is None else _reply_of(session, number)
+        if session is None or number not in session.replies:
+            return None
+        return _reply_of(session, number)
 
     def time_status(self) -> tuple[float, int]:
         """Return log time in seconds, and the number of pending timers."""
@@ -692,8 +726,8 @@ class ReplicatedMachine:
             raise NoSuchObject(f"there is no object {name!r}")
         return encoded_state(name, hosted.instance)
 
-    def _call(self, command: Command, call: Call) -> bytes:
-        session = self.sessions.touch(command.session, self.log_time.seconds)
+    def _call(self, command: Command, call: Call, log_time: float) -> bytes:
+        session = self.sessions.touch(command.session, log_time)
         if session is None:
             return encode_expired(call.number)
         self.sessions.acknowledge(session, call.acked_below)
@@ -702,10 +736,9 @@ class ReplicatedMachine:
                 call.number,
                 OutcomeUnknown("the reply was acknowledged already"),
             )
-        reply = _reply_of(session, call.number)
-        if reply is None:
-            reply = self._execute_once(command, call, session)
-        return reply
+        if call.number in session.replies:
+            return _reply_of(session, call.number)
+        return self._execute_once(command, call, session)
 
     def _execute_once(self, command: Command, call: Call, session: Session) -> bytes:
         if len(session.replies) >= REPLIES_MAX:
@@ -737,7 +770,8 @@ class ReplicatedMachine:
         context.wall_now = command.wall_now
         context.seed = command.seed
         try:
-            return joined(hosted.execute(call))
+            reply = hosted.execute(call)
+            return reply if type(reply) is bytes else joined(reply)
         except MemoryError as error:
             raise self._out_of_memory(self.applied_index, call.object, call.method) from error
         finally:
@@ -750,13 +784,3 @@ class ReplicatedMachine:
             f"there was too little memory for entry {index}, a call of {name}.{method}",
             is_state_lost=True,
         )
-
-
-def _call_of(command: Command) -> Call:
-    """Return the call in a command; raises `InvariantViolated` if it cannot be decoded."""
-    try:
-        return _call_decoder.decode(command.frame)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        # Leaders accept only calls that can be decoded, so a different version of liferaft must
-        # have written this entry.
-        raise InvariantViolated(f"a command contains no valid call: {error}") from error

@@ -76,6 +76,9 @@ class Transport(Protocol):
         to know whether the frame arrived must wait for a reply.
         """
 
+    def use_large_batches(self) -> None:
+        """Prefer few large reads and writes, because the server handles the calls in batches."""
+
     def flush(self) -> None:
         """Write the sent frames now, instead of at the end of this iteration of the event loop."""
 

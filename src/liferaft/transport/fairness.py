@@ -6,6 +6,7 @@ replies, but a thousand connections must not hold a thousand times as much.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
@@ -97,6 +98,15 @@ class Turns:
             self._loop.call_soon(self._turn)
         self._waiting[transport] = None
 
+    def add_credit(self, count: int) -> None:
+        """Let `count` waiting frames be delivered in the next turns, even if others are active.
+
+        This is for the batches of ordinary clients of a node. The other nodes are always active
+        there, so without the credit each batch would wait for `ALONE_AFTER` seconds.
+        """
+        turns = math.ceil(count / FRAMES_PER_TURN_MAX)
+        self._credit = min(self._credit + turns * FRAMES_PER_TURN_MAX, CREDIT_MAX)
+
     def forget(self, transport: Waiting) -> None:
         """Remove a connection."""
         self._waiting.pop(transport, None)
@@ -125,7 +135,6 @@ class Turns:
             credit = self._credit + self._served / 2 + max(0.0, 2 * work / FRAME_SECONDS)
             self._credit, self._served = min(credit, CREDIT_MAX), 0
         if not self._waiting or now - self._served_at > ALONE_AFTER:
-            self._credit = 0.0
             return FRAMES_PER_TURN_MAX
         share = int(self._credit / len(self._waiting))
         if share < FRAMES_TOGETHER:

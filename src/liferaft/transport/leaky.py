@@ -411,6 +411,10 @@ class LeakySocket:
             # Copy the frame, because the sender may reuse its buffers while the frame is delayed.
             self._outgoing.take([joined(frame)])
 
+    def use_large_batches(self) -> None:
+        """See `Transport`."""
+        self._transport.use_large_batches()
+
     def flush(self) -> None:
         """Write the sent frames now, except those that a fault delays."""
         self._transport.flush()

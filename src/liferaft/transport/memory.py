@@ -136,6 +136,9 @@ class MemoryTransport:
         if not self._is_closed:
             self._outgoing.put(joined(frame))
 
+    def use_large_batches(self) -> None:
+        """Do nothing, because `send` does not gather frames."""
+
     def flush(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 

@@ -40,7 +40,7 @@ from liferaft.transport.base import (
     Transport,
 )
 from liferaft.transport.descriptors import close_on_fork
-from liferaft.transport.fairness import FRAMES_PER_TURN_MAX, Budget, Turns
+from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX, Budget, Turns
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 
 FRAME_TIMEOUT = 10.0
@@ -69,6 +69,10 @@ FRAMES_PER_WRITE_MAX = 8
 Small batches let client and server work in parallel. With 64 concurrent calls, this limit raised
 the throughput from 88,000 to 136,000 calls/s. With 16 concurrent calls, it doubled the throughput.
 """
+
+LARGE_BATCH_FRAMES = 32
+"""Replaces `FRAMES_PER_WRITE_MAX` on the connections of replicated objects. There, each batch costs
+a round trip to the followers and a sync on each node."""
 
 JOINED_BYTES_MAX = 64 * 1024
 """Frames above this size get their own write, because copying them into a batch costs more than an
@@ -140,6 +144,8 @@ class StreamTransport(asyncio.Protocol):
         self._written_bytes = 0
         # Headers and frames that were not written yet. A flush is scheduled if there are any.
         self._outgoing: list[bytes | memoryview] = []
+        self._buffers_max = 2 * FRAMES_PER_WRITE_MAX
+        self._has_large_batches = False
         # The number of frames sent since the last socket read.
         self._sent_count = 0
         # Whether exactly one frame was sent between the last two socket reads.
@@ -216,8 +222,13 @@ class StreamTransport(asyncio.Protocol):
             if not outgoing:
                 self._loop.call_soon(self.flush)
             outgoing += (header, *frame.buffers)
-        if len(outgoing) >= 2 * FRAMES_PER_WRITE_MAX:
+        if len(outgoing) >= self._buffers_max:
             self.flush()
+
+    def use_large_batches(self) -> None:
+        """See `Transport`."""
+        self._has_large_batches = True
+        self._buffers_max = 2 * LARGE_BATCH_FRAMES
 
     def flush(self) -> None:
         """Write all frames that `send` has queued to the socket."""
@@ -393,6 +404,8 @@ class StreamTransport(asyncio.Protocol):
         if not self._backlog:
             self._shares.turns.wait(self)
         self._backlog = frames[::-1] + self._backlog
+        if self._has_large_batches and len(self._backlog) <= FRAMES_OF_ALL_MAX:
+            self._shares.turns.add_credit(len(frames))
         if len(self._backlog) > FRAMES_PER_TURN_MAX:
             self._is_backlog_long = True
             self._pause_reading()

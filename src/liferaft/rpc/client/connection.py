@@ -332,6 +332,8 @@ class ClientConnection(CallDriver):
         calls, waiter = self._calls, self._bound_waiter
         if calls.state.is_bound:
             self._book.bound()
+            if calls.is_durable and self._transport is not None:
+                self._transport.use_large_batches()
             self._protocol.frame_bytes_max = calls.frame_bytes_max
         if waiter is not None and not waiter.done():
             if calls.state is State.BOUND:

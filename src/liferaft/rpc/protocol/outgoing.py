@@ -61,6 +61,7 @@ from liferaft.rpc.wire.buffers import (
 )
 from liferaft.rpc.wire.call_limits import check_call, too_large
 from liferaft.rpc.wire.codec import decode_frame, encode, error_by_name
+from liferaft.rpc.wire.nesting import UNCHECKED_BYTES_MAX
 from liferaft.transport.base import BYTES_PER_SECOND_MIN, FRAME_BYTES_MAX
 
 CERTAIN_WITHIN: Final = 50.0
@@ -175,15 +176,14 @@ class OutgoingSession(Generic[WaiterT]):
         self.session_id = session_id
         self.next_number = 1
         self.pending: dict[int, PendingCall[WaiterT]] = {}
-        self._acked_below = 1
 
     @property
     def acked_below(self) -> int:
         """The lowest number without a reply. Calls with lower numbers are never resent."""
-        pending = self.pending
         # Calls are inserted in ascending order, so the first key is the lowest call number.
-        self._acked_below = next(iter(pending)) if pending else self.next_number
-        return self._acked_below
+        for number in self.pending:
+            return number
+        return self.next_number
 
     def add(
         self, method: MethodSignature, frame: CallFrame, deadline: float | None, waiter: WaiterT
@@ -530,10 +530,13 @@ class OutgoingCalls(Generic[WaiterT]):
             metadata,
         )
         frame = encode_without_copy(message) if is_large else encode(message)
-        check_call(method.name, frame, self.frame_bytes_max)
+        size_bytes = len(frame)
+        if size_bytes > UNCHECKED_BYTES_MAX or size_bytes > self.frame_bytes_max:
+            check_call(method.name, frame, self.frame_bytes_max)
+        is_first = not session.pending
         call = session.add(method, frame, deadline, waiter)
         call.exported, call.object_name, call.made_at = exported, object_name, now
-        if len(session.pending) == 1:
+        if is_first:
             self._suspended_before = self._suspended()
         if streams is not None:
             call.streams, call.silence_max = streams, silence_max
@@ -542,8 +545,10 @@ class OutgoingCalls(Generic[WaiterT]):
             call.sent_count = 1
             call.sent_at = call.begun_at = now
             call.interval = self.round_trip.interval
-            call.resend_at = now + call.interval + travel_time(frame)
-            if len(session.pending) == 1:
+            call.resend_at = now + call.interval
+            if size_bytes > LARGE_BYTES:
+                call.resend_at += travel_time(frame)
+            if is_first:
                 self._liveness.ask(now)
         due = call.due(self._liveness.received_at, is_sending=call.sent_count > 0)
         if due is not None and (self._due is None or due < self._due):
@@ -749,8 +754,9 @@ class OutgoingCalls(Generic[WaiterT]):
             call.interval = min(2 * call.interval, RESEND_CAP)
             call.resend_at = now + call.interval
             return
-        self.session.settle(frame.number)
-        if call.sent_count == 1:
+        del self.session.pending[frame.number]
+        # One sample per socket read is enough. The first reply is usually that of the oldest call.
+        if call.sent_count == 1 and not self.answers:
             self.round_trip.measured(now - call.sent_at)
         self.answers.append((call, frame))
         if self.state is _LEAVING:

@@ -525,6 +525,8 @@ class ServedConnection:
                 self._protocol.bind(name, dispatcher)
                 self._handshake_timer.cancel()
                 self._server.bound(self)
+                if dispatcher.is_durable:
+                    self.transport.use_large_batches()
                 answer: wire.Frame = wire.Bound(asked, name, dispatcher.is_durable)
             else:
                 answer = wire.Unbound(asked, "mismatch", difference)

@@ -58,8 +58,10 @@ class ValueCodec:
         self.classes: Final = [each.hint for each in converters if isinstance(each.hint, type)]
         """The classes in the annotation, and in the fields of these classes."""
         self.pack: Callable[[Any], Any] = self._converter.pack
+        self.plain = self._converter.plain
+        """Values of exactly these classes need no `pack`."""
         if any(each.needs_trial for each in converters):
-            self.pack = self._pack_with_trial
+            self.pack, self.plain = self._pack_with_trial, frozenset()
         self._decode_directly: Callable[[Any], Any] | None = None
         try:
             if all(each.is_native for each in converters):

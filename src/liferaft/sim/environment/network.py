@@ -351,6 +351,9 @@ class _SimulatedTransport:
         if len(self._outbox) == 1:
             self._loop.call_soon(self._write, context=self.context)
 
+    def use_large_batches(self) -> None:
+        """Do nothing, because `send` does not gather frames."""
+
     def flush(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 
