@@ -25,6 +25,7 @@ from tools.bench.page import describe_origin, format_tables, write_page
 from tools.bench.samples import Options, Results
 from tools.bench.sections import SECTIONS
 from tools.bench.timers import bench_timers
+from tools.bench.waiting import measure_cost, watch_through_kills
 from tools.command_line import run_app
 
 APP: Final = App(
@@ -189,6 +190,75 @@ def timers(*, pending: Positive = 100_000, due: Positive = 20_000, seconds: Seco
     print(f"longest command while {due:,} timers were due: {_milliseconds(found.longest_wait)}")
     print(f"elections: {found.elections}")
     return ExitStatus.NEGATIVE if found.elections else ExitStatus.OK
+def waiting(
+    *,
+    queries: Positive = 10_000,
+    connections: Positive = 100,
+    rounds: Positive = 10,
+    seconds: Seconds = 2.0,
+    idle_seconds: Seconds = 32.0,
+    watch: bool = False,
+) -> int:
+    """Measure the throughput, CPU time and memory that waiting queries cost.
+
+    Parameters
+    ----------
+    queries
+        Number of waiting queries, each with its own key.
+    connections
+        Number of connections on which they wait.
+    rounds
+        Number of times that commands are measured with and without waiting queries.
+    seconds
+        Duration of each measurement of commands.
+    idle_seconds
+        Duration of the measurement of CPU time without commands.
+    watch
+        Wait with liferaft.watch, which renews each query after 30 seconds.
+    """
+    work = measure_cost(
+        queries=queries,
+        connections=connections,
+        rounds=rounds,
+        seconds=seconds,
+        idle_seconds=idle_seconds,
+        is_watch=watch,
+    )
+    _print_figures(_run(work))
+    return ExitStatus.OK
+
+
+@APP.command
+def watchers(
+    *,
+    count: Positive = 2_000,
+    connections: Positive = 100,
+    kills: Positive = 12,
+    interval: Seconds = 5.0,
+) -> int:
+    """Check the results of many watches, and measure their delay, while nodes are killed.
+
+    Parameters
+    ----------
+    count
+        Number of watches.
+    connections
+        Number of connections that they use.
+    kills
+        Number of times that a node is killed and restarted.
+    interval
+        Seconds between two kills.
+    """
+    work = watch_through_kills(
+        watchers=count, connections=connections, kills=kills, interval=interval
+    )
+    _print_figures(_run(work))
+    return ExitStatus.OK
+
+
+def _print_figures(figures: dict[str, float]) -> None:
+    for name, value in figures.items():
+        print(f"{round(value, 1):>10,}  {name}")
 
 
 def _run(work: Coroutine[Any, Any, Result]) -> Result:

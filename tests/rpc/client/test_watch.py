@@ -1,0 +1,158 @@
+"""`liferaft.watch` yields the results of a query, also through elections and outages."""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft.replicated.waiting import WaitingQueries
+from liferaft.rpc.protocol.reads import Reads
+from liferaft.sim.environment.network import Conditions
+from liferaft.testing.simulated import SimulatedCluster
+from tests.replicated.board import Board, start, waiting_on
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster(Board, size=1) as running:
+        yield running
+
+
+@pytest.fixture
+def board(cluster: SimulatedCluster) -> Any:
+    stub = cluster.stub(Board)
+    cluster.run(stub.put("a", "xy"))
+    return stub
+
+
+def test_a_watch_yields_the_present_result_and_then_different_ones(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    watch = liferaft.watch(board.text, key="a")
+    assert "xy" == cluster.run(anext(watch))
+    (step,) = start(cluster, anext(watch))
+    start(cluster, board.put("a", "xy"))
+    assert {"n1": 1} == waiting_on(cluster)
+    cluster.run(board.put("a", "2"))
+    assert "2" == cluster.run(step)
+    cluster.run(board.put("a", "3"))
+    cluster.run(board.put("a", "4"))
+    assert "4" == cluster.run(anext(watch))
+
+
+def test_an_equal_result_with_another_encoding_is_left_out(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    watch = liferaft.watch(board.letters, "a")
+    cluster.run(anext(watch)).clear()
+    (step,) = start(cluster, anext(watch))
+    start(cluster, board.put("a", "yx"))
+    assert {"n1": 1} == waiting_on(cluster)
+    cluster.run(board.put("a", "xz"))
+
+    assert {"x": 1, "z": 1} == cluster.run(step)
+
+
+def test_a_watch_outlasts_the_timeout_and_an_outage(cluster: SimulatedCluster, board: Any) -> None:
+    (step,) = start(cluster, anext(liferaft.watch(board.text, "b")))
+    cluster.sleep(70.0)
+    assert {"n1": 1} == waiting_on(cluster)
+    cluster.crash("n1")
+    cluster.sleep(70.0)
+    cluster.run(cluster.restart("n1"))
+    cluster.run(board.put("b", "x"))
+
+    assert "x" == cluster.run(step)
+
+
+def test_a_watch_asks_again_after_30_seconds(
+    cluster: SimulatedCluster, board: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(WaitingQueries, "_check_changed", lambda *_: None)
+    (step,) = start(cluster, anext(liferaft.watch(board.text, "b")))
+    cluster.run(board.put_silently("b", "x"))
+    cluster.sleep(29.5)
+
+    assert "x" == step.result()
+
+
+@pytest.mark.parametrize("seconds", [1.0, 50.0])
+def test_a_deadline_ends_a_step(cluster: SimulatedCluster, board: Any, seconds: float) -> None:
+    began = cluster.now
+
+    async def step() -> None:
+        with liferaft.deadline(seconds):
+            await anext(liferaft.watch(board.text, "b"))
+
+    with pytest.raises(liferaft.DeadlineExceeded):
+        cluster.run(step)
+    assert pytest.approx(seconds, abs=0.01) == cluster.now - began
+
+
+def test_a_watch_can_continue_after_an_exception(cluster: SimulatedCluster, board: Any) -> None:
+    watch = liferaft.watch(board.text, "a")
+    cluster.run(anext(watch))
+    step, _ = start(cluster, anext(watch), board.put("a", "invalid"))
+    assert isinstance(step.exception(), ValueError)
+    cluster.run(board.put("a", "2"))
+
+    assert "2" == cluster.run(anext(watch))
+
+
+def test_a_watched_command_is_not_executed(cluster: SimulatedCluster, board: Any) -> None:
+    with pytest.raises(liferaft.UsageError, match="take is a command"):
+        cluster.run(anext(liferaft.watch(board.take, "a")))
+    assert "xy" == cluster.run(board.text("a"))
+
+
+@pytest.mark.parametrize("reads", ["stale", liferaft.Within(1.0)])
+def test_a_stub_that_reads_stale_data_is_refused(cluster: SimulatedCluster, reads: Reads) -> None:
+    with pytest.raises(liferaft.UsageError, match="stale data"):
+        cluster.run(anext(liferaft.watch(cluster.stub(Board, reads=reads).count, 0)))
+
+
+def test_a_method_of_a_local_object_is_refused() -> None:
+    with pytest.raises(liferaft.UsageError, match="query of a stub"):
+        liferaft.watch(Board().text, "a")
+
+
+class Plain:
+    def value(self) -> int:
+        return 1
+
+
+def test_an_object_that_is_not_replicated_is_refused() -> None:
+    with liferaft.serve(Plain(), Plain, "127.0.0.1:0") as server:
+        stub = liferaft.connect(Plain, server.address)
+        with pytest.raises(liferaft.UsageError, match="replicated object"):
+            next(liferaft.watch(stub.value))
+        liferaft.close(stub)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_result_is_older_than_the_previous_one_under_faults(seed: int) -> None:
+    with SimulatedCluster(Board, seed=seed, lease_clock_error=0.1) as cluster:
+        draw, board = cluster.world.random("test"), cluster.stub(Board, timeout=100.0)
+        cluster.world.network.set_conditions(Conditions(loss=0.03, duplicate=0.1, reorder=0.1))
+
+        async def follow(reads: Reads) -> list[int]:
+            seen = []
+            async for text in liferaft.watch(cluster.stub(Board, reads=reads).text, "a"):
+                seen.append(int(text))
+                if text == "29":
+                    break
+            return seen
+
+        watchers = start(cluster, follow("linearizable"), follow("lease"), follow("follower"))
+        for number in range(30):
+            if number % 5 == 2:
+                cluster.heal()
+                cluster.run(cluster.restart(draw.choice(cluster.nodes)))
+                cluster.partition([draw.choice(cluster.nodes)])
+            cluster.run(board.put("a", str(number)))
+            cluster.sleep(0.1)
+
+        for seen in cluster.run(asyncio.wait_for(asyncio.gather(*watchers), 15.0)):
+            assert sorted(set(seen)) == seen

@@ -1,0 +1,73 @@
+"""The client's side of queries that wait on a node."""
+
+import pytest
+
+from liferaft.errors import ConnectionLost
+from liferaft.rpc.wire import frames as wire
+from tests.rpc.manual_client import ONE, ManualClient
+
+
+@pytest.fixture
+def client() -> ManualClient:
+    """A client whose call 1 waits."""
+    waiting = ManualClient()
+    waiting.bind(is_durable=True)
+    waiting.call()
+    waiting.give(wire.Working(1, is_waiting=True))
+    waiting.sent()
+    return waiting
+
+
+def numbers_of(frames: list[wire.Frame]) -> list[int]:
+    return [frame.number for frame in frames if isinstance(frame, wire.Call)]
+
+
+def test_a_waiting_query_is_listed_in_pings_instead_of_being_resent(client: ManualClient) -> None:
+    for second in range(1, 60):
+        assert [(second, wire.Ping(2, (1,)))] == client.pass_time(second)
+        client.give(wire.Pong())
+
+
+def test_a_missing_query_is_sent_again_once(client: ManualClient) -> None:
+    client.give(wire.Pong((1,)), wire.Pong((1,)))
+
+    assert [2] == numbers_of(client.sent())
+
+
+def test_the_client_leaves_a_silent_server(client: ManualClient) -> None:
+    assert 4.0 == client.left_at(60.0)
+
+
+def test_a_waiting_query_outlasts_its_session(client: ManualClient) -> None:
+    client.now = 7200.0
+    client.protocol.connection_lost(ConnectionLost("reset"))
+    client.protocol.connection_opened(client.now)
+    client.give(wire.Welcome(1, ONE, 1000), wire.Unbound("", wire.EXPIRED, "idle"))
+
+    assert [1] == numbers_of(client.bind(is_durable=True))
+    assert [] == client.outcomes()
+
+
+def test_a_query_that_waits_after_its_cancellation_is_cancelled_again(client: ManualClient) -> None:
+    client.protocol.cancel(client.call())
+    client.sent()
+    client.give(wire.Working(1, is_waiting=True), wire.Working(2, is_waiting=True))
+
+    assert [wire.Cancel(2)] == client.sent()
+
+
+def test_the_deadlines_of_answered_queries_do_not_accumulate(client: ManualClient) -> None:
+    for _ in range(100):
+        number = client.call(deadline=3600.0).number
+        client.give(wire.Working(number, is_waiting=True), wire.Reply(number, wire.NOTHING))
+
+    assert 4 >= len(client.protocol.waiting._deadlines)
+
+
+def test_only_a_replicated_object_can_declare_a_call_safe_to_repeat() -> None:
+    client = ManualClient()
+    client.bind()
+    call = client.call()
+    client.give(wire.Working(1, is_waiting=True))
+
+    assert not call.may_run_twice
