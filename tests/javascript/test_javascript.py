@@ -18,8 +18,10 @@ import pytest
 import liferaft
 from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.rpc.protocol.interception import Invocation, Proceed
+from liferaft.testing.local import LocalClusterFactory
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
+from tests.replicated.board import Board
 
 ROOT = Path(__file__).parents[2]
 CLIENT = ROOT / "clients" / "javascript"
@@ -309,3 +311,12 @@ async def test_the_client_sends_certificate_token_and_metadata(
             LIFERAFT_CERTIFICATES=str(tmp_path),
             LIFERAFT_TOKEN=token,
         )
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_client_makes_commands_while_its_query_waits(
+    package: Path, local_cluster: LocalClusterFactory
+) -> None:
+    async with local_cluster.on_loop(Board, size=1) as cluster:
+        await run(package, "waiting.test.mjs", LIFERAFT_ADDRESSES=cluster.address)

@@ -74,7 +74,7 @@ def start(cluster: SimulatedCluster, *calls: Awaitable[Any]) -> list[asyncio.Fut
 
     async def started() -> list[asyncio.Future[Any]]:
         await cluster.wait_leader()
-        tasks = [asyncio.ensure_future(call) for call in calls]
+        tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(call) for call in calls]
         await asyncio.sleep(0.8)
         return tasks
 

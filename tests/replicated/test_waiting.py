@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.raft import election
 from liferaft.replicated import waiting
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.waiting import WaitingQueries
@@ -321,6 +322,18 @@ def test_a_query_moves_to_the_next_leader(
     assert 1 == waiting_on(cluster)[str(cluster.leader)]
     cluster.resume(old)
     cluster.run(board.put("a", "x"))
+    assert "x" == cluster.run(call)
+
+
+def test_a_node_that_starts_no_election_redirects_when_its_leader_is_silent(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(election, "start_prevote", lambda state, _: state.restart_election_timer())
+    followers = [node for node in cluster.nodes if node != cluster.leader]
+    (call,) = start(cluster, cluster.stub(Board, reads="stale", nodes=followers).text("a"))
+    cluster.partition(followers[:1])
+    cluster.run(cluster.stub(Board).put("a", "x"))
+
     assert "x" == cluster.run(call)
 
 

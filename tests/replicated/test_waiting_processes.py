@@ -8,16 +8,10 @@ import pytest
 
 import liferaft
 from liferaft.http.gateway import Gateway
-from liferaft.testing.fixtures import local_cluster  # noqa: F401 - a fixture
 from liferaft.testing.local import LocalClusterFactory, RunningCluster
 from tests.replicated.board import Board
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
-
-
-@pytest.fixture
-def factory(request: pytest.FixtureRequest) -> object:
-    return request.getfixturevalue("local_cluster")
 
 
 def wait_for_queries(cluster: RunningCluster, count: int) -> None:
@@ -26,8 +20,8 @@ def wait_for_queries(cluster: RunningCluster, count: int) -> None:
         assert cluster.local.is_running("n1")
 
 
-def test_a_blocking_watch_runs_until_its_stub_is_closed(factory: LocalClusterFactory) -> None:
-    cluster = factory(Board, size=1)
+def test_a_blocking_watch_runs_until_its_stub_is_closed(local_cluster: LocalClusterFactory) -> None:
+    cluster = local_cluster(Board, size=1)
     board = cluster.connect(Board)
     watch = liferaft.watch(board.text, "a")
     with ThreadPoolExecutor(1) as pool:
@@ -45,8 +39,10 @@ def test_a_blocking_watch_runs_until_its_stub_is_closed(factory: LocalClusterFac
         assert isinstance(step.exception(), liferaft.StubClosed)
 
 
-def test_waiting_requests_occupy_no_thread_of_the_gateway(factory: LocalClusterFactory) -> None:
-    cluster = factory(Board, size=1)
+def test_waiting_requests_occupy_no_thread_of_the_gateway(
+    local_cluster: LocalClusterFactory,
+) -> None:
+    cluster = local_cluster(Board, size=1)
     gateway = Gateway(threads=1)
     gateway.host(cluster.connect(Board), Board)
     gateway.host(Board(), Board, name="local")
@@ -69,8 +65,8 @@ def test_waiting_requests_occupy_no_thread_of_the_gateway(factory: LocalClusterF
     gateway.close()
 
 
-def test_the_fixture_finds_a_forgotten_changed(factory: LocalClusterFactory) -> None:
-    cluster = factory(Board, size=1)
+def test_the_fixture_finds_a_forgotten_changed(local_cluster: LocalClusterFactory) -> None:
+    cluster = local_cluster(Board, size=1)
     board = cluster.connect(Board)
     with ThreadPoolExecutor(2) as pool:
         pool.submit(board.text, "a")
@@ -80,5 +76,5 @@ def test_the_fixture_finds_a_forgotten_changed(factory: LocalClusterFactory) -> 
         liferaft.close(board)
 
     with pytest.raises(liferaft.InvariantViolated, match=r"Board\.put_silently.* in the query"):
-        factory.check()
+        local_cluster.check()
     cluster.local.log_file("n1").unlink()  # Otherwise the fixture would fail this test.

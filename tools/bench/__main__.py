@@ -190,6 +190,9 @@ def timers(*, pending: Positive = 100_000, due: Positive = 20_000, seconds: Seco
     print(f"longest command while {due:,} timers were due: {_milliseconds(found.longest_wait)}")
     print(f"elections: {found.elections}")
     return ExitStatus.NEGATIVE if found.elections else ExitStatus.OK
+
+
+@APP.command
 def waiting(
     *,
     queries: Positive = 10_000,

@@ -15,7 +15,8 @@ from liferaft.rpc.protocol.reads import Reads
 from tools.memory import resident_bytes
 
 OBJECTS: Final = ["Counters=tools.bench.waiting:Counters"]
-IN_FLIGHT: Final = 256
+IN_FLIGHT: Final = 64
+"""A leader accepts this many commands even when the machine stalls: see `COMMANDS_MIN`."""
 
 
 class Counters:
