@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable
+from random import Random
 from typing import Any
 
 import liferaft
@@ -85,3 +86,23 @@ def waiting_on(cluster: SimulatedCluster) -> dict[str, int]:
     """Return the number of waiting queries of each node that has any."""
     counts = {name: node.status().waiting_queries for name, node in cluster.world.nodes.items()}
     return {name: count for name, count in counts.items() if count}
+
+
+async def workload(board: Any, random: Random, *, put: str = "put") -> None:
+    """Write a text, or wait for a change that another client may never make."""
+    key = random.choice("ab")
+    if random.random() < 0.6:
+        await getattr(board, put)(key, str(random.random()))
+    elif random.random() < 0.5:
+        await board.text(random.choice("abc"))
+    else:
+        watch = liferaft.watch(board.text, key)
+        assert await anext(watch) != await anext(watch)
+
+
+async def endless_workload(board: Any, _random: Random) -> None:
+    await anext(liferaft.watch(board.text, "a"))
+
+
+async def forgetful_workload(board: Any, random: Random) -> None:
+    await workload(board, random, put="put_silently")

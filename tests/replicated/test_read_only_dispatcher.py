@@ -344,6 +344,12 @@ async def test_only_follower_reads_wait_for_a_leader(view: ReadMode) -> None:
     assert (view is ReadMode.FOLLOWER) == driver.has_waited
 
 
+def test_a_watch_requires_the_roles_of_its_query() -> None:
+    request = Arrived("look@watch", roles=frozenset())
+
+    assert PermissionDenied is dispatched(ReadMode.FOLLOWER, Asked(age=0.0), request)
+
+
 def test_a_view_requires_the_same_roles_as_its_object() -> None:
     outcome = dispatched(ReadMode.STALE, Asked(age=0.0), Arrived("look", roles=frozenset()))
 

@@ -11,6 +11,7 @@ from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, Client, _k
 
 BANK = "examples.bank.bank"
 BANKS = "tests.sim.banks"
+BOARD = "tests.replicated.board"
 SEEDS_MAX = 10
 
 
@@ -48,6 +49,20 @@ def test_a_correct_class_keeps_its_invariant_under_faults() -> None:
     assert all(result.outcomes["acknowledged"] > 0 for result in results)
     assert any(result.outcomes.get("raised by the class", 0) > 0 for result in results)
     assert all(result.faults for result in results)
+
+
+def test_a_workload_that_waits_for_ever_neither_hangs_nor_fails() -> None:
+    waiting = options(
+        f"{BOARD}:Board", workload=f"{BOARD}:endless_workload", invariant="", seconds=1.0
+    )
+
+    assert {"still waiting"} == set(run_seed(0, waiting).outcomes)
+
+
+def test_a_forgotten_changed_is_found() -> None:
+    forgetful = options(f"{BOARD}:Board", workload=f"{BOARD}:forgetful_workload", invariant="")
+
+    assert "forgotten liferaft.changed" in str(first_failure(forgetful))
 
 
 def test_the_same_seed_gives_the_same_run_of_a_users_class() -> None:

@@ -49,6 +49,7 @@ from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.recipes.todo import AsyncTodo, Item, NoSuchItem, TodoList
 from liferaft.replicated.loader import find_named, load_objects
 from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.protocol.reads import WATCH_MARK
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.loop import running_loop
@@ -375,6 +376,10 @@ RETRY_INTERVAL: Final = 0.1
 """Virtual seconds that `UserWorkload.check_end` waits before it retries an unanswered call. The
 caller limits the total time."""
 
+WAIT_MAX: Final = 15.0
+"""Virtual seconds after which a step is cancelled if it still waits for a query or a watch. The
+other clients may have stopped, so the awaited change may never come."""
+
 Step = Callable[[Any, random_module.Random], Awaitable[None]]
 Invariant = Callable[[Any], object]
 
@@ -402,6 +407,30 @@ class UserWorkload:
     async def _try_step(self, client: Client) -> bool:
         """Call the user's function once, and return whether the cluster answered."""
         stub = client.stub(self._target.__name__, self._target)
+        connection, loop = client.connections[self._target.__name__], running_loop()
+        has_waited = False
+        timer: asyncio.TimerHandle
+
+        def cancel_if_waiting() -> None:
+            nonlocal has_waited, timer
+            calls = connection.unanswered
+            has_waited = any(call.has_waited for call in calls)
+            if has_waited or any(call.method.name.endswith(WATCH_MARK) for call in calls):
+                limit.reschedule(loop.time())
+            else:
+                timer = loop.call_later(1.0, cancel_if_waiting)
+
+        timer = loop.call_later(WAIT_MAX, cancel_if_waiting)
+        try:
+            async with asyncio.timeout(None) as limit:
+                return await self._run_step(stub, client)
+        except TimeoutError:
+            self._outcomes["still waiting"] += 1
+            return has_waited  # A query begins to wait only after a leader has confirmed the read.
+        finally:
+            timer.cancel()
+
+    async def _run_step(self, stub: Any, client: Client) -> bool:
         try:
             await self._step(stub, client.random)
         except RemoteError:

@@ -356,6 +356,11 @@ class CallDriver:
         return False
 
     @property
+    def unanswered(self) -> list[PendingCall[Waiter]]:
+        """The calls without an answer, waiting queries included."""
+        return [*self._calls.session.pending.values(), *self._calls.waiting.calls.values()]
+
+    @property
     def pending_count(self) -> int:
         """The number of unanswered calls."""
         return len(self._calls.session.pending) + len(self._calls.waiting.calls)
