@@ -115,7 +115,7 @@ class Shell:
 
         def succeeds() -> bool:
             # A subshell keeps the shell's notices about killed jobs out of the output.
-            is_builtin = re.match(r"kill |\w+=", command)
+            is_builtin = re.match(r"kill |wait |\w+=", command)
             status = self._execute(
                 command if is_builtin else f"({command}\n) </dev/null >{output} 2>&1"
             )
@@ -125,7 +125,9 @@ class Shell:
         if command.endswith("&") or note == "own terminal":
             self._execute(f"<>.keyboard >{output} {command.removesuffix('&')} &")
             is_ok = wait_until(has_started)
-        elif command.startswith(("liferaft member list", "liferaft transfer")):
+        elif command.startswith(
+            ("liferaft member list", "liferaft transfer", "liferaft upgrade $")
+        ):
             # The page shows the state after the nodes have caught up.
             is_ok = wait_until(succeeds)
         else:

@@ -34,6 +34,7 @@ COMMANDS: Final = {
     "node": (CLUSTERS, "Run a node of a cluster."),
     "member": (CLUSTERS, "List, add, replace and remove the members of a cluster."),
     "transfer": (CLUSTERS, "Transfer leadership to another node."),
+    "upgrade": (CLUSTERS, "Show or hold the version of the classes, or test a new class."),
     "snapshot": (CLUSTERS, "Save, verify and restore backups of a cluster."),
     "wal": (DATA, "Inspect, verify and repair the log of a node."),
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),

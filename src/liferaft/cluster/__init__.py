@@ -24,6 +24,7 @@ Modules by topic:
 - Other nodes: `peers` (connections), `envelope` (message format), `addresses` (which address is
   valid), `member_table` (disks and feature levels), `peers_option` (warns about a wrong `--peers`).
 - State: `snapshots` (take, fetch, restore), `state_transfer` (when a node cannot apply an entry),
-  `code_versions` (rolling upgrades), `divergence` (comparison of the replicas).
+  `divergence` (comparison of the replicas).
+- Upgrades: `active_code` (which class may execute the log), `code_versions` (when that changes).
 - Operators: `admin/` (status, membership changes, backups).
 """

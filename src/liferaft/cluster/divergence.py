@@ -121,11 +121,12 @@ def differences(reported: Mapping[NodeId, ReplicaDigest]) -> str:
         digests = {node: each.parts[part] for node, each in reported.items() if part in each.parts}
         if len(set(digests.values())) > 1:
             shown = ", ".join(f"{node_id} {digest[:8]}" for node_id, digest in digests.items())
-            differing.append(f"{_part_name(part)} ({shown})")
+            differing.append(f"{part_name(part)} ({shown})")
     return "; ".join(differing)
 
 
-def _part_name(part: str) -> str:
+def part_name(part: str) -> str:
+    """Return the name of a part of the state without its type."""
     return part.partition("#")[0]
 
 
@@ -133,7 +134,7 @@ def divergence_message(
     node_id: NodeId, index: int, reported: Mapping[NodeId, ReplicaDigest], found: ComparisonResult
 ) -> str:
     """Return the error message for a node that stops."""
-    where = ", ".join(map(_part_name, found.parts))
+    where = ", ".join(map(part_name, found.parts))
     if found.verdict is Verdict.SPLIT:
         return (
             f"after entry {index} no majority has the same state: {where} differs"
@@ -386,7 +387,7 @@ class Comparison:
         self._next_at = now + self._machine.checkpoint_interval / 2
         self._prepare_fork_later()
         try:
-            digests = _digested(self._machine.digest_pieces())
+            digests = digested(self._machine.digest_pieces())
             taking = asyncio.ensure_future(self._disk.write_in_background(digests, b"".join))
         except (OSError, LiferaftError) as error:
             self._log_failure(index, error)
@@ -502,7 +503,7 @@ class Comparison:
         )
 
 
-def _digested(pieces: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
+def digested(pieces: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
     """Yield the encoded digests of all parts, after reading all pieces."""
     parts: dict[str, hashlib.blake2b] = {}
     for part, piece in pieces:

@@ -19,10 +19,12 @@ read, and executes the method on the present state.
 Modules by topic:
 
 - Commands: `command` (format in the log), `determinism` (time and random numbers in commands),
-  `log_time` (the cluster's monotonic clock), `fingerprint` (which code may execute a command),
+  `log_time` (the cluster's monotonic clock),
   `recursion` (the same recursion limit in every process).
 - Timers: `timers` (the pending timers), `proposer` (entries that run them when no client calls).
 - Waiting: `waiting` (queries without an answer yet), `wakeups` (the keys that wake them).
+- Changes of the code: `versions` (which class may execute an entry), `fingerprint` (whether a class
+  has changed), `upgrade_check` (a trial of a new class on a recorded log).
 - Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
 - Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.

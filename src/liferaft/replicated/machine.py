@@ -57,10 +57,10 @@ from liferaft.replicated.state.digest import (
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers
-from liferaft.replicated.versions import UPGRADE_METHOD, Versions, change_in
+from liferaft.replicated.versions import Versions, change_in
 from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK
 from liferaft.rpc.schema.interface import Interface, MethodSignature
-from liferaft.rpc.schema.members import layers_of
+from liferaft.rpc.schema.members import UPGRADE_METHOD, layers_of
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import encode, encode_expired, encode_failure, encode_raised
 from liferaft.rpc.wire.exceptions import ExceptionCodec, make_printable
@@ -295,12 +295,12 @@ def _layers(instance: object, method: str) -> list[Any]:
 
 
 def _interface_of(cls: type) -> Interface:
-    """Return the interface for clients: without the methods that only the node may call."""
+    """Return the interface for clients: without `restore`, which could replace the state."""
     declared = Interface.of(cls)
     methods = {
         name: method
         for name, method in declared.methods.items()
-        if name not in (*CUSTOM_STATE_METHODS, UPGRADE_METHOD)
+        if name not in CUSTOM_STATE_METHODS
     }
     interface = Interface(declared.name, declared.cls, methods)
     # A client may use the class itself as its interface, so the handshake must accept all of its

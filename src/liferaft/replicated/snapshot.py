@@ -233,6 +233,12 @@ def read_snapshot(
     return reader.contents()
 
 
+def read_machine_head(chunks: Iterable[bytes]) -> MachineHead:
+    """Return the first section of a snapshot, which needs no class; raises `DamagedSnapshot`."""
+    _, body = next(read_sections(chunks), (SectionKind.END, b""))
+    return _decoded(body, MachineHead)
+
+
 def _sections(
     machine: MachineHead,
     sessions: Mapping[bytes, Session],

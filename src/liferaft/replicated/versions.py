@@ -36,12 +36,12 @@ from liferaft.replicated.state.digest import encoded_pieces
 from liferaft.replicated.state.encoding import ObjectState
 from liferaft.replicated.state.old_layout import OldLayout, record_fields
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.frames import Call
 
 VERSION_MAX: Final = 10_000
 """The highest `liferaft_version`. One entry calls `liferaft_upgrade` for each version it passes."""
 
-UPGRADE_METHOD: Final = "liferaft_upgrade"
 _VERSION_ATTRIBUTE: Final = "liferaft_version"
 
 

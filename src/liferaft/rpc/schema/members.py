@@ -32,6 +32,9 @@ SPECIAL_METHODS: Final = frozenset(
 )
 """The special ("dunder") methods that clients can call, despite their leading underscores."""
 
+UPGRADE_METHOD: Final = "liferaft_upgrade"
+"""A node calls this method when the version of a replicated class rises. Clients cannot."""
+
 AWAITABLES: Final = (abc.Awaitable, abc.Coroutine)
 
 _LEAVE_OUT: Final = "or use a Protocol without it as the interface"
@@ -101,7 +104,7 @@ def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
     refusals: list[str] = []
     for name, owner in _public_members(cls).items():
         where, member = f"{cls.__name__}.{name}", vars(owner)[name]
-        if _is_data(member):
+        if _is_data(member) or name == UPGRADE_METHOD:
             continue
         if (reason := _REFUSED_NAMES.get(name) or refusal_of(member)) is not None:
             refusals.append(f"{where} {reason}")

@@ -422,12 +422,16 @@ def newest_valid(disk: Disk, directory: str) -> SnapshotContent | None:
 
     Raises `DataDirectoryError` for an unknown format version, and `OSError`.
     """
+    return next((content for _, content in valid_snapshots(disk, directory)), None)
+
+
+def valid_snapshots(disk: Disk, directory: str) -> Iterator[tuple[str, SnapshotContent]]:
+    """Yield the undamaged snapshots with their paths, the newest first; see `newest_valid`."""
     place = snapshot_directory(directory)
     names = disk.names(place) if disk.exists(place) else []
     for name in reversed([each for each in names if each.endswith(_SUFFIX)]):
         with contextlib.suppress(DamagedSnapshot):
-            return verify_snapshot(disk, f"{place}/{name}")
-    return None
+            yield f"{place}/{name}", verify_snapshot(disk, f"{place}/{name}")
 
 
 def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:

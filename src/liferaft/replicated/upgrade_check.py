@@ -1,0 +1,286 @@
+"""Replays the log of a node with a new class and with the active one, and compares the outcomes.
+
+The log has commands but no results, so the active class must compute the expected results again.
+It usually has the same module name as the new class. Therefore it runs in a second process, which
+executes this module. Both processes read a copy of the data directory, so the node can keep
+running.
+"""
+
+import contextlib
+import hashlib
+import logging
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.cluster.active_code import ActiveCode, ids_of, with_classes
+from liferaft.cluster.divergence import digested, part_name
+from liferaft.cluster.executor import EntryUnfinished
+from liferaft.errors import ConfigurationError, LiferaftError, StorageError
+from liferaft.raft.types import COMMAND, Entry
+from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
+from liferaft.replicated.loader import load_objects
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.snapshot import read_machine_head
+from liferaft.replicated.versions import change_in
+from liferaft.rpc.schema.members import UPGRADE_METHOD
+from liferaft.rpc.wire.codec import decode_frame
+from liferaft.rpc.wire.frames import Call, Failure, Reply
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.inspection import inspect, inspect_running, read_entries
+from liferaft.storage.snapshots.file import read_state
+from liferaft.storage.snapshots.store import valid_snapshots
+
+SHOWN_MAX: Final = 300
+"""The maximum number of characters of a value in a report."""
+
+COPY_ATTEMPTS: Final = 5
+"""A copy is inconsistent if the node replaces a file meanwhile. It is then made again."""
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The outcome of a check. `problem` describes the first difference, if there is one."""
+
+    command_count: int
+    first_index: int
+    last_index: int
+    problem: str
+
+
+class _Result(msgspec.Struct, frozen=True, array_like=True):
+    index: int
+    digest: bytes
+    text: str
+
+
+class _Outcome(msgspec.Struct, frozen=True):
+    """The results of all commands, and the digest of each part of the final state."""
+
+    results: list[_Result]
+    parts: dict[str, str]
+
+
+class _Recording:
+    """The longest part of a node's log that the active classes have executed.
+
+    It begins after the entry `base`, with the state in the file `snapshot` unless `base` is 0.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        disk = self._disk = SystemDisk(is_read_only=True)
+        log = self._log = inspect(disk, str(directory))
+        if log.error is not None:
+            raise log.error
+        paths = {each.head.index: path for path, each in valid_snapshots(disk, str(directory))}
+        codes = {at: read_machine_head(read_state(disk, path)).code for at, path in paths.items()}
+        bases = sorted(index for index in (0, *paths) if index >= log.first - 1)
+        self.active, changed_at = codes.get(bases[0], ActiveCode()), 0
+        has_commands = bases[0] > 0
+        for entry in self.entries_after(bases[0]):
+            command = unpack(entry.data)
+            is_change = command.kind != CommandKind.CALL and command.frame
+            if is_change and (change := change_in(command.frame, self.active)):
+                if has_commands and change.classes != self.active.classes:
+                    changed_at = entry.index
+                self.active = change
+            elif command.kind == CommandKind.CALL:
+                has_commands = True
+        later = [index for index in bases if index >= changed_at]
+        if not self.active.revision or not later:
+            raise ConfigurationError(
+                "this data directory has no commands of the active classes that could be replayed:"
+                " repeat the check when clients have used the cluster and it has taken a snapshot"
+            )
+        self.base, self.last = later[0], max(log.last, later[0])
+        self.snapshot = paths.get(self.base)
+
+    def entries_after(self, index: int) -> Iterator[Entry]:
+        """Yield the entries for the state machine that follow `index`."""
+        entries = read_entries(self._disk, self._log, index + 1, self._log.last)
+        return (entry for entry in entries if entry.kind == COMMAND)
+
+    def load(self, given: Mapping[str, object]) -> ReplicatedMachine:
+        """Return a machine with the `given` objects. The others get their active class."""
+        specs = [f"{n}={each.path}" for n, each in self.active.classes.items() if n not in given]
+        return ReplicatedMachine({**(load_objects(specs) if specs else {}), **given})
+
+    def replay(self, machine: ReplicatedMachine) -> _Outcome:
+        """Apply the recording; raises `ConfigurationError` if a class refuses the snapshot."""
+        machine.accept_changed_code(until=self.last + 1)
+        if self.snapshot is not None:
+            machine.prepare(read_state(self._disk, self.snapshot)).install()
+        results: list[_Result] = []
+        for entry in self.entries_after(self.base):
+            reply = _apply(machine, entry)
+            if unpack(entry.data).kind == CommandKind.CALL:
+                digest = hashlib.blake2b(reply, digest_size=16).digest()
+                results.append(_Result(entry.index, digest, _reply_text(reply)))
+        parts = b"".join(digested(machine.digest_pieces()))
+        return _Outcome(results, msgspec.msgpack.decode(parts, type=dict[str, str]))
+
+
+def check_upgrade(data: Path, objects: Mapping[str, object], old_code: Path) -> Report:
+    """Compare `objects`, which have the new classes, with the classes that wrote the log in `data`.
+
+    The old classes are imported from the directory `old_code`. Raises `ConfigurationError` if they
+    are not there, and `StorageError` if `data` cannot be read.
+    """
+    with tempfile.TemporaryDirectory(prefix="liferaft-check-") as scratch, _without_logging():
+        copy = Path(scratch, "data")
+        recording = _copy(data, copy)
+        machine = recording.load(_named(objects, recording.active))
+        expected = _replay_old_code(copy, old_code)
+        try:
+            problem = _difference(recording, expected, recording.replay(machine))
+            problem = problem or _try_upgrade(machine, recording.last + 1)
+        except ConfigurationError as error:
+            problem = str(error)
+        return Report(len(expected.results), recording.base + 1, recording.last, problem)
+
+
+@contextlib.contextmanager
+def _without_logging() -> Iterator[None]:
+    """Hide the exceptions of recorded commands. The node has logged them already."""
+    log = logging.getLogger("liferaft.replicated")
+    was_disabled, log.disabled = log.disabled, True
+    try:
+        yield
+    finally:
+        log.disabled = was_disabled
+
+
+def _copy(data: Path, copy: Path) -> _Recording:
+    # Inspect the original first, so that errors name its path, and no other directory is copied.
+    error = inspect_running(SystemDisk(is_read_only=True), str(data)).error
+    if error is not None:
+        raise error
+
+    def sockets(directory: str, names: list[str]) -> list[str]:
+        return [name for name in names if Path(directory, name).is_socket()]
+
+    for _ in range(COPY_ATTEMPTS - 1):
+        with contextlib.suppress(shutil.Error, StorageError):
+            return _Recording(shutil.copytree(data, copy, ignore=sockets))
+        shutil.rmtree(copy)
+    return _Recording(shutil.copytree(data, copy, ignore=sockets))
+
+
+def _named(objects: Mapping[str, object], active: ActiveCode) -> Mapping[str, object]:
+    """Return the objects under the names that they have in the cluster."""
+    if len(objects) == len(active.classes) == 1:
+        return dict(zip(active.classes, objects.values(), strict=True))
+    for name in objects:
+        if name not in active.classes:
+            raise ConfigurationError(
+                f"the cluster hosts {', '.join(active.classes)}, and no object {name!r}: name the"
+                " object as in --check NAME=module:Class"
+            )
+    return objects
+
+
+def _replay_old_code(copy: Path, old_code: Path) -> _Outcome:
+    # The outcome is passed in a file, because the class may print to the standard output.
+    file = copy.with_name("outcome")
+    ended = subprocess.run(  # noqa: S603 - this interpreter, without a shell
+        [sys.executable, "-m", __name__, copy, old_code.absolute(), file],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+    if ended.returncode:
+        reason = ended.stderr.strip().rpartition("\n")[2] or f"exit status {ended.returncode}"
+        raise ConfigurationError(
+            f"the log could not be replayed with the old code in {old_code.absolute()}: {reason}."
+            " The check needs the code that the cluster runs now: pass its directory with --old"
+        )
+    return msgspec.msgpack.decode(file.read_bytes(), type=_Outcome)
+
+
+def _write_old_outcome(copy: Path, old_code: Path, file: Path) -> None:
+    sys.path.insert(0, str(old_code))
+    recording = _Recording(copy)
+    machine = recording.load({})
+    own = ids_of(machine.versions.own)
+    for name, active in recording.active.classes.items():
+        if own[name] != active.id:
+            raise ConfigurationError(f"{active.path} there is not the class that wrote the log")
+    file.write_bytes(msgspec.msgpack.encode(recording.replay(machine)))
+
+
+def _apply(machine: ReplicatedMachine, entry: Entry) -> bytes:
+    while True:
+        with contextlib.suppress(EntryUnfinished):  # one timer has run
+            return machine.apply(entry)
+
+
+def _difference(recording: _Recording, old: _Outcome, new: _Outcome) -> str:
+    for before, after in zip(old.results, new.results, strict=True):
+        if before.digest != after.digest:
+            entry = next(recording.entries_after(before.index - 1))
+            call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
+            arguments = _value_text(call.arguments).removeprefix("[").removesuffix("]")
+            return (
+                f"entry {entry.index}: {call.object}.{call.method}({arguments}) has another result"
+                f"\n  old class: {before.text}\n  new class: {after.text}"
+            )
+    # An attribute whose type has changed has a new part name, and cannot be compared.
+    compared = old.parts.keys() & new.parts.keys()
+    parts = [part_name(p) for p in sorted(compared) if old.parts[p] != new.parts[p]]
+    if parts:
+        return f"all results are equal, but the final state differs in {', '.join(parts)}"
+    return ""
+
+
+def _try_upgrade(machine: ReplicatedMachine, index: int) -> str:
+    """Make the new classes active, with a snapshot before and after; return a failure as text."""
+    versions, log_time = machine.versions, machine.log_time
+    change = with_classes(versions.active, versions.own, may_rise=True)
+    data = pack(
+        CommandKind.CODE,
+        session=NO_SESSION,
+        wall_now=time.time(),
+        reading=log_time.reading,
+        seed=0,
+        frame=msgspec.msgpack.encode(replace(change, revision=change.revision + 1)),
+    )
+    machine.prepare(machine.snapshot())
+    if failure := _apply(machine, Entry(log_time.term, index, COMMAND, data)):
+        return f"all results are equal, but {UPGRADE_METHOD} {_reply_text(failure)}"
+    machine.prepare(machine.snapshot())
+    return ""
+
+
+def _reply_text(reply: bytes) -> str:
+    frame = decode_frame(reply)
+    if isinstance(frame, Reply):
+        return _value_text(frame.result)
+    assert isinstance(frame, Failure), "a command is answered by a reply or a failure"
+    return _shortened(f"raises {frame.type_name}: {frame.message}")
+
+
+def _value_text(encoded: msgspec.Raw) -> str:
+    try:
+        return _shortened(repr(msgspec.msgpack.decode(encoded)))
+    except (msgspec.DecodeError, TypeError):
+        # Without the declared type, a dictionary key may decode to an unhashable value.
+        return _shortened(repr(bytes(encoded)))
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= SHOWN_MAX else f"{text[:SHOWN_MAX]}..."
+
+
+if __name__ == "__main__":
+    try:
+        _write_old_outcome(*map(Path, sys.argv[1:]))
+    except LiferaftError as failed:
+        sys.exit(str(failed))

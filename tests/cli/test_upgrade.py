@@ -1,0 +1,79 @@
+"""`liferaft upgrade --check`. The test of docs/guides/upgrades.md runs the other options."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+import liferaft
+from liferaft.cli.main import run
+from tests.docs.pages import wait_until
+from tests.replicated.tills import Second, Till
+
+ROOT = Path(__file__).parents[2]
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory of a stopped node, whose newest snapshot covers the whole log."""
+    path = tmp_path_factory.mktemp("upgrade") / "data"
+    with liferaft.Node({"Till": Till}, data=path) as node:
+        till = node.stub(Till)
+        till.sell(100)
+        till.sell_later(3600.0, 1)
+    return path
+
+
+@pytest.fixture(autouse=True)
+def restored_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "path", list(sys.path))
+
+
+def check(name: str, data: Path, old: Path = ROOT) -> int:
+    return run(["upgrade", f"--check={Till.__module__}:{name}", f"--data={data}", f"--old={old}"])
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("Edited", "Till.sell(100) has another result\n  old class: 100\n  new class: 110"),
+        ("Impatient", "the final state differs in Till.sum, the timers"),
+        ("Hasty", "Hasty.upgrades is new in version 2"),
+        ("Failing", "ValueError: no way to 2"),
+    ],
+)
+def test_the_first_difference_is_printed(
+    data: Path, capsys: pytest.CaptureFixture[str], name: str, text: str
+) -> None:
+    assert 1 == check(name, data)
+    assert text in capsys.readouterr().out
+
+
+def test_entries_of_a_replaced_version_are_not_replayed(data: Path, tmp_path: Path) -> None:
+    copy = shutil.copytree(data, tmp_path / "data")
+    with liferaft.Node({"Till": Second}, data=copy) as node:
+        till = node.stub(Till)
+        assert 2 in liferaft.watch(till.version)
+        assert wait_until(lambda: len(list(copy.glob("snapshots/*.snapshot"))) == 2)
+        till.sell(1)
+
+        assert 0 == check("Third", copy)
+
+
+def test_other_code_than_the_active_one_is_not_used_as_the_old_code(
+    data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "tests/replicated/tills.py"
+    file.parent.mkdir(parents=True)
+    file.write_text("class Till:\n    def sell(self, price: int) -> None: ...\n")
+
+    assert 2 == check("Second", data, tmp_path)
+    assert "is not the class that wrote the log" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("options", ["", "--hold", "a:1 --hold --release", "--check a:B"])
+def test_incomplete_or_conflicting_options_are_refused(options: str) -> None:
+    assert 2 == run(["upgrade", *options.split()])

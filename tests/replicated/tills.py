@@ -1,0 +1,91 @@
+"""Successive versions of one class, and a helper that deploys them in a simulated cluster."""
+
+from typing import TYPE_CHECKING
+
+import liferaft
+
+if TYPE_CHECKING:
+    from liferaft.testing.simulated import SimulatedCluster
+
+
+class Till:
+    def __init__(self) -> None:
+        self.sum: int = 0
+
+    def sell(self, price: int) -> int:
+        self.sum += self._charge(price)
+        return self.sum
+
+    def sell_later(self, seconds: float, price: int) -> None:
+        liferaft.after(seconds, self.sell, price)
+
+    @liferaft.query
+    def version(self) -> int:
+        return liferaft.version()
+
+    def _charge(self, price: int) -> int:
+        return price
+
+
+class Edited(Till):
+    """Adds a fee without a new version."""
+
+    def _charge(self, price: int) -> int:
+        return price + 10
+
+
+class Second(Till):
+    """Adds a fee from version 2 on. `upgrades` has each version with the sum at its rise."""
+
+    liferaft_version = 2
+
+    def __init__(self) -> None:
+        self.upgrades: list[tuple[int, int]] = []
+        super().__init__()
+
+    def liferaft_upgrade(self, version: int) -> None:
+        self.upgrades.append((version, self.sum))
+
+    def refund(self, price: int) -> int:
+        self.sum -= price
+        return self.sum
+
+    def _charge(self, price: int) -> int:
+        return price + 10 if liferaft.version() >= 2 else price
+
+
+class Third(Second):
+    """Cannot behave like version 1 any more."""
+
+    liferaft_version = 3
+
+    def _charge(self, price: int) -> int:
+        return price + 10
+
+
+class Hasty(Second):
+    """Changes its new attribute before the version rises."""
+
+    def _charge(self, price: int) -> int:
+        self.upgrades.append((0, price))
+        return super()._charge(price)
+
+
+class Failing(Second):
+    def liferaft_upgrade(self, version: int) -> None:
+        raise ValueError(f"no way to {version}")
+
+
+class Impatient(Second):
+    """Has the same results as version 1, and a different state."""
+
+    def sell_later(self, seconds: float, price: int) -> None:
+        self.sell(price)
+
+
+async def deploy(cluster: "SimulatedCluster", cls: type, *node_ids: str) -> None:
+    """Restart these nodes one after the other with the class; a running one stops gracefully."""
+    for node_id in node_ids:
+        await cluster.world.shut_down(node_id)
+        cluster.world._objects = lambda: {"Till": cls()}
+        await cluster.restart(node_id)
