@@ -79,6 +79,27 @@ def test_the_version_rises_when_the_last_member_runs_the_new_class(
     assert "applies none" not in caplog.text
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_the_first_client_of_a_single_restarted_node_gets_the_new_version(seed: int) -> None:
+    with SimulatedCluster(Till, size=1, seed=seed) as single:
+        sell(single)
+        single.run(deploy(single, Second, "n1"))
+
+        assert 99 == single.run(single.stub(Second).refund(1))
+
+
+def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -> None:
+    with SimulatedCluster({"Till": Till, "Other": Till}, size=1) as single:
+        single.run(single.stub(Till).sell_later(0.5, 1))
+        single.run(single.world.shut_down("n1"))
+        single.world._objects = lambda: {"Till": Edited(), "Other": Second()}
+        single.run(single.restart("n1"))
+        single.sleep(3.0)
+
+        assert 121 == sell(single)
+        assert {"Till": 1, "Other": 2} == versions_at_leader(single).active
+
+
 def test_a_hold_survives_restarts_and_lets_a_node_go_back(cluster: SimulatedCluster) -> None:
     hold(cluster, is_held=True)
     roll(cluster, Second)

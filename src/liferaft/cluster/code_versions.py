@@ -296,13 +296,22 @@ class CodeVersions:
                 await self._hand_over(preferred)
             return
         if self._takes_commands():
-            # Entries of earlier terms may change the active code, for example by a hold.
-            is_ready = core.term_at(driver.applied_index) == core.current_term
+            # Entries of earlier terms may change the active code, for example by a hold. Act when
+            # they are applied, so the first client of a restarted node gets the new version.
+            if driver.halt is None and not self._has_applied_own_term():
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(core.state.config.election_timeout):
+                        await driver.wait_applied(core.last_index)
+            is_ready = self._has_applied_own_term() and self._takes_commands()
         else:
             is_ready = driver.applied_index == core.last_index
         wanted = self._wanted(self._answering(self._reports))
         if is_ready and wanted != self._code.active:
             await self._propose(wanted)
+
+    def _has_applied_own_term(self) -> bool:
+        core = self._driver.core
+        return core.term_at(self._driver.applied_index) == core.current_term
 
     def _preferred_leaders(self) -> list[NodeId]:
         """Return a quorum that can execute the active code, or else one that runs the same code."""

@@ -244,11 +244,11 @@ class ReplicatedObject:
             try:
                 if method is not None:
                     method(version)
-            except BaseException as error:
-                if _is_lack_of_memory(error):
-                    raise MemoryError from error
-                self._log_exception(UPGRADE_METHOD, encode((version,)), error)
-                failure = failure or encode_raised(0, error, (), has_traceback=False)
+            except BaseException as raised:
+                if _is_lack_of_memory(raised):
+                    raise MemoryError from raised
+                self._log_exception(UPGRADE_METHOD, encode((version,)), raised)
+                failure = failure or encode_raised(0, raised, (), has_traceback=False)
         return failure
 
     def _failure_of(
