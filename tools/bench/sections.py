@@ -49,8 +49,8 @@ SECTIONS: Final = {
           prepared gRPC request for one key and needs little CPU time. etcd does more for a write
           than `KeyValue`: it stores every revision in a database file.
         - PySyncObj has a journal file, but does not sync it before it answers. Its load runs in
-          the leader's process and counts as CPU time of that node. `appendEntriesUseBatch` is off,
-          because it delays each write by up to 0.1 s.
+          the leader's process and counts as CPU time of that node. By default it sends a batch
+          every 0.1 s. Here it sends a single write at once, and concurrent writes every 2 ms.
 
         The CPU time includes the processes that write snapshots.
         """,

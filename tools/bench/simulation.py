@@ -29,5 +29,5 @@ async def _simulated_per_second(seed: int) -> float:
     # The simulator runs its own event loop, so it needs a thread without one.
     summary = await asyncio.to_thread(run_seeds, seed, 1, SimulationOptions())
     if not summary.is_ok:
-        raise LiferaftError(f"the simulation failed: {summary.failures[0].command}")
+        raise LiferaftError(f"the simulation failed: {summary.failures[0]}")
     return summary.virtual_hours * 3600 / (time.perf_counter() - began)

@@ -4,6 +4,7 @@ import asyncio
 import importlib
 from collections.abc import Sequence
 from typing import Any, Final
+from unittest import mock
 
 from typing_extensions import override
 
@@ -11,6 +12,12 @@ from tools.bench.builds import PURE
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.base import KEYS, Load, Store, until_success
 from tools.bench.worker import Worker, worker_command
+
+_BATCHES: Final = {
+    "appendEntriesUseBatch": True,
+    "appendEntriesPeriod": 0.002,
+    "autoTickPeriod": 0.001,
+}
 
 _RUNNING: Final[dict[str, Any]] = {}
 """In the process of a node: the node and its replicated dictionary."""
@@ -66,11 +73,15 @@ async def _leader_address() -> str | None:
 
 async def _run_load(load: Load) -> Calls:
     values = load.values()
-    return await closed_loop(
-        lambda number: _put(KEYS[number % len(KEYS)], values[number % len(values)]),
-        load.in_flight,
-        *load.limits,
-    )
+    settings = _RUNNING["node"].conf
+    # Batches with a short period are much faster for concurrent writes. The period is short only
+    # during the load, because frequent heartbeats would take CPU time from the other systems.
+    with mock.patch.dict(vars(settings), _BATCHES if load.in_flight > 1 else {}):
+        return await closed_loop(
+            lambda number: _put(KEYS[number % len(KEYS)], values[number % len(values)]),
+            load.in_flight,
+            *load.limits,
+        )
 
 
 async def _write_once() -> None:
