@@ -6,6 +6,7 @@ storage before the message may leave.
 """
 
 from collections import deque
+from typing import TypeAlias
 
 import msgspec
 
@@ -169,7 +170,7 @@ class RoleChanged(msgspec.Struct, frozen=True):
     leader: NodeId | None
 
 
-Effect = (
+Effect: TypeAlias = (
     Persist
     | Send
     | Apply

@@ -5,7 +5,7 @@ repeat, delay and reorder messages; every handler expects that.
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -189,7 +189,7 @@ class ReadIndexReply(msgspec.Struct, frozen=True, array_like=True, tag=9):
     index: int
 
 
-Message = (
+Message: TypeAlias = (
     RequestVote
     | RequestVoteReply
     | AppendEntries
