@@ -1,4 +1,4 @@
-"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|overload`.
+"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|counts|overload`.
 
 `compare` runs sections. Each section measures several systems in turns and yields `Sample`s.
 
@@ -13,5 +13,6 @@
 - `timers` measures the cost of pending timers, and of many timers that are due at once.
 - `load` has the load generators, and `worker` runs them in other processes.
 
+`counts` counts the work per write, which the tests compare with budgets.json.
 `overload` measures the throughput at twice the peak load.
 """

@@ -19,6 +19,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.ops.node import new_event_loop
 from tools.bench.builds import PURE, ROOT, build_of_commit, compiled_build
+from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.load import Offered
 from tools.bench.overload import Overload, bench_overload
 from tools.bench.page import describe_origin, format_tables, write_page
@@ -133,6 +134,22 @@ def page(directory: Path, /) -> int:
     }
     write_page(directory, measured)
     print(f"wrote {directory / 'benchmarks.md'}")
+    return ExitStatus.OK
+
+
+@APP.command
+def counts(*, write: bool = False) -> int:
+    """Count the work for 1,000 writes. The counts do not depend on the speed of the machine.
+
+    Parameters
+    ----------
+    write
+        Make these counts the budgets that the tests check.
+    """
+    found = {name: count_work(scenario) for name, scenario in SCENARIOS.items()}
+    print(msgspec.json.format(msgspec.json.encode(found)).decode())
+    if write:
+        write_budgets(found)
     return ExitStatus.OK
 
 
