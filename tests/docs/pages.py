@@ -126,7 +126,7 @@ class Shell:
             self._execute(f"<>.keyboard >{output} {command.removesuffix('&')} &")
             is_ok = wait_until(has_started)
         elif command.startswith(
-            ("liferaft member list", "liferaft transfer", "liferaft upgrade $")
+            ("liferaft member list", "liferaft status", "liferaft transfer", "liferaft upgrade $")
         ):
             # The page shows the state after the nodes have caught up.
             is_ok = wait_until(succeeds)

@@ -97,7 +97,7 @@ async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
 
     async def ask(address: str, pause: float) -> NodeStatus:
         await asyncio.sleep(pause)
-        return await _status(address, connection)
+        return await node_status(address, connection)
 
     asked = {each.strip() for each in addresses.split(",")}
     requests = {asyncio.create_task(ask(each, 0)): each for each in sorted(asked)}
@@ -135,7 +135,8 @@ def _no_leader(addresses: str, answers: list[NodeStatus], errors: list[str]) -> 
     return NoLeader(f"the cluster has no leader: {reach}. This command reached {names}{others}")
 
 
-async def _status(address: str, connection: ConnectionOptions) -> NodeStatus:
+async def node_status(address: str, connection: ConnectionOptions) -> NodeStatus:
+    """Return the status of the node at `address`."""
     admin = await _connect(address, connection)
     try:
         return await admin.status()

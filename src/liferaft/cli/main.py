@@ -34,6 +34,7 @@ COMMANDS: Final = {
     "certs": (OBJECTS, "Create certificates for development, and tokens."),
     "demo": (CLUSTERS, "Run a cluster, kill its leader, and check that no data is lost."),
     "node": (CLUSTERS, "Run a node of a cluster."),
+    "status": (CLUSTERS, "Show the health, the leader and the versions of a cluster."),
     "member": (CLUSTERS, "List, add, replace and remove the members of a cluster."),
     "transfer": (CLUSTERS, "Transfer leadership to another node."),
     "upgrade": (CLUSTERS, "Show or hold the version of the classes, or test a new class."),

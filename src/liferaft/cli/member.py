@@ -34,7 +34,7 @@ def show(
     if json:
         print(msgspec.json.encode(membership).decode())
         return ExitStatus.OK
-    print(_table(membership))
+    print(member_table(membership))
     return ExitStatus.OK
 
 
@@ -183,7 +183,8 @@ async def _add(
     await admin.add(node, address, is_learner=is_learner, replaces=replaces)
 
 
-def _table(membership: Membership) -> str:
+def member_table(membership: Membership) -> str:
+    """Return the members as a table, followed by the number of voters that may fail."""
     rows = [("NODE", "ADDRESS", "ROLE", "LOG INDEX", "STATE")]
     for each in membership.members:
         kind = "leader" if each.is_leader else each.kind

@@ -14,8 +14,8 @@ class Alarm:
     def __init__(self) -> None:
         self.has_rung = False
 
-    def arm(self) -> None:
-        liferaft.after(0.01, self._ring)
+    def arm(self, seconds: float = 0.01) -> None:
+        liferaft.after(seconds, self._ring)
 
     def _ring(self) -> None:
         logging.getLogger("alarm").warning("rings at %d%%", 100)
