@@ -1,4 +1,4 @@
-"""`liferaft.Node`: a node that an application starts, and that runs in a process of its own.
+"""`liferaft.Node`: a node that an application starts, and that runs in a separate process.
 
 In one process, a busy application would delay heartbeats and cause elections, and the node could
 not fork safely for snapshots while the application's threads hold locks.
