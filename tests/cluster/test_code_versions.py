@@ -90,7 +90,7 @@ def test_the_first_client_of_a_single_restarted_node_gets_the_new_version(seed: 
 
 def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -> None:
     with SimulatedCluster({"Till": Till, "Other": Till}, size=1) as single:
-        single.run(single.stub(Till).sell_later(0.5, 1))
+        single.run(single.stub(Till).sell_later(0.0, 1))  # due at the next entry
         single.run(single.world.shut_down("n1"))
         single.world._objects = lambda: {"Till": Edited(), "Other": Second()}
         single.run(single.restart("n1"))
