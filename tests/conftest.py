@@ -18,12 +18,19 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Leave the main thread without a current event loop, and shorten garbage collections.
+    """Leave the main thread without a current event loop.
 
     looptime asks for the current loop around synchronous tests too. asyncio would then create one
     that is never closed, and the resulting warning would fail the next test.
     """
     asyncio.set_event_loop(None)
-    # Each full collection would need 0.2 s to visit the imported modules and the collected tests.
+
+
+@pytest.fixture(scope="module", autouse=True)
+def short_garbage_collections() -> None:
+    """Hide the objects that exist before a test module runs from the garbage collector.
+
+    Each full collection would need 0.2 s to visit the imported modules and the collected tests.
+    """
     gc.collect()
     gc.freeze()

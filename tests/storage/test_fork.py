@@ -18,11 +18,9 @@ from liferaft.storage.fork import CAN_FORK, FROZEN_BY_PYTHON_MAX, Progress, run_
 
 
 @pytest.fixture(autouse=True)
-def nothing_frozen() -> Iterator[None]:
+def nothing_frozen() -> None:
     """Undo the `gc.freeze` of tests/conftest.py, because it changes what `run_forked` does."""
     gc.unfreeze()
-    yield
-    gc.freeze()
 
 
 async def test_the_copy_sees_the_state_at_the_time_of_the_fork() -> None:
