@@ -15,7 +15,9 @@ from liferaft.sim.faults.schedule import KINDS
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationResult, simulate
 
-SEEDS = 300
+SEEDS = 260
+"""`make soak` runs more seeds."""
+
 MARKED = 120
 """The number of seeds that together must inject every fault and hit nearly every coverage mark."""
 

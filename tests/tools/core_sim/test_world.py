@@ -1,4 +1,4 @@
-"""Thousands of random runs of Raft cores, each reproducible from its seed."""
+"""Random runs of Raft cores, each reproducible from its seed. `make soak` runs more seeds."""
 
 import subprocess
 import sys
@@ -12,13 +12,13 @@ from tools.core_sim.faults.schedule import CHANGES, KINDS
 from tools.core_sim.options import CoreOptions
 from tools.core_sim.world import CoreWorld, simulate_core
 
-SEEDS = 3_000
+SEEDS = 1_400
 MARKED = 200
 """This many seeds must inject every fault or change, and hit nearly every coverage mark."""
 
 BATCH = 100
 SECONDS = 2.5
-"""Virtual time per run. One seed takes about 25 ms of CPU time, and all seeds about 75 s."""
+"""Virtual time per run. One seed takes about 50 ms of CPU time."""
 
 SIZES = (3, 5, 3, 7)
 
