@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+import liferaft
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.errors import ChangeRefused, RemoteError
 from liferaft.replicated.command import LARGE_BYTES, CommandKind
@@ -23,6 +24,12 @@ class ManyAlarms(Alarms):
     def arm_all(self, names: list[str], spacing: float) -> None:
         for number, name in enumerate(names):
             self.arm(name, 0.1 + number * spacing)
+
+    @liferaft.query
+    def when_rung(self, name: str) -> int:
+        if name not in self.rung:
+            raise liferaft.NotYet
+        return self.rung.index(name)
 
 
 @pytest.fixture
@@ -87,6 +94,14 @@ def test_a_snapshot_waits_for_the_end_of_the_entry(cluster: SimulatedCluster) ->
     assert cluster.run(driver.take_snapshot).index >= unfinished
     cluster.run(cluster.restart("n1"))
     assert NAMES == cluster.replica("n1").rung
+
+
+def test_timers_wake_a_waiting_query(cluster: SimulatedCluster) -> None:
+    charge_timers(cluster, "n1", 0.01)
+    stub = cluster.stub(ManyAlarms)
+    cluster.run(stub.arm_all(NAMES, 0.0))
+
+    assert 20 == cluster.run(asyncio.wait_for(stub.when_rung("20"), 1.0))
 
 
 def test_a_digest_waits_for_the_end_of_the_entry(cluster: SimulatedCluster) -> None:

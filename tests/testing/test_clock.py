@@ -42,3 +42,14 @@ def test_exceptions_of_queries_and_timers_reach_the_test() -> None:
 def test_the_clock_advances_only_by_a_finite_time(seconds: float) -> None:
     with pytest.raises(liferaft.InvalidArgument, match="cannot advance"):
         ManualClock(Alarms()).advance(seconds)
+
+
+class Second:
+    liferaft_version = 2
+
+    def version(self) -> int:
+        return liferaft.version()
+
+
+def test_the_version_of_the_class_is_active() -> None:
+    assert 2 == ManualClock(Second()).stub.version()

@@ -11,6 +11,7 @@ from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.machine import ReplicatedObject
 from liferaft.replicated.proposer import TIMER_RESOLUTION
 from liferaft.replicated.timers import Timers
+from liferaft.replicated.versions import Versions
 
 ObjectT = TypeVar("ObjectT")
 
@@ -29,6 +30,8 @@ class ManualClock(Generic[ObjectT]):
         self, instance: ObjectT, *, start_wall: float = 1_700_000_000.0, seed: int = 0
     ) -> None:
         hosted = ReplicatedObject(type(instance).__name__, instance)
+        # This makes `liferaft.version()` return the version that the class declares.
+        self._versions = Versions({hosted.name: hosted}, environment={})
         self._start_wall = start_wall
         self._log_time = LogTime()
         self._timers = Timers({hosted.name: instance})
