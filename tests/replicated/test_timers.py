@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.cluster.active_code import ActiveCode
 from liferaft.cluster.driver import Halt
 from liferaft.cluster.executor import EntryUnfinished
 from liferaft.errors import (
@@ -259,6 +260,23 @@ class OtherParameter(WithoutMethod):
 def test_a_class_that_cannot_run_a_pending_timer_is_refused(cls: type) -> None:
     with pytest.raises(ConfigurationError, match=r"pending timer for Book\._ring"):
         ReplicatedMachine({"Book": cls()}).prepare(Replica().arm("a").machine.snapshot())
+
+
+class Edited(WithoutMethod):
+    def _ring(self, name: str) -> None:
+        self.rung.append(name.upper())
+
+
+def test_edited_code_runs_no_timer_before_it_is_active() -> None:
+    old, edited = Replica().arm("a"), Edited()
+    versions = old.machine.versions
+    versions.activate(ActiveCode(1, dict(versions.own)))
+    machine = ReplicatedMachine({"Book": edited})
+    machine.prepare(old.machine.snapshot()).install()
+    with pytest.raises(CannotApply) as halted:
+        machine.apply(old.log.time(clock=1.0))
+
+    assert (True, [], 1) == (halted.value.is_code, edited.rung, len(machine.timers))
 
 
 # Identity, errors and limits.

@@ -107,7 +107,7 @@ class Proposer:
         self._tick_at(self._loop.time() + self._tick_interval)
         reading = self._clock.read(self._loop.time())
         core = self._driver.core
-        if core.role != "leader" or self._is_time_entry_pending or self._driver.halt is not None:
+        if core.role != "leader" or self._is_time_entry_pending:
             return
         log_time = self._machine.log_time
         # Log time advances only with entries, so the idle time after the last entry of a term is

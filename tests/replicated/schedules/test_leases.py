@@ -1,6 +1,7 @@
 """Leases end neither early nor much too late, whatever happens to leaders and clocks."""
 
 import asyncio
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -19,6 +20,14 @@ from tests.replicated.schedules.harness import (
 )
 
 YEAR = 365 * 86_400.0
+
+
+async def renew_when_accepted(stub: Any, name: str, token: int, seconds: float) -> object:
+    while True:
+        try:
+            return await stub.renew(name, token, seconds)
+        except Overloaded as error:  # Some seeds have a queue for only a few commands.
+            await asyncio.sleep(error.retry_after or 0.0)
 
 
 @seeds
@@ -51,20 +60,23 @@ def test_an_idle_hour_counts_although_the_leader_dies(
 
 @seeds
 def test_no_renewed_lease_ends_after_all_nodes_were_paused_for_a_minute(seed: int) -> None:
-    with SimulatedCluster(Leases, seed=seed) as cluster:
+    # The leader of three nodes steps down after the pause, and log time does not advance across
+    # terms. A single node keeps its term, so only the limit on pauses protects its leases.
+    size = 3 if seed % 4 else 1
+    with SimulatedCluster(Leases, size=size, seed=seed) as cluster:
         draw = cluster.world.random("schedule")
         stubs = {name: cluster.stub(Leases, timeout=100.0) for name in "abc"}
         tokens = {name: cluster.run(stub.acquire(name, 10.0)) for name, stub in stubs.items()}
 
         async def renew(name: str) -> object:
             await asyncio.sleep(draw.choice((draw.uniform(1.0, 60.0), 60.5)))
-            return await stubs[name].renew(name, tokens[name], 10.0)
+            return await renew_when_accepted(stubs[name], name, tokens[name], 10.0)
 
         async def schedule() -> list[object]:
             await asyncio.sleep(draw.uniform(0.0, 2.0))
             renewals = asyncio.gather(*map(renew, stubs))
             for change, seconds in ((cluster.pause, 60.0), (cluster.resume, 0.0)):
-                for node_id in draw.sample(cluster.nodes, 3):
+                for node_id in draw.sample(cluster.nodes, size):
                     change(node_id)
                     await asyncio.sleep(draw.uniform(0.0, 0.05))
                 await asyncio.sleep(seconds)
@@ -126,11 +138,7 @@ def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: 
 
         async def renew(number: int) -> object:
             await asyncio.sleep({0: 0.5, 29: 4.0}.get(number, draw.uniform(0.98, 1.01)))
-            while True:
-                try:
-                    return await stub.renew(str(number), number + 1, 60.0)
-                except Overloaded:  # some seeds have a tiny queue
-                    await asyncio.sleep(0.005)
+            return await renew_when_accepted(stub, str(number), number + 1, 60.0)
 
         async def schedule() -> list[object]:
             renewals = asyncio.gather(*map(renew, range(30)))
