@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from typing_extensions import override
 
 from liferaft import api
 from liferaft.cluster.config import NodeConfig
@@ -103,8 +104,16 @@ async def run_script(options: ScriptOptions, disk: SystemDisk) -> None:
             print(item.id, flush=True)
 
 
+class _TracedDisk(SystemDisk):
+    """A disk that never writes on the event loop, because a sweep traces only the disk's thread."""
+
+    @override
+    def is_fast(self) -> bool:
+        return False
+
+
 async def _main(options: ScriptOptions) -> None:
-    disk = SystemDisk()
+    disk = _TracedDisk()
     try:
         print(await disk.run(threading.get_native_id), flush=True)
         if sys.stdin.readline():  # blocking is harmless, because no other task runs yet
