@@ -333,8 +333,8 @@ SNAPSHOTS = (
     Guard(
         34,
         "storage.disk:SystemDisk.write_in_background",
-        "        if CAN_FORK:\n            return run_forked",
-        "        if False:\n            return run_forked",
+        "        if CAN_FORK:\n            progress =",
+        "        if False:\n            progress =",
         "tests/storage/test_fork.py::test_trap_34_a_snapshot_is_written_by_another_process",
     ),
     Guard(
