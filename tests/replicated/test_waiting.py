@@ -337,6 +337,18 @@ def test_a_node_that_starts_no_election_redirects_when_its_leader_is_silent(
     assert "x" == cluster.run(call)
 
 
+def test_a_former_leader_redirects_although_it_always_knew_a_leader(
+    cluster: SimulatedCluster, board: Any
+) -> None:
+    (call,) = start(cluster, board.text("a"))
+    queries = queries_of_leader(cluster)
+    queries._is_cut_off = lambda: False
+    start(cluster, queries._driver.transfer(None))
+
+    assert {cluster.leader: 1} == waiting_on(cluster)
+    call.cancel()
+
+
 # Limits.
 
 

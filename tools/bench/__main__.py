@@ -214,9 +214,9 @@ def waiting(
     *,
     queries: Positive = 10_000,
     connections: Positive = 100,
-    rounds: Positive = 10,
-    seconds: Seconds = 2.0,
-    idle_seconds: Seconds = 32.0,
+    rounds: Positive = 150,
+    seconds: Seconds = 0.1,
+    idle_seconds: Seconds = 4.0,
     watch: bool = False,
 ) -> int:
     """Measure the throughput, CPU time and memory that waiting queries cost.
@@ -228,7 +228,7 @@ def waiting(
     connections
         Number of connections on which they wait.
     rounds
-        Number of times that commands are measured with and without waiting queries.
+        Number of pairs of measurements while the queries wait on each of the two clusters.
     seconds
         Duration of each measurement of commands.
     idle_seconds

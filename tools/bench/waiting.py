@@ -59,44 +59,44 @@ async def measure_cost(
     idle_seconds: float,
     is_watch: bool,
 ) -> dict[str, float]:
-    """Compare a cluster with and without waiting queries, and return the figures by name.
+    """Compare a cluster with waiting queries and a cluster without, and return the figures.
 
-    One process waits and makes the commands, so the throughput includes the cost for the clients.
+    The two clusters get commands in short turns, so that other load on the machine affects both
+    equally. The queries wait first on one cluster and then on the other one.
     """
+    modes: list[Reads] = ["linearizable"] * (connections + 1)
+    rates: tuple[list[float], list[float]] = [], []
+    idle_shares, memory_bytes = [], []
     async with (
-        LocalCluster(3, objects=OBJECTS) as cluster,
-        _stubs(cluster, ["linearizable"] * (connections + 1)) as (writer, *stubs),
+        LocalCluster(3, objects=OBJECTS) as first,
+        LocalCluster(3, objects=OBJECTS) as second,
     ):
-        leader = await cluster.wait_leader()
-        pid = cluster.pid(leader.node_id)
-
-        def waiting(count: int) -> contextlib.AbstractAsyncContextManager[None]:
-            calls = (
-                anext(liferaft.watch(stub.value, key)) if is_watch else stub.value(key)
-                for key, stub in zip(range(count), itertools.cycle(stubs))
-            )
-            return _waiting(cluster, calls)
-
-        idle_without, bytes_without = await _idle_share(pid, idle_seconds / 4), resident_bytes(pid)
-        async with waiting(queries):
-            idle_with, bytes_with = await _idle_share(pid, idle_seconds), resident_bytes(pid)
-        rates: dict[int, list[float]] = {0: [], queries: []}
-        for number in range(rounds):
-            # Alternate the order, so that a trend in the speed of the machine cancels out.
-            for count in sorted(rates, reverse=number % 2 == 1):
-                async with waiting(count):
-                    rates[count].append(await _commands_per_second(writer, seconds))
-        losses = [100 * (1 - slow / fast) for fast, slow in zip(*rates.values(), strict=True)]
-        return {
-            "commands/s without waiting queries (median)": statistics.median(rates[0]),
-            "commands/s with waiting queries (median)": statistics.median(rates[queries]),
-            "slowdown in % (median of the rounds)": statistics.median(losses),
-            "slowdown in % (best round)": min(losses),
-            "slowdown in % (worst round)": max(losses),
-            "leader's CPU for pings and renewals, in % of a core": 100 * (idle_with - idle_without),
-            "leader's memory per query, in bytes": (bytes_with - bytes_without) / queries,
-            "elections": (await cluster.wait_leader()).current_term - leader.current_term,
-        }
+        for plain, loaded in ((first, second), (second, first)):
+            async with _stubs(plain, modes[:1]) as writers, _stubs(loaded, modes) as stubs:
+                writers.append(stubs.pop())
+                pids = [each.pid((await each.wait_leader()).node_id) for each in (plain, loaded)]
+                bytes_before = resident_bytes(pids[1])
+                calls = (
+                    anext(liferaft.watch(stub.value, key)) if is_watch else stub.value(key)
+                    for key, stub in zip(range(queries), itertools.cycle(stubs))
+                )
+                async with _waiting(loaded, calls):
+                    memory_bytes.append(resident_bytes(pids[1]) - bytes_before)
+                    shares = await asyncio.gather(*(_idle_share(pid, idle_seconds) for pid in pids))
+                    idle_shares.append(shares[1] - shares[0])
+                    for _ in range(rounds):
+                        for writer, samples in zip(writers, rates, strict=True):
+                            samples.append(await _commands_per_second(writer, seconds))
+    baseline = statistics.mean(rates[0])
+    losses = [100 * (fast - slow) / baseline for fast, slow in zip(*rates, strict=True)]
+    return {
+        "commands/s without waiting queries": baseline,
+        "commands/s with waiting queries": statistics.mean(rates[1]),
+        "slowdown in %": statistics.mean(losses),
+        "standard error of the slowdown": statistics.stdev(losses) / len(losses) ** 0.5,
+        "idle leader's CPU for waiting queries, in % of a core": 100 * statistics.mean(idle_shares),
+        "leader's memory per query, in bytes": max(memory_bytes) / queries,
+    }
 
 
 async def watch_through_kills(
@@ -201,10 +201,11 @@ async def _commands_per_second(writer: AsyncCounters, seconds: float) -> float:
 
 
 async def _idle_share(pid: int, seconds: float) -> float:
-    """Return the share of a core that the main thread of a process uses; needs Linux."""
+    """Return the share of a core that a process uses; needs Linux."""
 
     def cpu_seconds() -> float:
-        return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9
+        threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
+        return sum(int(each.read_text().split()[0]) for each in threads) / 1e9
 
     before = cpu_seconds()
     await asyncio.sleep(seconds)

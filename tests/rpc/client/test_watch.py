@@ -42,6 +42,13 @@ def test_a_watch_yields_the_present_result_and_then_different_ones(
     assert "4" == cluster.run(anext(watch))
 
 
+def test_a_new_watch_sees_each_acknowledged_command(cluster: SimulatedCluster, board: Any) -> None:
+    for text in "123":
+        cluster.run(board.put("a", text))
+
+        assert text == cluster.run(anext(liferaft.watch(board.text, "a")))
+
+
 def test_an_equal_result_with_another_encoding_is_left_out(
     cluster: SimulatedCluster, board: Any
 ) -> None:

@@ -15,7 +15,7 @@ async def test_commands_are_measured_while_queries_wait() -> None:
         queries=10, connections=2, rounds=1, seconds=0.05, idle_seconds=0.05, is_watch=False
     )
 
-    assert 0 < figures["commands/s with waiting queries (median)"]
+    assert 0 < figures["commands/s with waiting queries"]
 
 
 async def test_watches_reach_the_last_result_after_the_leader_was_killed() -> None:
