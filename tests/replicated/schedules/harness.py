@@ -32,11 +32,13 @@ def is_full_size(seed: int) -> bool:
     return seed == 0 or seed >= SEEDS
 
 
-def settings_of(seed: int, *, election_timeout: float) -> Settings:
+def settings_of(seed: int, *, election_timeout: float = 0.3) -> Settings:
     """Draw settings with few heartbeats, so that long idle times are cheap to simulate."""
     drawn = draw_settings(lambda name: Random(f"{seed} {name}"))
     interval = election_timeout / 4
     raft = replace(drawn.raft, election_timeout=election_timeout, heartbeat_interval=interval)
+    # The smallest drawn queue refuses a few simultaneous commands with `Overloaded`.
+    raft = replace(raft, uncommitted_bytes_max=Settings().raft.uncommitted_bytes_max)
     return replace(drawn, raft=raft)
 
 

@@ -1,13 +1,11 @@
 """Leases end neither early nor much too late, whatever happens to leaders and clocks."""
 
 import asyncio
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from liferaft.cluster.peers import PEER_TIMING
-from liferaft.errors import Overloaded
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import (
     Leases,
@@ -20,14 +18,6 @@ from tests.replicated.schedules.harness import (
 )
 
 YEAR = 365 * 86_400.0
-
-
-async def renew_when_accepted(stub: Any, name: str, token: int, seconds: float) -> object:
-    while True:
-        try:
-            return await stub.renew(name, token, seconds)
-        except Overloaded as error:  # Some seeds have a queue for only a few commands.
-            await asyncio.sleep(error.retry_after or 0.0)
 
 
 @seeds
@@ -63,14 +53,14 @@ def test_no_renewed_lease_ends_after_all_nodes_were_paused_for_a_minute(seed: in
     # The leader of three nodes steps down after the pause, and log time does not advance across
     # terms. A single node keeps its term, so only the limit on pauses protects its leases.
     size = 3 if seed % 4 else 1
-    with SimulatedCluster(Leases, size=size, seed=seed) as cluster:
+    with SimulatedCluster(Leases, size=size, seed=seed, settings=settings_of(seed)) as cluster:
         draw = cluster.world.random("schedule")
         stubs = {name: cluster.stub(Leases, timeout=100.0) for name in "abc"}
         tokens = {name: cluster.run(stub.acquire(name, 10.0)) for name, stub in stubs.items()}
 
         async def renew(name: str) -> object:
             await asyncio.sleep(draw.choice((draw.uniform(1.0, 60.0), 60.5)))
-            return await renew_when_accepted(stubs[name], name, tokens[name], 10.0)
+            return await stubs[name].renew(name, tokens[name], 10.0)
 
         async def schedule() -> list[object]:
             await asyncio.sleep(draw.uniform(0.0, 2.0))
@@ -89,7 +79,7 @@ def test_no_renewed_lease_ends_after_all_nodes_were_paused_for_a_minute(seed: in
 
 @seeds
 def test_a_holder_stops_before_the_next_token_exists_on_a_fast_leader(seed: int) -> None:
-    with SimulatedCluster(Leases, seed=seed) as cluster:
+    with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
         draw = cluster.world.random("schedule")
         seconds, renewals = draw.uniform(2.0, 4.0), draw.randrange(3)
         holder, rival = cluster.stub(Leases), cluster.stub(Leases)
@@ -129,7 +119,7 @@ def test_a_holder_stops_before_the_next_token_exists_on_a_fast_leader(seed: int)
 
 @seeds
 def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: int) -> None:
-    with SimulatedCluster(Leases, seed=seed) as cluster:
+    with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
         draw, stub = cluster.world.random("schedule"), cluster.stub(Leases)
         cluster.run(stub.holder("a"))
         leader = cluster.run(cluster.wait_leader)
@@ -138,7 +128,7 @@ def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: 
 
         async def renew(number: int) -> object:
             await asyncio.sleep({0: 0.5, 29: 4.0}.get(number, draw.uniform(0.98, 1.01)))
-            return await renew_when_accepted(stub, str(number), number + 1, 60.0)
+            return await stub.renew(str(number), number + 1, 60.0)
 
         async def schedule() -> list[object]:
             renewals = asyncio.gather(*map(renew, range(30)))
@@ -163,7 +153,7 @@ def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: 
 @seeds
 def test_20000_leases_end_in_one_entry_without_an_election(seed: int) -> None:
     count = 20_000 if is_full_size(seed) else 500
-    with SimulatedCluster(Leases, seed=seed) as cluster:
+    with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
         stub = cluster.stub(Leases)
         cluster.run(stub.acquire_many(count, 1.0))
         leader = cluster.run(cluster.wait_leader)
