@@ -151,6 +151,8 @@ class RaftCore:
             snapshot=snapshot,
         )
         """The whole state, for invariants, statistics and tests. Do not change it."""
+        # The simulator records a trace with this callback. It cannot wrap a compiled method.
+        self.on_step: Callable[[Event], None] | None = None
         self._outbox = Outbox(hard_state)
         self._term_limit = TermLimit(config.election_timeout)
         self._is_reading = False
@@ -264,6 +266,8 @@ class RaftCore:
             # must learn that the membership change succeeded before the leader steps down.
             self._report_configuration()
             self._report_role()
+        if self.on_step is not None:
+            self.on_step(event)
 
     def take_effects(self) -> list[Effect]:
         """Return the effects of all events since the last call.

@@ -109,13 +109,7 @@ class TransitionRecorder:
         name = "Restart" if node_id in self._cores else "InitState"
         self._cores[node_id] = core
         self._write(name, node_id, core)
-        step = core.step
-
-        def traced(event: Event, now: float) -> None:
-            step(event, now)
-            self._stepped(node_id, core, event)
-
-        core.step = traced  # type: ignore[method-assign] # only this instance is observed
+        core.on_step = lambda event: self._stepped(node_id, core, event)
 
     def turn(
         self,
