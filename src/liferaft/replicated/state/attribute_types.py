@@ -10,6 +10,7 @@ is needed.
 
 import ast
 import dataclasses
+import functools
 import inspect
 from collections.abc import Callable, Iterator
 from types import FunctionType
@@ -96,21 +97,22 @@ def _names_seen_by(function: FunctionType) -> dict[str, object]:
     return names
 
 
-def _annotated_assignments(init: Callable[..., object]) -> Iterator[tuple[str, str]]:
-    """Yield the attribute and the annotation of each `self.attribute: annotation` in the source."""
+@functools.lru_cache  # a simulation starts thousands of nodes with the same classes
+def _annotated_assignments(init: Callable[..., object]) -> tuple[tuple[str, str], ...]:
+    """Return the attribute and annotation of each `self.attribute: annotation` in the source."""
     try:
         source = inspect.getsource(init)
         # The source of a method is indented. `textwrap.dedent` would change long strings in it.
         tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
     except (OSError, SyntaxError):
         # An `__init__` that a decorator or `exec` generated has no source to read.
-        return
+        return ()
     for function in ast.walk(tree):
         if isinstance(function, ast.FunctionDef) and function.name == "__init__":
             arguments = [*function.args.posonlyargs, *function.args.args]
-            for node in function.body if arguments else ():
-                yield from _assignments_in(node, arguments[0].arg)
-            return
+            body = function.body if arguments else ()
+            return tuple(each for node in body for each in _assignments_in(node, arguments[0].arg))
+    return ()
 
 
 def _assignments_in(node: ast.AST, self_name: str) -> Iterator[tuple[str, str]]:

@@ -8,6 +8,7 @@ state that could not be restored is refused before the node starts.
 Invariant: a restored object has the same pieces in the same order as the original.
 """
 
+import functools
 import inspect
 import zlib
 from collections.abc import Iterator, Sequence
@@ -29,6 +30,7 @@ from liferaft.replicated.state.old_layout import OldLayout
 from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
 from liferaft.rpc.schema.interface import TypeWriter
 from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
+from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.values import ValueCodec
 
 Pieces: TypeAlias = dict[str, object]
@@ -260,6 +262,17 @@ def _codec_for(where: str, hint: Any) -> ValueCodec:
     A piece is stored as a pair: its value, and the ints in it that decoding would turn into floats,
     by position. See `round_trip`.
     """
+    # `int | float` equals `float | int`, so the text of the type is part of the key.
+    key = (repr(hint), *CODECS.values())
+    try:
+        hash((hint, key))
+    except TypeError:  # `Annotated` can contain any object
+        return _make_codec.__wrapped__(where, hint, key)
+    return _make_codec(where, hint, key)
+
+
+@functools.lru_cache  # a simulation starts thousands of nodes with the same classes
+def _make_codec(where: str, hint: Any, _key: object) -> ValueCodec:
     check_restorable(where, hint)
     return ValueCodec(tuple[hint, dict[int, int]])
 
@@ -326,9 +339,14 @@ def _in_old_layout(
     return reduced if before == after else body
 
 
+@functools.lru_cache
+def _field_check(codec: ValueCodec) -> FieldCheck:
+    return FieldCheck(codec.hint, is_snapshot=True)
+
+
 def _decode(codec: ValueCodec, body: bytes, where: str) -> object:
     try:
-        FieldCheck(codec.hint, is_snapshot=True).check(body)
+        _field_check(codec).check(body)
         return restore_ints(*codec.decode(body))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ConfigurationError(

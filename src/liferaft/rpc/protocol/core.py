@@ -15,7 +15,7 @@ and stored replies in `incoming` or, on a cluster, in the replicated state.
 import enum
 import math
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeGuard
 
 import msgspec
 
@@ -53,6 +53,16 @@ _SENT_ONLY_BY: Final[dict[type, Side]] = {
 
 FrameHandler = Callable[[wire.Frame, float], None]
 """Takes a frame and the time of its arrival in seconds; may raise `ProtocolError`."""
+
+
+_HAS_SESSIONS: Final[dict[type, bool]] = {}
+
+
+def _has_sessions(dispatcher: Dispatcher) -> TypeGuard[SessionDispatcher]:
+    """Check each class only once, because `isinstance` with a protocol is slow in Python 3.11."""
+    if type(dispatcher) not in _HAS_SESSIONS:
+        _HAS_SESSIONS[type(dispatcher)] = isinstance(dispatcher, SessionDispatcher)
+    return _HAS_SESSIONS[type(dispatcher)]
 
 
 class RpcProtocol:
@@ -110,7 +120,7 @@ class RpcProtocol:
     def bind(self, name: str, dispatcher: Dispatcher) -> None:
         """Let the peer call an object under `name`, and any object that it passes by reference."""
         self.bound[name] = dispatcher
-        if dispatcher not in self.session_dispatchers and isinstance(dispatcher, SessionDispatcher):
+        if dispatcher not in self.session_dispatchers and _has_sessions(dispatcher):
             self.session_dispatchers.append(dispatcher)
 
     def close(self) -> None:

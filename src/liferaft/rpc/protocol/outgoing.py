@@ -655,22 +655,24 @@ class OutgoingCalls(Generic[WaiterT]):
         return self._due
 
     def _next_due(self) -> float | None:
-        deadlines = [
-            call.due(self._liveness.received_at, is_sending=self._is_sending(call))
-            for call in self.session.pending.values()
-        ]
+        received_at = self._liveness.received_at
+        deadlines: list[float] = []
+        for call in self.session.pending.values():
+            due = call.due(received_at, is_sending=self._is_sending(call))
+            if due is not None:
+                deadlines.append(due)
         if self.waiting.calls:
             deadlines.append(self.waiting.due())
         if self.state is not State.DOWN:
             deadlines += self._liveness_deadlines()
             if not self.state.is_bound:
                 deadlines.append(self._handshake_at)
-        return min((due for due in deadlines if due is not None), default=None)
+        return min(deadlines) if deadlines else None
 
     def _liveness_deadlines(self) -> tuple[float, float]:
         pending = self.session.pending.values()
         is_busy = bool(pending) or not self.state.is_bound or self.is_waiting_unconfirmed
-        arrives_at = max((call.arrives_at for call in pending), default=0.0)
+        arrives_at = max([call.arrives_at for call in pending]) if pending else 0.0
         return self._liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
     def _expire(self, call: PendingCall[WaiterT]) -> None:

@@ -241,6 +241,8 @@ class Interface:
         self.cls = cls
         self.methods = dict(methods)
         self.is_function = False
+        # For each method, the last function whose parameters passed `check_implementation`.
+        self._checked: dict[str, object] = {}
         self.signatures = {method.name: method.text for method in self.methods.values()}
 
     @staticmethod
@@ -270,6 +272,9 @@ class Interface:
                 raise InterfaceError(f"{where} is missing: {self.name} declares {method.text}")
             if (reason := refusal_of(found)) is not None:
                 raise InterfaceError(f"{where} {reason}")
+            function = found.__func__ if inspect.ismethod(found) else None
+            if function is not None and function is self._checked.get(method.name):
+                continue
             try:
                 signature = inspect.signature(found)
             except ValueError:
@@ -279,6 +284,7 @@ class Interface:
                 method.prepare(signature.bind, placeholders)()
             except TypeError as error:
                 raise InterfaceError(f"{where}: {error}; {self.name} has {method.text}") from error
+            self._checked[method.name] = function
 
 
 RecordType = (
