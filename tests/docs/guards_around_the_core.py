@@ -6,7 +6,7 @@ NODE = (
     Guard(
         1,
         "cluster.executor:Executor._send",
-        "if effect.after > self._stored_mark:",
+        "if effect.after > self.stored_mark:",
         "if False:",
         "tests/cluster/test_driver.py::test_trap_1_a_vote_leaves_the_node_after_the_sync",
     ),

@@ -326,6 +326,11 @@ class Driver:
         """The index of the last entry that the state machine has applied."""
         return self._executor.applied_index
 
+    @property
+    def stored_mark(self) -> int:
+        """The mark of the last write that is on stable storage."""
+        return self._executor.stored_mark
+
     def start(self) -> None:
         """Start to process events of the log and timeouts."""
         self._log.start(on_stored=self._stored, on_failure=self.fail)

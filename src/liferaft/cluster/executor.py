@@ -74,7 +74,7 @@ class Executor:
         self._machine = machine
         self._deliver = deliver
         self._on_role = on_role
-        self._stored_mark = 0
+        self.stored_mark = 0
         self._held: deque[Send] = deque()
         self._outbox: dict[NodeId, list[Message]] = {}
         self._handlers: Final[dict[type, Callable[..., object]]] = {
@@ -106,7 +106,7 @@ class Executor:
     def stored(self, mark: int) -> None:
         """Release the messages that waited for the writes up to `mark`, and inform the core."""
         # The report of a write in the disk's thread can arrive after that of a later write.
-        self._stored_mark = max(self._stored_mark, mark)
+        self.stored_mark = max(self.stored_mark, mark)
         while self._held and self._held[0].after <= mark:
             self._put(self._held.popleft().message)
         self.events.append(Stored(mark))
@@ -136,7 +136,7 @@ class Executor:
 
     def _send(self, effect: Send) -> None:
         # Figure 2, State: "Updated on stable storage before responding to RPCs".
-        if effect.after > self._stored_mark:
+        if effect.after > self.stored_mark:
             self._held.append(effect)
         else:
             self._put(effect.message)

@@ -577,8 +577,7 @@ class World:
         Before that turn, the leader can commit the entries, or the follower can crash.
         """
         for node_id, driver in self._drivers.items():
-            mark = driver._executor._stored_mark  # noqa: SLF001 - only the simulator needs it
-            self.safety.write_completed(node_id, mark)
+            self.safety.write_completed(node_id, driver.stored_mark)
 
 
 class DiskDamage:
