@@ -223,3 +223,16 @@ def test_a_holder_that_has_ended_does_not_count() -> None:
     budget.forget(thing)
 
     assert 0 == budget.total_bytes
+
+
+async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_turn() -> None:
+    size = FRAMES_OF_ALL_MAX // 2
+    turns, clients = turns_by(Clock()), [Flood(size) for _ in range(3)]
+    for client in clients:
+        turns.wait(client, batch=size)
+    turns.is_served_at_once(1)
+    await asyncio.sleep(0)
+
+    assert [[size], [size], []] == [client.shares for client in clients]
+    await asyncio.sleep(0)
+    assert [size] == clients[2].shares

@@ -187,6 +187,11 @@ SnapshotsMaker = Callable[
 """Makes the `Snapshots` of a driver. The parameters post an event to the driver, return the
 position of the state machine, and wait until no entry is partly applied."""
 
+BLOCKING_COMMANDS_MAX: Final = 24
+"""A leader with more unanswered commands writes in the disk's thread, even if the disk is fast. It
+then reads and answers other commands during the sync. Measured: 6 % more throughput with 64
+commands in flight, 20 % more with 256, and 3 % less with 16."""
+
 TIMER_LATE_AFTER: Final = 0.02
 """If the Raft timer is more than this many seconds late, received messages are processed first."""
 
@@ -212,7 +217,7 @@ class Log(Protocol):
     ) -> None:
         """Queue a write; never blocks."""
 
-    def flush(self) -> int:
+    def flush(self, *, may_block: bool) -> int:
         """Start the deferred writes. Return their last mark if they are stored already, or 0."""
 
     async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
@@ -578,7 +583,7 @@ class Driver:
 
     def _write(self) -> None:
         self._has_deferred_write = False
-        if mark := self._log.flush():
+        if mark := self._log.flush(may_block=len(self._proposals) <= BLOCKING_COMMANDS_MAX):
             self._stored(mark)
 
     def _stored(self, mark: int) -> None:

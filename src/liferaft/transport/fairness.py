@@ -6,7 +6,6 @@ replies, but a thousand connections must not hold a thousand times as much.
 """
 
 import asyncio
-import math
 import time
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
@@ -77,7 +76,8 @@ class Turns:
         self._loop = asyncio.get_running_loop()
         self._clock = time.perf_counter
         self._turned_at = 0.0
-        self._waiting: dict[Waiting, None] = {}
+        # Maps each waiting connection to the size of its batch, or to 0.
+        self._waiting: dict[Waiting, int] = {}
         self._served = 0
         self._served_at = 0.0
         # How many frames the waiting connections may receive together.
@@ -90,37 +90,40 @@ class Turns:
         self._served += count
         return True
 
-    def wait(self, transport: Waiting) -> None:
-        """Give the connection turns until none of its frames is waiting."""
+    def wait(self, transport: Waiting, *, batch: int = 0) -> None:
+        """Give the connection turns until none of its frames is waiting.
+
+        With `batch`, that number of frames is delivered in one turn, even while other connections
+        are active. This is for the clients of a node. The other nodes are always active there, so
+        each batch would otherwise wait for `ALONE_AFTER` seconds.
+        """
         if not self._waiting:
             self._served, self._served_at, self._credit = 0, 0.0, 0.0
             self._turned_at = self._clock()
             self._loop.call_soon(self._turn)
-        self._waiting[transport] = None
-
-    def add_credit(self, count: int) -> None:
-        """Let `count` waiting frames be delivered in the next turns, even if others are active.
-
-        This is for the batches of ordinary clients of a node. The other nodes are always active
-        there, so without the credit each batch would wait for `ALONE_AFTER` seconds.
-        """
-        turns = math.ceil(count / FRAMES_PER_TURN_MAX)
-        self._credit = min(self._credit + turns * FRAMES_PER_TURN_MAX, CREDIT_MAX)
+        self._waiting[transport] = batch
 
     def forget(self, transport: Waiting) -> None:
         """Remove a connection."""
         self._waiting.pop(transport, None)
 
     def _turn(self) -> None:
-        share = self._share()
+        share, left = self._share(), FRAMES_OF_ALL_MAX
         try:
-            for transport in list(self._waiting)[: FRAMES_OF_ALL_MAX // share] if share else ():
-                self._credit = max(0.0, self._credit - share)
-                is_more = transport.deliver_next(share)
+            for transport, batch in list(self._waiting.items()):
+                count = batch or share
+                if not count:
+                    continue
+                if count > left:
+                    break
+                left -= count
+                if not batch:
+                    self._credit = max(0.0, self._credit - share)
+                is_more = transport.deliver_next(count)
                 is_open = transport in self._waiting
                 self.forget(transport)
                 if is_more and is_open:
-                    self._waiting[transport] = None  # to the end of the queue
+                    self._waiting[transport] = 0  # to the end of the queue
         finally:
             self._turned_at = self._clock()
             if self._waiting:
@@ -135,6 +138,7 @@ class Turns:
             credit = self._credit + self._served / 2 + max(0.0, 2 * work / FRAME_SECONDS)
             self._credit, self._served = min(credit, CREDIT_MAX), 0
         if not self._waiting or now - self._served_at > ALONE_AFTER:
+            self._credit = 0.0
             return FRAMES_PER_TURN_MAX
         share = int(self._credit / len(self._waiting))
         if share < FRAMES_TOGETHER:

@@ -401,11 +401,11 @@ class StreamTransport(asyncio.Protocol):
 
     def _queue_for_turns(self, frames: list[bytes]) -> None:
         """Queue the frames after those that already wait for a turn."""
-        if not self._backlog:
-            self._shares.turns.wait(self)
         self._backlog = frames[::-1] + self._backlog
         if self._has_large_batches and len(self._backlog) <= FRAMES_OF_ALL_MAX:
-            self._shares.turns.add_credit(len(frames))
+            self._shares.turns.wait(self, batch=len(self._backlog))
+            return
+        self._shares.turns.wait(self)
         if len(self._backlog) > FRAMES_PER_TURN_MAX:
             self._is_backlog_long = True
             self._pause_reading()

@@ -446,7 +446,9 @@ class CallDriver:
             if exported:
                 self.references.remove_context(exported, chain[-1])
         if type(outcome) is wire.Reply:
-            return self.read(method, outcome)
+            if method.has_references:
+                return self.read(method, outcome)
+            return read_result(self.interface.name, method, outcome)
         raise decode_failure(outcome, method.declared) if type(outcome) is wire.Failure else outcome
 
     def call_from_thread(

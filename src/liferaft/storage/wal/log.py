@@ -7,7 +7,7 @@ a timer (group commit). `StoredLog` does the writing.
 
 While the disk is fast (`disk.DiskSpeed`) and the writer is idle, `WriteAheadLog.flush` writes a
 small batch on the event loop instead. That saves two thread switches and three iterations of the
-event loop, which are a third of the latency of a single command.
+event loop, and 10 to 15 % of the latency of a single command.
 
 An append is checked before it is queued. `InvariantViolated` is raised unless marks increase,
 indexes have no gap, terms never decrease, no entry has a higher term than the hard state, and a
@@ -252,11 +252,12 @@ class WriteAheadLog:
         if self._blocked is None and not is_deferred:
             self._wake_writer()
 
-    def flush(self) -> int:
+    def flush(self, *, may_block: bool = True) -> int:
         """Start to write the queued appends.
 
-        If the disk is fast, this method writes and syncs them itself, and returns the mark of the
-        last one. Otherwise it returns 0 at once, and `on_stored` reports the mark later.
+        If `may_block` is true and the disk is fast, this method writes and syncs them itself, and
+        returns the mark of the last one. Otherwise it returns 0 at once, and `on_stored` reports
+        the mark later.
         """
         queue, stored = self._queue, self._stored
         is_writer_idle = self._wake is not None and not self._wake.done() and self._blocked is None
@@ -264,7 +265,7 @@ class WriteAheadLog:
             return 0
         # The writer does the first write after a seal, because it must start its timer for the next
         # seal.
-        if len(queue) == 1 and not stored.is_sealed and self._disk.is_fast():
+        if may_block and len(queue) == 1 and not stored.is_sealed and self._disk.is_fast():
             try:
                 if stored.write_now(queue[0]):
                     if self._readers:
