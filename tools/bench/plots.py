@@ -24,7 +24,9 @@ def latency_against_throughput(axes: "Axes", results: Results) -> None:
             axes.hlines(point[1], min(spread), max(spread), color=line.get_color(), alpha=0.4)
             axes.annotate(case.split()[0], point, (4, 5), textcoords="offset points", fontsize=8)
     axes.set(xlabel="writes per second", ylabel="median latency, ms", yscale="log")
+    axes.locator_params("y", subs=(1, 2, 5))
     axes.yaxis.set_major_formatter("{x:g}")
+    axes.minorticks_off()
     axes.set_title("Latency against throughput, by the number of writes in flight")
     axes.legend()
 

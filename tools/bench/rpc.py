@@ -108,10 +108,12 @@ async def remote_calls(options: Options) -> AsyncIterator[Sample]:
                 for build in options.builds
             }
             for size_bytes in SIZES:
-                # Short rounds are enough, because these calls do not depend on a disk.
-                load = Load(in_flight, options.seconds / 4, size_bytes)
                 case = f"{size_text(size_bytes)}, {in_flight} in flight"
                 for library, build in in_turns(turns, options.rounds):
+                    # Short rounds are enough, because no disk is involved. But with many threads,
+                    # one call by reference can take longer than a short round.
+                    is_slow = library.client is rpc_clients.rpyc and in_flight > 16
+                    load = Load(in_flight, options.seconds / (1 if is_slow else 4), size_bytes)
                     port = ports[library.server_kind, build]
                     found = await clients[build].run(library.client, port, load)
                     yield Sample.of_load(case, found.name.replace("liferaft", build.name), found)
