@@ -5,14 +5,16 @@ fast.
 
 `serve` and `connect` (in `liferaft.api`) are the place to start. A replicated object is an ordinary
 class whose nodes are started with `liferaft node` or `Node`; clients use the same `connect`.
+For timers, waiting queries and versions, see the package `replicated`. `Node` is in `ops.embedded`.
 
 The packages, from the top:
 
     cli                        the command `liferaft`
     demo, testing              the demonstration; clusters for your tests
-    sim, ops                   the cluster simulator; running node processes
-    api, http, interceptors    serve and connect; HTTP access; retries, logs, metrics, tracing
+    sim                        the cluster simulator
     recipes                    replicated objects that are ready to use
+    http, interceptors, ops    HTTP access; retries, metrics, tracing; `Node` and node processes
+    api                        serve and connect
     replicated                 runs a class as a replicated state machine
     cluster                    one node: connects raft, storage and rpc
     storage, rpc               write-ahead log and snapshots; remote objects

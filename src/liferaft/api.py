@@ -60,7 +60,7 @@ def serve(
     address cannot be used, and `ConfigurationError`. A method may be `def` or `async def` in either
     the interface or the object, so type checkers do not compare the two.
 
-    A class that uses timers or `NotYet` needs `liferaft.Node`, and raises `InterfaceError` here.
+    Raises `InterfaceError` if the class uses timers or `NotYet`, which need a `liferaft.Node`.
 
     Args:
         implementation: the object whose methods are called.
@@ -253,7 +253,7 @@ def connect_in_background(
 ) -> InterfaceT:
     """Return a stub without waiting for its connection, for `liferaft.Node.stub`.
 
-    The stub is blocking or async, as the interface declares its methods.
+    The stub is async if the interface has `async def` methods, and blocking otherwise.
     """
     reflected = Interface.of(interface)
     is_async = any(each.is_async for each in reflected.methods.values())

@@ -39,7 +39,7 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("Edited", "Till.sell(100) has another result\n  old class: 100\n  new class: 110"),
+        ("Edited", "Till.sell(100) has a different result\n  old class: 100\n  new class: 110"),
         ("Impatient", "the final state differs in Till.sum, the timers"),
         ("Hasty", "Hasty.upgrades is new in version 2"),
         ("Failing", "ValueError: no way to 2"),

@@ -20,7 +20,7 @@ LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 def _add_settings(_app: App, _commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
-    """Fill the options that the command line lacks from the environment and the file."""
+    """Take missing options from the environment and the configuration file."""
     options = {each.name: each for each in arguments}
     config = next((token.value for token in options["--config"].tokens), None)
     for name, value in read_settings(config).items():

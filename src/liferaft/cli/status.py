@@ -159,7 +159,7 @@ def _version_lines(versions: VersionStatus) -> Iterator[str]:
     for name in sorted(versions.active.keys() | versions.newest.keys()):
         line = f"version of {name}: {versions.active.get(name, 'none')}"
         if versions.newest.get(name, 0) > versions.active.get(name, 0):
-            state = f"is held back by {', '.join(holders)}" if holders else "is not in force yet"
+            state = f"is held back by {', '.join(holders)}" if holders else "is not active yet"
             line += f"; version {versions.newest[name]} {state}"
         elif versions.is_held:
             line += "; held by `liferaft upgrade --hold`"

@@ -36,7 +36,7 @@ def upgrade(
     hold
         Keep the active version, so that each node can still go back to the old class.
     release
-        End the hold.
+        Undo --hold, so that the version can rise.
     check
         A new class as module:Class or NAME=module:Class; may be repeated. Replays a copy of the log
         in --data with the old and the new class, and prints the first result that differs. The exit

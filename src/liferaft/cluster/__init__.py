@@ -8,8 +8,9 @@ A command passes through the package in these steps:
 1. A dispatcher (`replicated.dispatcher`) passes the command to `Driver.propose`.
 2. `pending.Proposals` keeps it until the next turn of the driver. The driver then passes all
    waiting commands to the core as one event, and carries out the resulting effects.
-3. The log writes the entries on another thread (`storage.wal.log`). `peers.Peers` sends them to the
-   other nodes, where `peers.Mailbox` and `ClusterNode.receive` pass them to the driver.
+3. `peers.Peers` sends the entries to the other nodes, where `peers.Mailbox` and
+   `ClusterNode.receive` pass them to the driver. Meanwhile the log writes the leader's copy, on the
+   event loop or on the disk's thread (see `storage.wal`).
 4. When a majority has stored the entries, the core emits `Apply`. `driver.ApplyQueue` executes them
    on the state machine, and `Proposals` finds the client that waits for the result.
 

@@ -6,7 +6,7 @@ compares each of its own classes with the active one:
 - A class with the active fingerprint executes the entries.
 - A class with a higher version executes them too, and must behave like the active version.
 - A class with the same version and another fingerprint executes nothing.
-- A class with a lower version ends the node.
+- A class with a lower version makes the node exit with an error.
 
 This module has the data types and these rules, without I/O. `code_versions` decides when the active
 code changes, and `replicated.versions` applies the change.
@@ -54,7 +54,8 @@ class ActiveCode(msgspec.Struct, frozen=True, array_like=True):
     """The active classes by object name, and the settings that belong to them.
 
     - `revision`: the number of changes so far. It is 0 until the first client session.
-    - `environment`: the versions of Python and of imported distributions that all members had last.
+    - `environment`: the versions of Python and of imported distributions at the last time when they
+      were equal on all members.
     - `is_mixed`: whether the environments of the members differ now.
     - `is_held`: whether an operator keeps the versions from rising.
     """

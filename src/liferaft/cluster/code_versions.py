@@ -3,11 +3,12 @@
 Each member reports its classes in every envelope. The leader acts on these reports:
 
 - It accepts commands only while it can execute the active code, and a quorum of the voters can too.
-  Otherwise it transfers leadership to a voter whose code has a quorum.
-- If a quorum runs a class that was edited without a new version, the leader makes that class active
-  by an entry. Its state must include all earlier entries first; see `state_transfer`.
-- If every member runs a class with a higher version, the leader raises the version by an entry,
-  unless an operator holds it.
+  Otherwise it transfers leadership to a voter that runs the same code as a quorum.
+- If a quorum runs a class that was edited without a new version, the leader appends an entry that
+  makes this class active. The leader's state must include all earlier entries first; see
+  `state_transfer`.
+- If every member runs a class with a higher version, the leader appends an entry that raises the
+  version, unless an operator has run `liferaft upgrade --hold`.
 - It records in the log whether the members have different versions of Python or of libraries.
 
 `active_code` has the data types, and the rules for one node.
@@ -66,7 +67,7 @@ class HostedCode(Protocol):
 
 
 class _Change:
-    """Waits for the entry that changes the active code. `error` gets None if it was applied."""
+    """Waits for an entry that changes the active code. On success, `error` resolves to None."""
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
@@ -261,7 +262,7 @@ class CodeVersions:
         return not self._takes_commands() or self._wanted(self._reports) != self._code.active
 
     def _wanted(self, trusted: Collection[NodeId]) -> ActiveCode:
-        """Return the active code that the members' reports call for.
+        """Return the active code that the cluster should have, given the members' reports.
 
         The version rises only if all members are `trusted` to still run the code they reported.
         """
@@ -274,7 +275,8 @@ class CodeVersions:
         elif everyone <= reports.keys():
             active = replace(active, is_mixed=False, environment=code.environment)
         is_unanimous = everyone <= set(self._like(self._node_id)) & set(trusted)
-        # An edited class becomes active by an earlier entry, because a rise runs the due timers.
+        # The entry that raises a version also runs the due timers, which needs the active code. So
+        # if another class was edited, a separate entry must make that class active first.
         may_rise = is_unanimous and can_execute(code.report.own, code.report.active)
         return with_classes(active, code.own, may_rise=may_rise and not active.is_held)
 
@@ -320,7 +322,8 @@ class CodeVersions:
 
     async def _propose(self, wanted: ActiveCode) -> None:
         change, proposal = replace(wanted, revision=wanted.revision + 1), _Change()
-        # This entry must pass while commands are refused, because it ends the reason for that.
+        # Stop refusing commands for this one entry: the leader may be refusing them only because
+        # its code is not active yet. `check` then decides again.
         self._driver.refuse_commands(_OTHER_CODE, is_active=False)
         self._code.propose(change, proposal)
         self.check()

@@ -201,7 +201,10 @@ class Checkpoints:
         return self._interval / MIXED_FACTOR if self._is_frequent else self._interval
 
     def set_frequent(self, log_time: float, *, is_frequent: bool) -> None:
-        """Shorten the interval by `MIXED_FACTOR`, or end that. All replicas do it at one entry."""
+        """Divide the interval by `MIXED_FACTOR` if `is_frequent`, and restore it otherwise.
+
+        All replicas call this method at the same entry.
+        """
         before, self._is_frequent = self.interval, is_frequent
         if self.interval != before:
             self._next_time = (log_time // self.interval + 1) * self.interval

@@ -106,8 +106,9 @@ class ApplyQueue:
         if not waiting:
             return
         until = self._clock() + SLICE
-        # End the slice with an entry that an earlier slice began. Otherwise all slices of a busy
-        # node could end inside an entry, and the node could never take a snapshot.
+        # If an earlier slice left an entry unfinished, stop as soon as that entry is finished.
+        # Otherwise all slices of a busy node could end inside an entry, and the node could never
+        # take a snapshot.
         last = self._unfinished
         with self._depth:
             limit = sys.getrecursionlimit()
@@ -184,13 +185,14 @@ def _free_depth(depth: int) -> int:
 SnapshotsMaker = Callable[
     [Callable[[Event], None], Callable[[], Position], Callable[[], Awaitable[None]]], Snapshots
 ]
-"""Makes the `Snapshots` of a driver. The parameters post an event to the driver, return the
-position of the state machine, and wait until no entry is partly applied."""
+"""Makes the `Snapshots` of a driver. It takes three functions: the first posts an event to the
+driver, the second returns the position of the state machine, and the third waits until no entry is
+partly applied."""
 
 BLOCKING_COMMANDS_MAX: Final = 24
-"""A leader with more unanswered commands writes in the disk's thread, even if the disk is fast. It
-then reads and answers other commands during the sync. Measured: 6 % more throughput with 64
-commands in flight, 20 % more with 256, and 3 % less with 16."""
+"""A leader with more unanswered commands than this writes on the disk's thread, even if the disk is
+fast. It then reads and answers other commands during the sync. Measured: 6 % more throughput with
+64 commands in flight, 20 % more with 256, and 3 % less with 16."""
 
 TIMER_LATE_AFTER: Final = 0.02
 """If the Raft timer is more than this many seconds late, received messages are processed first."""
@@ -218,7 +220,7 @@ class Log(Protocol):
         """Queue a write; never blocks."""
 
     def flush(self, *, may_block: bool) -> int:
-        """Start the deferred writes. Return their last mark if they are stored already, or 0."""
+        """Start the deferred writes. Return their last mark if this call stored them, else 0."""
 
     async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
         """Return the entries from `first` to `last` that fit in `bytes_max`, at least one."""
@@ -592,8 +594,8 @@ class Driver:
             return
         self._executor.stored(mark)
         self._executor.flush()
-        # A follower has nothing more to do after its acknowledgement. Its core learns of the write
-        # in the next turn, before any later event.
+        # A follower has just sent its acknowledgement, and needs no extra turn. The `Stored` event
+        # stays queued until the next turn, in which the core gets it before any later event.
         if not isinstance(self.core.state.role, Follower):
             self._schedule()
 

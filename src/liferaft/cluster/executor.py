@@ -45,7 +45,8 @@ class CommandMachine(Protocol):
         Raises `CannotApply` if this node cannot execute the command but another node may be able
         to. Any other exception stops the node, because its state would be wrong without the entry.
 
-        A machine divides long work into steps by raising `EntryUnfinished` after each but the last.
+        A machine divides long work into steps by raising `EntryUnfinished` after each step except
+        the last.
         """
 
 
@@ -105,7 +106,8 @@ class Executor:
 
     def stored(self, mark: int) -> None:
         """Release the messages that waited for the writes up to `mark`, and inform the core."""
-        # The report of a write in the disk's thread can arrive after that of a later write.
+        # Marks can arrive out of order: a write on the disk's thread may be reported after a later
+        # write on the event loop.
         self.stored_mark = max(self.stored_mark, mark)
         while self._held and self._held[0].after <= mark:
             self._put(self._held.popleft().message)

@@ -108,7 +108,7 @@ class PeerConnections:
         connection = self._connections.get(node_id)
         if connection is None:
             return
-        arguments: Any = (cluster, envelope, data)  # A tuple is encoded as `Raw` would be.
+        arguments: Any = (cluster, envelope, data)  # Encoded together with the frame.
         if data:
             arguments = mark_large_bytes(arguments)
         call = Notify(PEER_OBJECT, "deliver", arguments, None)

@@ -99,8 +99,9 @@ class Route:
 def _without_thread(stub_method: Any) -> Callable[..., Any]:
     """Return an async function that makes the call of a blocking stub's method.
 
-    In a thread, a few waiting queries would occupy the whole pool and block the commands that they
-    wait for. They would also continue after their HTTP client has disconnected.
+    If each call used a thread, a few waiting queries would occupy the whole thread pool and block
+    the commands that they wait for. They would also continue after their HTTP client has
+    disconnected.
     """
     core = core_of(stub_method.__self__)
     method = core.connection.interface.methods[stub_method.__name__]

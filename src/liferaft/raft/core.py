@@ -296,8 +296,8 @@ class RaftCore:
             missing = state.last_applied + 1
         if missing is not None and not self._is_reading:
             # Ask the driver for entries that are not in memory, one request at a time. The follower
-            # that is furthest behind is served first. Other followers are served when the reads
-            # reach the entries that they need.
+            # that is furthest behind is served first. The requests move forward through the log, so
+            # they eventually load the entries that the other followers need.
             self._is_reading = True
             last = state.log.first_held - 1
             effects.append(ReadEntries(missing, last, state.config.read_bytes_max))

@@ -202,7 +202,7 @@ def receive_entries(state: RaftState, message: AppendEntries) -> AppendEntriesRe
     # 1. "Reply false if term < currentTerm": see `refuse_entries`.
     if prev_log_index < state.commit_index:
         # Committed entries are equal in the logs of all leaders, so only the entries after
-        # `commit_index` are compared. Entries before a snapshot could not be compared at all.
+        # `commit_index` are compared. A snapshot may already have replaced the earlier ones.
         entries = entries[state.commit_index - prev_log_index :]
         prev_log_index = state.commit_index
     # 2. "Reply false if log doesn't contain an entry at prevLogIndex whose term matches

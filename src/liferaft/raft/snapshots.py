@@ -76,7 +76,7 @@ def receive_offer(state: RaftState, message: InstallSnapshot, outbox: Outbox) ->
 
 
 def refuse_offer(state: RaftState, message: InstallSnapshot) -> InstallSnapshotReply:
-    """Return the reply to an offer of an earlier term. It tells the sender the current term."""
+    """Return the reply to an `InstallSnapshot` from an earlier term; it has the current term."""
     return _reply(state, message.source, message.snapshot.index, 0, message.round)
 
 

@@ -9,22 +9,26 @@ A command passes through the package in these steps:
    stored reply. `admission` refuses it if the node is overloaded.
 2. `proposer.Proposer` puts a header before the client's frame (`command`): the session, the
    leader's clocks and a random seed. It passes both to the driver of the `cluster` package.
-3. When the entry is committed, `ReplicatedMachine.apply` executes the method on every node, and
-   stores the reply in the session table (`sessions`).
+3. When the entry is committed, `ReplicatedMachine.apply` runs the due timers and then the method on
+   every node, and stores the reply in the session table (`sessions`).
 4. The leader's dispatcher sends the reply to the client.
 
 A query is not written to the log. The dispatcher waits until the driver permits a linearizable
-read, and executes the method on the present state.
+read, and executes the method on the present state. If the method raises `NotYet`,
+`waiting.WaitingQueries` keeps the call and evaluates it again after a change.
 
 Modules by topic:
 
-- Commands: `command` (format in the log), `determinism` (time and random numbers in commands),
-  `log_time` (the cluster's monotonic clock),
-  `recursion` (the same recursion limit in every process).
+- Functions that a replicated class calls: `determinism` (time, random numbers, `after`,
+  `cancel_timer`, `depends_on`, `changed`), `versions` (`version`).
+- Commands: `command` (format in the log), `log_time` (the cluster's monotonic clock), `recursion`
+  (the same recursion limit in every process).
 - Timers: `timers` (the pending timers), `proposer` (entries that run them when no client calls).
-- Waiting: `waiting` (queries without an answer yet), `wakeups` (the keys that wake them).
+- Waiting: `waiting` (queries without an answer yet), `wakeups` (the keys that wake them). The
+  client's side of a watch is in `rpc.client.watch`.
 - Changes of the code: `versions` (which class may execute an entry), `fingerprint` (whether a class
-  has changed), `upgrade_check` (a trial of a new class on a recorded log).
+  has changed), `upgrade_check` (a trial of a new class on a recorded log). `cluster.code_versions`
+  decides when the version rises.
 - Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
 - Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.

@@ -58,7 +58,7 @@ class CommandContext:
 
     @property
     def generator(self) -> random_module.Random:
-        """The random numbers of the entry, which its timers and its command draw in turn."""
+        """The random number generator that the timers and the command of one entry share."""
         # Seed on first use, because seeding takes longer than most commands.
         if self._seeded_index != self.index:
             self._seeded_index = self.index
@@ -125,9 +125,9 @@ def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *
     """Call `method(*arguments)` once, on every node, when `seconds` of log time have passed.
 
     `method` is an annotated method of the replicated object, such as `self._expire`, and may be
-    private. The method and the arguments identify the timer: arming it again moves it. The
-    arguments are copied. The timer runs before any later command whose log time has reached the due
-    time, and also when no client calls.
+    private. The method and the arguments identify the timer: another call with the same method and
+    arguments replaces its due time. The arguments are copied. The timer runs before any later
+    command whose log time has reached the due time. It also runs if no client calls.
 
     Raises `InvalidArgument` if `seconds` is negative, infinite or NaN, or if the arguments do not
     match the method; `Overloaded` if the cluster has too many timers; and `UsageError` outside of a
@@ -166,9 +166,11 @@ def depends_on(*keys: Hashable) -> None:
 
     If the query raises `NotYet` or is watched, the node evaluates it again after a command or timer
     has passed one of these keys to `changed`. A query that names no key is evaluated again after
-    each batch of commands. Keys are any hashable values, and several calls add up.
+    each batch of commands. Keys are any hashable values, and each call adds to the keys of earlier
+    calls in the same evaluation.
 
-    The function does nothing elsewhere, so commands and unit tests can call the query as a method.
+    The function does nothing outside of a waiting or watched query, so commands and unit tests can
+    call the query as a method.
     """
     named = named_keys.get(None)
     if named is not None:

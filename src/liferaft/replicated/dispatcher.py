@@ -217,7 +217,7 @@ class ReplicatedDispatcher:
         self._proposer.propose(_CALL, command, session=session, frame=frame)
 
     def _is_too_new(self, request: Request) -> bool:
-        """Refuse a command that the active class could not execute; return whether it is one."""
+        """Refuse or redirect a command that the active class lacks; return True in that case."""
         versions, name, method = self._versions, self._hosted.name, request.call.method
         if not versions.is_new(name, method):
             return False

@@ -101,7 +101,8 @@ def _distributions_of(package: str) -> dict[str, str]:
     try:
         return {package: importlib.metadata.version(package)}
     except importlib.metadata.PackageNotFoundError:
-        # Search only if the names differ, because the search reads every installed distribution.
+        # The distribution has a different name than the package. This search comes last, because it
+        # reads every installed distribution.
         names = importlib.metadata.packages_distributions().get(package, ())
         return {name: importlib.metadata.version(name) for name in sorted(names)}
 

@@ -111,7 +111,7 @@ def query(method: MethodT) -> MethodT:
 
 
 class _Method(msgspec.Struct, frozen=True):
-    """Everything that `ReplicatedObject.execute` needs for one method, found with one lookup."""
+    """The data for executing one method, kept together so that a call needs only one lookup."""
 
     signature: MethodSignature
     is_query: bool
@@ -234,7 +234,7 @@ class ReplicatedObject:
             self._log_exception(name, arguments, raised)
 
     def upgrade(self, versions: range) -> bytes:
-        """Call `liferaft_upgrade` for each version; return the first failure, or no bytes.
+        """Call `liferaft_upgrade` for each version; return the first failure, or `b""`.
 
         The version rises despite an exception, because all replicas have made the same changes.
         """
@@ -505,8 +505,8 @@ class ReplicatedMachine:
     def _change_code(self, entry: Entry, command: Command) -> bytes:
         """Apply an entry that changes the active code; return the failure of `liferaft_upgrade`.
 
-        Only a rise of the version advances log time. When an edited class becomes active, no node
-        may have the old class any more, so no timer may become due.
+        Only a rise of the version advances log time. An entry that activates an edited class must
+        not make a timer due: the timer would need the old class, which all nodes may have replaced.
         """
         versions, answer = self.versions, b""
         change = change_in(command.frame, versions.active)
@@ -556,7 +556,7 @@ class ReplicatedMachine:
     def _check_applicable(self, index: int, name: str, method: str, obstacle: str) -> None:
         """Raise `CannotApply` if this node must not make the call; see `Versions.obstacle`."""
         if obstacle and index > self._accepted_until:
-            # If timers of this entry have run, the state belongs to no log index.
+            # If timers of this entry have run, the entry is partly applied.
             self._is_state_incomplete = self._timers_index == index
             raise CannotApply(
                 f"entry {index} calls {name}.{method}, {obstacle}",

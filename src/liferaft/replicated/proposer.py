@@ -96,8 +96,9 @@ class Proposer:
         if self._driver.core.current_term == term:
             self._driver.propose(command, proposal)
         else:
-            # As the first reading of a later term, the old reading would add time that another
-            # leader has already counted, and leases would end early.
+            # The header has a clock reading from an earlier term. If it became the first reading of
+            # this term, log time would include a period that another leader has already counted,
+            # and leases would end early.
             proposal.rejected(self._driver.core.leader, is_overloaded=False)
 
     def _tick(self) -> None:
@@ -130,7 +131,7 @@ class Proposer:
             self._tick_at_next_timer()
 
     def _tick_at_next_timer(self) -> None:
-        """Move the leader's next tick forward if a timer is due before it."""
+        """Schedule the leader's next tick earlier if a timer is due before it."""
         core, next_due = self._driver.core, self._machine.timers.queue.next_due
         if next_due is None or core.role != "leader":
             return

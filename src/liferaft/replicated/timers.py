@@ -63,7 +63,8 @@ class TimerQueue:
         self.pending: Final[dict[TimerCall, _Timer]] = {}
         self.size_bytes = 0
         self.armed_count = 0
-        """Numbers the timers. Only the order of the numbers is equal on all replicas."""
+        """Gives each armed timer a number. The numbers may differ between the replicas, but their
+        order is the same."""
         self._blocks: list[list[_Timer]] = []  # no block is empty
 
     def __iter__(self) -> Iterator[StoredTimer]:
@@ -75,7 +76,11 @@ class TimerQueue:
         return self._blocks[0][0][0] if self._blocks else None
 
     def first_due(self, now: int, armed_count: int) -> TimerCall | None:
-        """Return the first timer if it is due, and is one of the first `armed_count` ever armed."""
+        """Return the first timer if it is due, and None otherwise.
+
+        `armed_count` is an earlier value of `self.armed_count`. A timer that was armed since then
+        is not returned.
+        """
         if not self._blocks:
             return None
         due, number, call = self._blocks[0][0]
@@ -177,8 +182,8 @@ class Timers:
                 f"a cluster can have {TIMERS_MAX:,} pending timers with {ALL_TIMERS_BYTES_MAX:,}"
                 f" bytes of arguments: cancel timers, or wait until some have run. {_UNCHANGED}"
             )
-            # Without the mark, the client would get `Overloaded` and might repeat a command that
-            # was partly executed.
+            # Without `mark_as_call_error`, the client would get `Overloaded` and might repeat a
+            # command that was partly executed.
             raise mark_as_call_error(full)
 
     def _call_of(self, method: object, arguments: tuple[Any, ...]) -> TimerCall:

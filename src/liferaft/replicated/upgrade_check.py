@@ -43,7 +43,8 @@ SHOWN_MAX: Final = 300
 """The maximum number of characters of a value in a report."""
 
 COPY_ATTEMPTS: Final = 5
-"""A copy is inconsistent if the node replaces a file meanwhile. It is then made again."""
+"""The maximum number of attempts to copy the data directory. A copy is inconsistent if the node
+replaces a file during the attempt."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -229,10 +230,11 @@ def _difference(recording: _Recording, old: _Outcome, new: _Outcome) -> str:
             call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
             arguments = _value_text(call.arguments).removeprefix("[").removesuffix("]")
             return (
-                f"entry {entry.index}: {call.object}.{call.method}({arguments}) has another result"
-                f"\n  old class: {before.text}\n  new class: {after.text}"
+                f"entry {entry.index}: {call.object}.{call.method}({arguments}) has a different"
+                f" result\n  old class: {before.text}\n  new class: {after.text}"
             )
-    # An attribute whose type has changed has a new part name, and cannot be compared.
+    # Each key of `parts` contains the name and the type of an attribute. So an attribute whose type
+    # has changed has different keys in the two states, and is not compared.
     compared = old.parts.keys() & new.parts.keys()
     parts = [part_name(p) for p in sorted(compared) if old.parts[p] != new.parts[p]]
     if parts:

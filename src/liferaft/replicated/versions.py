@@ -68,7 +68,7 @@ class HostedObject(Protocol):
 
 
 _hosted: Final[weakref.WeakValueDictionary[int, HostedObject]] = weakref.WeakValueDictionary()
-"""All hosted objects of this process, by their own `id` and by that of the user's object."""
+"""All hosted objects of this process, under the keys `id(hosted)` and `id(hosted.instance)`."""
 
 
 def version() -> int:
@@ -250,8 +250,8 @@ class Versions:
         if latest.revision <= active.revision:
             return True
         # A higher version imitates only the class that it replaces. The log may still have entries
-        # for earlier classes: version 1 before an edit, or version 1 after its branches were
-        # deleted from version 2.
+        # for earlier classes. For example, version 2 cannot execute entries from before an edit of
+        # version 1. And an edited version 2 may have lost its branches for version 1.
         return all(
             each in (own[name], latest.active.get(name))
             or (latest.active.get(name), latest.replaced.get(name)) == (own[name], each.fingerprint)

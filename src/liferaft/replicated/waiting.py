@@ -41,7 +41,7 @@ STORED_BYTES_MAX: Final = 128 * 1024 * 1024
 """The maximum size of the calls and keys of all waiting queries on one node."""
 
 KEY_BYTES: Final = 400
-"""The size that each key of a query counts towards `STORED_BYTES_MAX`: a short text in an index."""
+"""The estimated memory for one key of a query, which counts towards `STORED_BYTES_MAX`."""
 
 CHECK_VARIABLE: Final = "LIFERAFT_CHECK_CHANGED"
 """If this environment variable is 1, a node process looks for a forgotten `changed`."""
@@ -131,7 +131,7 @@ class WaitingQueries:
         self._is_slice_scheduled = False
         machine.wakeups.awaited = self._by_key
 
-    # Calls that begin and end to wait.
+    # Adding and removing calls.
 
     def add(self, request: Request, *, needs_leader: bool) -> None:
         """Answer a confirmed query if it has an answer, and let it wait otherwise.
@@ -215,7 +215,7 @@ class WaitingQueries:
     # Waking.
 
     def _activate(self) -> None:
-        """Follow the driver's turns. A node without waiting queries does not pay for that."""
+        """Start to look for changes in each turn of the driver, as long as queries wait."""
         if self._driver.after_applying is None:
             self._driver.after_applying = self._wake
             self._applied_index = self._driver.applied_index
@@ -232,7 +232,7 @@ class WaitingQueries:
             self._driver.after_applying = self._machine.wakeups.check = None
 
     def _wake(self) -> None:
-        """Queue the groups whose result may have changed, and the calls that must go elsewhere."""
+        """Queue the groups whose result may have changed, and the calls to redirect."""
         self._evaluations.clear()
         driver, wakeups = self._driver, self._machine.wakeups
         if wakeups.wakes_all:

@@ -58,7 +58,7 @@ EXCESS_TOLERATED: Final = 0.02
 """Seconds by which recent writes together may exceed `FAST_WRITE` before the disk is slow."""
 
 STALL: Final = 0.1
-"""A write that takes this many seconds is a stall. It is the shortest election timeout of
+"""A write that takes this many seconds is a stall. The value is the shortest election timeout of
 `raft.config.PROFILES`."""
 
 

@@ -46,7 +46,7 @@ FROZEN_BY_PYTHON_MAX: Final = 2_000
 Python 3.12 itself freezes only a few hundred objects."""
 
 STALL_TIMEOUT: Final = 30.0
-"""Seconds without progress after which the first hanging child is killed."""
+"""Seconds without progress after which a child is killed; the initial timeout."""
 
 STALL_TIMEOUT_MAX: Final = 1_920.0
 """The limit for the timeout, which doubles with each killed child."""

@@ -59,7 +59,7 @@ class ManualClock(Generic[ObjectT]):
         """Let time pass, and run each timer at its due time."""
         if not 0 <= seconds < math.inf:
             raise InvalidArgument(
-                f"the clock cannot advance by {seconds} s: pass a finite number from 0 on"
+                f"the clock cannot advance by {seconds} s: pass a finite, non-negative number"
             )
         log_time = self._log_time
         end = log_time.now + round(seconds * MICROSECONDS)

@@ -80,7 +80,7 @@ class Transport(Protocol):
         """Prefer few large reads and writes, because the server handles the calls in batches."""
 
     def flush(self) -> None:
-        """Write the sent frames now, instead of at the end of this iteration of the event loop."""
+        """Write the queued frames now, not at the end of this iteration of the event loop."""
 
     def close(self) -> None:
         """Close the connection after all sent frames have left. May be called again."""

@@ -94,8 +94,8 @@ class Turns:
         """Give the connection turns until none of its frames is waiting.
 
         With `batch`, that number of frames is delivered in one turn, even while other connections
-        are active. This is for the clients of a node. The other nodes are always active there, so
-        each batch would otherwise wait for `ALONE_AFTER` seconds.
+        are active. A node uses this for its clients. Its connections to the other nodes are always
+        active, so each batch would otherwise wait for `ALONE_AFTER` seconds.
         """
         if not self._waiting:
             self._served, self._served_at, self._credit = 0, 0.0, 0.0

@@ -416,7 +416,7 @@ class LeakySocket:
         self._transport.use_large_batches()
 
     def flush(self) -> None:
-        """Write the sent frames now, except those that a fault delays."""
+        """Write the queued frames now, except those that a fault delays."""
         self._transport.flush()
 
     def close(self) -> None:

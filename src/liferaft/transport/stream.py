@@ -10,7 +10,8 @@ reads. That pattern means that the client waits for each reply, so no further fr
 
 Limits for the peer:
 
-- Until `start` is called, the socket is read only once. The kernel's buffers then stop the peer.
+- Until `start` is called, the socket is read only once. A peer that sends more must wait when the
+  kernel's buffers are full.
 - A frame must be complete within a time that depends on its length; otherwise the connection is
   closed.
 - If many frames arrive at once, most of them wait for a turn (`fairness.Turns`), and the socket is

@@ -15,7 +15,7 @@ ADMIN_OBJECT: Final = "_node"
 class VersionStatus(msgspec.Struct, frozen=True):
     """The versions of the hosted classes (docs/guides/upgrades.md).
 
-    - `active`: the version in force, by object name.
+    - `active`: the active version, by object name.
     - `newest`: the highest `liferaft_version` that a member is known to run, by object name.
     - `held_back_by`: the members that keep the version from rising, because they are unreachable
       or do not run the newest class. Only the leader knows them.

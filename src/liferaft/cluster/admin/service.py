@@ -108,7 +108,8 @@ class Admin:
 
     async def hold_version(self, *, is_held: bool) -> None:
         """Keep the versions of the classes from rising, or let them rise."""
-        # Without the barrier, a node with an outdated state could find the setting already made.
+        # Without the barrier, a node could read an outdated `is_held`, and wrongly conclude that it
+        # has nothing to change.
         barrier = Barrier(_does_not_lead)
         self._node.driver.read(barrier)
         await barrier.reached

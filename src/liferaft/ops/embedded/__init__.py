@@ -1,7 +1,7 @@
 """`liferaft.Node`: a node that an application starts, and that runs in a separate process.
 
-In one process, a busy application would delay heartbeats and cause elections, and the node could
-not fork safely for snapshots while the application's threads hold locks.
+If both shared one process, a busy application would delay heartbeats and cause elections, and the
+node could not fork safely for snapshots while the application's threads hold locks.
 
 - `node` has the public class, which reads the settings and makes stubs.
 - `process` starts the node's process, receives its reports, and stops it.

@@ -4,7 +4,7 @@ The node's process imports the module of the class. It loads the application's s
 of its file, so the block `if __name__ == "__main__":` does not run, and the class has the same
 fingerprint as with `liferaft node --object script:Class`.
 
-Of a script without that block, the node's process executes only the definitions at the beginning.
+If a script has no such block, the node's process executes only the definitions at the beginning.
 The rest is the application's program, which must not run twice: it might delete the data directory.
 """
 

@@ -162,8 +162,8 @@ class _Program:
         self._node.request_stop()
 
     def _watch_application(self) -> None:
-        # The end of the control socket is not a reliable sign, because processes that the
-        # application has forked keep the socket open.
+        # Poll the parent's id instead of waiting for the control socket to close. Processes that
+        # the application has forked can keep the socket open after the application has ended.
         while os.getppid() == self._start.application_pid:
             time.sleep(POLL_INTERVAL)
         self._node.request_stop()

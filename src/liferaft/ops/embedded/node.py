@@ -210,9 +210,9 @@ class Node:
     ) -> InterfaceT:
         """Return a new stub that finds the leader, and that is closed when the node stops.
 
-        This method does not wait for a connection, so the first call raises errors such as
-        `NoLeader` or `InterfaceMismatch`. An interface with `def` methods gives a blocking stub.
-        One with `async def` methods gives a stub for the running event loop.
+        This method does not wait for a connection, so errors such as `NoLeader` or
+        `InterfaceMismatch` appear only at the first call. An interface with `def` methods gives a
+        blocking stub. One with `async def` methods gives a stub for the running event loop.
 
         The parameters are those of `liferaft.connect`. The stub uses the node's certificate, and by
         default its token. Raises `InterfaceError`, and `UsageError` before the node is started.
@@ -240,8 +240,8 @@ class Node:
     async def wait_leader(self, timeout: float | None = None) -> str:  # noqa: ASYNC109 - raises NoLeader
         """Wait until this node knows a leader, and return the leader's name.
 
-        Raises `NoLeader` after `timeout` seconds, `failure` if the node has ended, and `StubClosed`
-        if the node is stopped during the wait.
+        Raises `NoLeader` after `timeout` seconds, the exception in `self.failure` if the node has
+        failed, and `StubClosed` if the node is stopped during the wait.
         """
         process = self._reporting()
         leader = await process.wait_async(lambda: process.leader, timeout)

@@ -91,7 +91,7 @@ class PlainState:
         return () if self.old_layout is None else self.old_layout.new_attributes
 
     def reset_new_attributes(self) -> list[str]:
-        """Give the new attributes their initial values, and return those that had other values.
+        """Give the new attributes their initial values, and return the names of those reset.
 
         The nodes were restarted at different entries, so such values may differ between them.
         """

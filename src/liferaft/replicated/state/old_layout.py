@@ -38,8 +38,9 @@ class OldLayout:
     def __init__(self, active: ClassCode, own: ClassCode) -> None:
         self._versions = active.id.version, own.id.version
         self.is_strict: Final = own.id.version > active.id.version
-        """Whether a changed new attribute is an error. It is no error for an edited class, which
-        executes commands before it is active only if an operator has accepted that."""
+        """Whether a changed new attribute is an error. It is allowed for a class that was edited
+        without a new version: before such a class is active, it executes commands only with
+        `--accept-changed-code`."""
         self.new_attributes: Final = sorted(own.attributes.keys() - active.attributes.keys())
         self._records = active.records
 

@@ -140,7 +140,7 @@ class AddressBook:
         """Choose the next address, and return how many seconds to wait before connecting.
 
         `is_gone` is True if the server was unreachable or silent, False if it refused the client.
-        With `stays` the current address is tried again, because the others would answer the same.
+        Pass `stays=True` to try the current address again, if all servers would answer the same.
         """
         left, named, self._named = self._current, self._named, None
         self._is_seeking = True

@@ -46,7 +46,7 @@ class Watch(Generic[ResultT]):
         self._core = core
         self._method = method
         self._arguments = arguments
-        # The mark is a part of the method's name, not of the metadata. So a server that cannot
+        # `WATCH_MARK` is a part of the method's name, not of the metadata. So a server that cannot
         # watch the method refuses the call, instead of executing a command again and again.
         self._watched = copy.copy(method)
         self._watched.name += WATCH_MARK
@@ -88,7 +88,8 @@ class Watch(Generic[ResultT]):
             except (DeadlineExceeded, OutcomeUnknown, Refused, Unreachable) as error:
                 pause = error.retry_after if isinstance(error, Overloaded) else None
                 if pause and clock() + pause < deadline:
-                    # One command can make more watches ask at once than may be in flight.
+                    # One command can wake so many watches that their next calls exceed the limit of
+                    # calls in flight.
                     await asyncio.sleep(pause)
                     continue
                 # A call that runs out of time raises one of these errors, depending on the state of
@@ -124,7 +125,10 @@ class Watch(Generic[ResultT]):
         return self._method.decode_result(data)
 
     def _is_repeated(self, result: ResultT) -> bool:
-        """Return whether only the encoding is new: each process orders a set in its own way."""
+        """Return whether the result equals the previous one, although its encoding may differ.
+
+        Two nodes can encode the same set in different orders.
+        """
         if not self._returned or len(self._returned) != len(self._received):
             return False
         # Decode the previous result again, because the application may have changed its copy.

@@ -59,7 +59,10 @@ _HAS_SESSIONS: Final[dict[type, bool]] = {}
 
 
 def _has_sessions(dispatcher: Dispatcher) -> TypeGuard[SessionDispatcher]:
-    """Check each class only once, because `isinstance` with a protocol is slow in Python 3.11."""
+    """Return whether the dispatcher is a `SessionDispatcher`.
+
+    The result is cached by class, because `isinstance` with a protocol is slow in Python 3.11.
+    """
     if type(dispatcher) not in _HAS_SESSIONS:
         _HAS_SESSIONS[type(dispatcher)] = isinstance(dispatcher, SessionDispatcher)
     return _HAS_SESSIONS[type(dispatcher)]

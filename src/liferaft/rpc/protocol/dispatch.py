@@ -112,7 +112,8 @@ class Request(Protocol):
 
         `on_abandoned` is called if the client cancels the query or its connection ends. Returns
         False if the connection has ended already, or if the call was refused because the connection
-        has too many waiting queries. After True, `stop_waiting` must be called once.
+        has too many waiting queries. If it returns True, call `stop_waiting` once when the wait
+        ends.
         """
 
     def stop_waiting(self) -> None:

@@ -8,7 +8,7 @@ whether the server still answers. `driver.CallDriver` reports events to it (`con
 Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
 
-A query that waits on the server leaves the session's sequence of numbers (`WaitingCalls`).
+A query that waits on the server moves from the session to `WaitingCalls`.
 
 Invariants:
 
@@ -757,7 +757,8 @@ class OutgoingCalls(Generic[WaiterT]):
             call.resend_at = now + call.interval
             return
         del self.session.pending[frame.number]
-        # One sample per socket read is enough. The first reply is usually that of the oldest call.
+        # One sample of the round-trip time per socket read is enough. The first reply is usually
+        # that of the oldest call.
         if call.sent_count == 1 and not self.answers:
             self.round_trip.measured(now - call.sent_at)
         self.answers.append((call, frame))

@@ -159,8 +159,8 @@ class ReferenceTable:
     def result_out(self, method: MethodSignature, value: Any) -> tuple[Any, list[Any]]:
         """Return a result with numbers in place of references, and the other end's stubs in it.
 
-        The stubs must be kept alive until the result has arrived. Otherwise the other end would be
-        told that they are released, and would no longer know their numbers.
+        The stubs must be kept alive until the result has arrived. Otherwise the other end would
+        release the referenced objects, and could not resolve the numbers in the result.
         """
         out: list[int] = []
         home: list[Any] = []

@@ -12,6 +12,6 @@ docs/reference/wire.md describes the format for other implementations. The modul
 - `exceptions`: the attributes, notes and causes of declared exceptions
 - `arrays`: NumPy arrays and other arrays of numbers
 - `buffers`: sends large buffers without copying them
-- `call_limits`: refuses a call that is too large, before it is sent
+- `call_limits`: refuses a call whose arguments together are too large, before it is sent
 - `nesting`: refuses frames that are nested too deeply for the decoder
 """

@@ -81,7 +81,7 @@ def with_outline(frame: CallFrame, outline: bytes) -> CallFrame:
 
 
 def renumbered(frame: CallFrame, number: int) -> CallFrame:
-    """Return a `Reply` or `Failure` with the number 0 as the answer to the call `number`."""
+    """Return a copy of a `Reply` or `Failure` in which `number` replaces the call number 0."""
     outline = outline_of(frame)
     assert outline[2] == 0, "the array header, the kind and the number 0 have one byte each"
     return with_outline(frame, b"".join((outline[:2], encode(number), memoryview(outline)[3:])))

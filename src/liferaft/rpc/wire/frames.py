@@ -153,9 +153,9 @@ class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
 class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """The answer to a repeated call that is still running. The client then resends less often.
 
-    With `is_waiting` the call is a query that has no answer yet. The server stores no reply for a
-    query, so the client may acknowledge later calls, and lists the query in its pings instead of
-    resending it.
+    The server also sends this frame, with `is_waiting` set, when a query begins to wait for a
+    change of the state. The server stores no reply for a query, so the client may acknowledge later
+    calls. The client lists the query in its pings instead of resending it.
     """
 
     number: int

@@ -26,7 +26,8 @@ _READABLE_MAX: Final = 600
 even if 400 function calls are already on the stack."""
 
 UNCHECKED_BYTES_MAX: Final = 512
-"""Frames up to this size need no check. Each level takes a byte, so they are always readable."""
+"""Frames up to this size need no check. Each level of nesting takes at least one byte, so they
+cannot be too deep for the decoder."""
 
 _SPARE_LEVELS: Final = 400
 _HAS_ONE_STACK: Final = sys.version_info < (3, 12)

@@ -103,7 +103,7 @@ class SimulatedNetwork:
         self._listeners: dict[str, _SimulatedListener] = {}
         self._transports: dict[str, list[_SimulatedTransport]] = {}
         self.cuts: Counter[tuple[str, str]] = Counter()
-        """How many faults have cut each direction (source, target). Open ones are not listed."""
+        """How many faults have cut each direction (source, target). Counts of 0 are removed."""
         self._slow: dict[tuple[str, str], float] = {}
         self._healed = asyncio.Event()
 

@@ -396,7 +396,7 @@ def _write_at(disk: Disk, path: str, offset: int, data: bytes) -> None:
 
 
 def _sync_or_remove(disk: Disk, file: File, path: str) -> None:
-    """Sync a fetched file, or remove it. Raises `DiskFailed`.
+    """Sync a fetched file. If that fails, remove the file and raise `DiskFailed`.
 
     After other errors a fetch continues with the same file. After a failed sync it must start
     again, because a later sync would succeed although earlier data is missing on the disk.

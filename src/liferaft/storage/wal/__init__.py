@@ -1,9 +1,12 @@
 """The write-ahead log: the entries, the term and the vote of one node.
 
-**Writing.** `log.WriteAheadLog.append` queues entries and the hard state. The writer takes the
-whole queue as one *batch*, encodes it as one *record*, writes the record to the newest *segment* (a
-preallocated file) and syncs the file once. Then it reports the batch as stored, and the node sends
-the replies that waited for it. All file operations run on the disk's thread.
+**Writing.** `log.WriteAheadLog.append` queues entries and the hard state, and `flush` starts the
+write. The writer takes the whole queue as one *batch*, encodes it as one *record*, writes the
+record to the newest *segment* (a preallocated file) and syncs the file once. Then it reports the
+batch as stored, and the node sends the replies that waited for it. File operations run on the
+disk's thread, with one exception: if the disk is fast (`disk.DiskSpeed`) and the writer is idle,
+`flush` writes a small batch itself, on the event loop. A busy leader prevents this with
+`may_block=False`.
 
 **Opening.** `recovery.recover` reads all records and verifies their checksums. An interrupted last
 write was never reported as stored, so it is cut off. Any other damage may have hit acknowledged

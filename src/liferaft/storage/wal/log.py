@@ -71,7 +71,7 @@ must read a record completely to check it.
 """
 
 SMALL_BYTES_MAX = 256 * 1024
-"""Only a record up to this size may be written on the event loop."""
+"""Only a batch with at most this much entry data may be written on the event loop."""
 
 RETRY_INTERVAL = 0.25
 """Seconds between two attempts to write to a full disk."""
@@ -255,9 +255,9 @@ class WriteAheadLog:
     def flush(self, *, may_block: bool = True) -> int:
         """Start to write the queued appends.
 
-        If `may_block` is true and the disk is fast, this method writes and syncs them itself, and
-        returns the mark of the last one. Otherwise it returns 0 at once, and `on_stored` reports
-        the mark later.
+        If `may_block` is true, the disk is fast and the writer is idle, this method usually writes
+        and syncs small appends itself, and returns the mark of the last one. Otherwise it returns 0
+        at once, and `on_stored` reports the mark later.
         """
         queue, stored = self._queue, self._stored
         is_writer_idle = self._wake is not None and not self._wake.done() and self._blocked is None
