@@ -34,7 +34,9 @@ extensions = mypycify(
 )
 for extension in extensions:
     # A fused multiply-add rounds differently from Python, and replicas must compute equal results.
-    extension.extra_compile_args = [*extension.extra_compile_args, "-ffp-contract=off"]
+    # Hidden symbols let the compiler inline the calls between compiled functions.
+    flags = ["-ffp-contract=off", "-fvisibility=hidden"]
+    extension.extra_compile_args = extension.extra_compile_args + flags
 setup(name="liferaft", packages=[], ext_modules=extensions)
 """
 
@@ -71,7 +73,7 @@ class CompileHook(BuildHookInterface):  # type: ignore[type-arg] # varies with h
 
 
 def hide_classes(module: str, source: str) -> tuple[str, str]:
-    """Replace dataclasses and subclasses of `INTERPRETED_BASES` by an `exec` of their source.
+    """Replace `INTERPRETED_BASES` and their subclasses by an `exec` of their source.
 
     Returns the new source, which has the same line numbers, and the stub file MODULE_hidden.pyi,
     from which mypy learns the types of these classes.
@@ -84,8 +86,6 @@ def hide_classes(module: str, source: str) -> tuple[str, str]:
             stub.append(ast.unparse(node))
         elif isinstance(node, ast.ClassDef) and (
             bases & {node.name, *map(ast.unparse, node.bases)}
-            # mypyc turns a ClassVar of a dataclass into a field.
-            or any("dataclass" in ast.unparse(each) for each in node.decorator_list)
         ):
             bases.add(node.name)
             stub.append(ast.unparse(node))

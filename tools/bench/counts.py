@@ -11,7 +11,7 @@ production code down to the files and to asyncio's transports, which `_Socket` r
 - Frames and syncs: those of all connections and all nodes.
 - Bytes copied by the kernel: the bytes written to sockets and files.
 - Bytes copied in memory: the size of all new buffers that can hold a value. This is only counted
-  for large values, whose copies can be told apart from other allocations.
+  for large values, whose copies can be distinguished from other allocations.
 """
 
 import asyncio

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
-from typing import ClassVar
 
 import msgspec
 
@@ -29,9 +28,13 @@ class Follower:
     last message arrived.
     """
 
-    name: ClassVar = "follower"
     leader: NodeId | None = None
     contact: float = 0.0
+
+    @property
+    def name(self) -> str:
+        """The name of the role."""
+        return "follower"
 
 
 @dataclass(slots=True)
@@ -41,8 +44,12 @@ class PreCandidate:
     Pre-vote, dissertation, section 9.6. `votes` contains the answer of each voter.
     """
 
-    name: ClassVar = "pre-candidate"
     votes: dict[NodeId, bool] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        """The name of the role."""
+        return "pre-candidate"
 
 
 @dataclass(slots=True)
@@ -53,9 +60,13 @@ class Candidate:
     `is_transfer` means that the leader asked for this election.
     """
 
-    name: ClassVar = "candidate"
     is_transfer: bool = False
     votes: dict[NodeId, bool] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        """The name of the role."""
+        return "candidate"
 
 
 class ReadBatch(msgspec.Struct, frozen=True):
@@ -123,7 +134,6 @@ class Leader:
       promote.
     """
 
-    name: ClassVar = "leader"
     term_start: int
     progress: dict[NodeId, Progress]
     heartbeat_due: float
@@ -165,6 +175,11 @@ class Leader:
                 progress.acked_at = started
                 progress.contact = max(progress.contact, started)
         return progress
+
+    @property
+    def name(self) -> str:
+        """The name of the role."""
+        return "leader"
 
 
 Role = Follower | PreCandidate | Candidate | Leader

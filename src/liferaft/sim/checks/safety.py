@@ -686,7 +686,7 @@ class SafetyChecker:
             self._check_members(node_id, core)
 
     def _check_rare(self, node_id: NodeId, node: NodeHistory, effect: Effect) -> None:
-        if isinstance(effect, RoleChanged) and effect.role == Leader.name:
+        if isinstance(effect, RoleChanged) and effect.role == "leader":
             self._note_leader(node_id, effect.term)
         elif isinstance(effect, ConfigurationChanged):
             # Check the members only after all effects, because the `Persist` with the configuration
