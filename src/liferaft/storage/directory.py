@@ -28,7 +28,9 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.storage.checksum import checksum
 from liferaft.storage.disk import Disk, read_file, sync, sync_directory
 
-_VERSION: Final = 3
+_VERSION: Final = 4
+"""The format of the directory, including that of the commands in its log."""
+
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
 # The suffix of a file that is still being written. The file is renamed when it is complete.
