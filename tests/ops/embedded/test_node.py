@@ -186,6 +186,11 @@ def test_incomplete_settings_are_refused(settings: dict[str, Any], message: str)
         Node(TodoList, **settings)
 
 
+def test_port_0_is_refused() -> None:
+    with pytest.raises(liferaft.ConfigurationError, match="needs a fixed port"):
+        Node(TodoList, listen="127.0.0.1:0")
+
+
 def test_objects_that_another_process_cannot_create_are_refused() -> None:
     class Local: ...
 

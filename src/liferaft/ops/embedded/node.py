@@ -18,6 +18,7 @@ from liferaft.ops.settings import CONFIG_VARIABLE, NodeSettings, read_settings
 from liferaft.rpc.protocol.interception import Interceptor
 from liferaft.rpc.protocol.reads import Reads
 from liferaft.rpc.server.access import read_token
+from liferaft.transport.address import parse_address
 
 InterfaceT = TypeVar("InterfaceT")
 
@@ -67,6 +68,12 @@ class Node:
         self._socket_path = new_socket_path()
         self._settings = _completed(given, f"unix:{self._socket_path}", has_file=bool(config))
         self._config = self._settings.node_config()
+        address = parse_address(self._config.address)
+        if address.kind == "tcp" and not address.port:
+            raise ConfigurationError(
+                f"the node cannot listen on {address}: it needs a fixed port, because it passes its"
+                " address to clients and other nodes. Give a port other than 0"
+            )
         self._process: NodeProcess | None = None
         self._stubs: weakref.WeakSet[object] = weakref.WeakSet()
         self._is_started = False
