@@ -5,6 +5,7 @@ The clusters are simulated, with the code of real nodes in virtual time.
 
 import asyncio
 import logging
+import signal
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from random import Random
@@ -19,6 +20,7 @@ from liferaft.cluster.divergence import (
     Comparison,
     ReplicaComparison,
     ReplicaDigest,
+    digested,
 )
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ConfigurationError, InvariantViolated, ReplicaDiverged, Unreachable
@@ -27,6 +29,8 @@ from liferaft.replicated.machine import query
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.fork import STALL_TIMEOUT
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.harness import AwaitedProposal, NodeCluster
 
@@ -483,3 +487,36 @@ def test_a_state_that_cannot_be_encoded_is_logged_and_the_node_continues(
 
     run_simulated(story)
     assert "cannot be compared with the other nodes'" in caplog.text
+
+
+async def test_a_hanging_comparison_is_killed_and_the_next_checkpoint_is_compared(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def hanging() -> Iterator[tuple[str, bytes]]:
+        yield "Book.lines", b""
+        signal.pause()
+
+    seat, disk = Seat(Others("n2", "n3")), SystemDisk()
+    seat.machine.checkpoint_interval = 0.0  # no checkpoint is skipped
+    monkeypatch.setattr(seat.disk, "write_in_background", disk.write_in_background)
+    monkeypatch.setattr(signal, "setitimer", lambda *_: None)  # only the parent ends the child
+    with monkeypatch.context() as patch:
+        patch.setattr(seat.machine, "digest_pieces", hanging)
+        disk._stall_timeout = 0.02
+        seat.machine.reach(5)
+    await asyncio.gather(*seat.comparison._tasks)
+    assert "the other nodes': the forked process made no progress" in caplog.text
+
+    disk._stall_timeout = STALL_TIMEOUT
+    seat.machine.reach(6)
+    await asyncio.gather(*seat.comparison._tasks)
+    await seat.comparison.stop()
+    assert (6, []) == (seat.comparison.compared_index, seat.failures)
+
+
+def test_each_piece_of_a_comparison_counts_as_progress() -> None:
+    """Otherwise the comparison of a large state would be killed."""
+    pieces = iter([("Book.lines", b"first"), ("Book.lines", b"second")])
+    next(digested(pieces))
+
+    assert [("Book.lines", b"second")] == list(pieces)
