@@ -59,6 +59,7 @@ class HostedCode(Protocol):
     active: ActiveCode
     report: CodeReport
     latest: CodeReport
+    is_inactive: bool
     on_change: Callable[[], None]
     propose: Callable[[ActiveCode, Proposal], None]
 
@@ -186,6 +187,15 @@ class CodeVersions:
         """Return whether this node can execute the latest active code, or has the leader's code."""
         own, leader = self._code.report.own, self._driver.core.leader
         return can_execute(own, self._code.latest.active) or leader in self._like(self._node_id)
+
+    def problem(self) -> str:
+        """Return why this node's code could not execute the next command, or "" if it could."""
+        if self._code.is_inactive:
+            return "the cluster runs other code of the hosted classes than this node has"
+        is_first_leader = self._driver.core.role == "leader" and not self._code.latest.revision
+        if is_first_leader and not self._takes_commands():
+            return "no majority of the voters runs the same code of the hosted classes as this node"
+        return ""
 
     def status(self) -> VersionStatus:
         """Return the active versions, and the reasons why they do not rise."""

@@ -475,7 +475,9 @@ class ClusterNode:
             await self._shutdown.run()
             # Take no snapshot before the first command. After an upgrade, it would restore the
             # values from the old `__init__`, while a newly added node would use the new `__init__`.
-            if not self._machine.is_initial:
+            # A class that is not active takes none either: the node may go back to the active
+            # class, which could misread the result of an edited `snapshot()`.
+            if not self._machine.is_initial and not self._machine.versions.is_inactive:
                 await self._shutdown.store_state()
 
     async def stop(self) -> None:
@@ -621,7 +623,7 @@ class ClusterNode:
             members=members(core.configuration),
             reach=self._describe_reach(),
             cluster=self._cluster(),
-            problem="" if driver.halt is None else str(driver.halt.error),
+            problem=self._codes.problem() if driver.halt is None else str(driver.halt.error),
             log_time=log_time,
             pending_timers=pending_timers,
             waiting_queries=driver.waiting_queries,

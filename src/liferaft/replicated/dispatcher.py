@@ -8,7 +8,8 @@ does not lead redirects the client to the leader.
 client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
 name is called a *view*.
 
-Both pass a query to `waiting.WaitingQueries` if it raises `NotYet` or is watched.
+Both pass a query to `waiting.WaitingQueries` if it raises `NotYet` or is watched. A node whose
+classes are not active sends all queries to other nodes, because its results could differ.
 
 Stored replies are part of the replicated state. So if a reply is lost, the client gets it from the
 next leader, and the command is not executed twice (Raft dissertation, section 6.3).
@@ -162,6 +163,9 @@ class ReplicatedDispatcher:
 
     def answer(self, request: Request) -> None:
         """Answer a query from the present state, or let it wait."""
+        if self._machine.versions.is_inactive:
+            request.redirect(None)
+            return
         self._driver.reads_answered[self._kind] += 1
         if request.call.method in self._hosted.queries:
             try:
@@ -354,6 +358,9 @@ class ReadOnlyDispatcher:
 
     def answer(self, request: Request) -> None:
         """Answer a query from the present state, or let it wait."""
+        if self._machine.versions.is_inactive:
+            request.redirect(None)
+            return
         self._driver.reads_answered[self._kind] += 1
         if request.call.method in self._hosted.queries:
             try:

@@ -713,6 +713,8 @@ class ReplicatedMachine:
             yield SESSIONS_PART, piece
         for piece in encoded_timers(self.timers.queue):
             yield TIMERS_PART, piece
+        if self.versions.is_inactive:
+            return  # An edited `snapshot()` or `__init__` gives other bytes for the same entries.
         for name in sorted(self.objects):
             hosted = self.objects[name]
             yield from encoded_pieces(

@@ -173,6 +173,10 @@ class Versions:
     differs: bool
     """Whether any class differs from the active one. If not, no entry needs a check."""
 
+    is_inactive: bool
+    """Whether other code is active, which this node's classes do not imitate. The node then answers
+    no queries, and its objects are not compared with those of other nodes."""
+
     def __init__(
         self, objects: Mapping[str, HostedObject], environment: dict[str, str] | None = None
     ) -> None:
@@ -214,7 +218,7 @@ class Versions:
         check_not_lower(self.report.own, report.active)
         if report.revision > self.latest.revision:
             self.latest = report
-        self._is_able = self._can_execute(self.active)
+        self.is_inactive = self.differs and not self._can_execute(self.active)
 
     def check_not_lower(self, active: ActiveCode) -> None:
         """Raise `ConfigurationError` if a class of this node is older than that in `active`."""
@@ -265,7 +269,7 @@ class Versions:
         hosted = self._objects.get(name)
         if hosted is None or not (method == UPGRADE_METHOD or hasattr(hosted.instance, method)):
             return "which this node does not have: it needs the class that the other nodes run"
-        if not (self._is_able if active is self.active else self._can_execute(active)):
+        if self.is_inactive if active is self.active else not self._can_execute(active):
             return "and was written for other code of the hosted classes than this node has"
         if is_initial and not all(
             each.id == self.own[key].id

@@ -257,6 +257,8 @@ class WaitingQueries:
         driver = self._driver
         if driver.is_stopped or driver.halt is not None or driver.core.leader is None:
             return True
+        if self._machine.versions.is_inactive:
+            return True
         # A leader without a quorum steps down by itself. A learner never starts an election, so it
         # may still name a leader that has been silent for a long time.
         role = driver.core.state.role

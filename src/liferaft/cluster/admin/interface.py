@@ -40,7 +40,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `address`: the address of the node for other nodes, and `leader_address` that of the leader.
     - `members`: the members in the node's log; empty while it waits to be added.
     - `cluster`: the identity of its cluster, empty while it belongs to none.
-    - `problem`: why the node does not apply committed entries, empty while it does.
+    - `problem`: why the node cannot apply committed entries, empty while it can.
     - `reach`: which voters the node can reach, as a text that explains why there is no leader.
     - `log_time`: log time at the last applied entry, in seconds.
     - `pending_timers`: the number of timers that have neither run nor been cancelled.
