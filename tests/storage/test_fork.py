@@ -309,10 +309,11 @@ async def test_a_hanging_copy_is_killed_and_the_next_one_gets_twice_the_time(
     copies: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("liferaft.storage.disk.STALL_TIMEOUT", 0.02)
+    monkeypatch.setattr("liferaft.storage.disk.STALL_TIMEOUT_MAX", 0.05)
     monkeypatch.setattr(signal, "setitimer", lambda *_: None)  # only the parent ends the copies
     disk = SystemDisk()
 
-    for seconds in ("0.02", "0.04"):
+    for seconds in ("0.02", "0.04", "0.05"):
         with pytest.raises(DiskFailed, match=f"no progress for {seconds} s and was killed"):
             await disk.write_in_background(hanging(), b"".join)
     await asyncio.get_running_loop().shutdown_default_executor()
