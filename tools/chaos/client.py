@@ -18,6 +18,7 @@ import msgspec
 
 import liferaft
 from liferaft.errors import LiferaftError, Refused, RemoteError, Unreachable
+from liferaft.ops.child import watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
@@ -141,12 +142,7 @@ def main() -> None:
     """Run the client until standard input is closed."""
     options = msgspec.json.decode(sys.argv[1], type=ClientOptions)
     told_to_stop = threading.Event()
-
-    def watch_stdin() -> None:
-        sys.stdin.read()
-        told_to_stop.set()
-
-    threading.Thread(target=watch_stdin, daemon=True).start()
+    watch_stdin_in_thread(told_to_stop)
     network = LeakyNetwork(SystemNetwork(), seed=options.seed, outgoing=options.leak)
     random = random_module.Random(options.seed)
     stubs = _connect_with_retries(options.address, network, told_to_stop)

@@ -1,7 +1,5 @@
 """Starts and stops the client processes, and reads the histories that they write."""
 
-import asyncio
-import contextlib
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.ops.child import ChildProcess
+from liferaft.ops.child import ChildProcess, finish_children
 from liferaft.transport.leaky import Leak
 from tools.chaos.client import CALL_TIMEOUT, ClientOptions
 from tools.chaos.history import Call, calls_of, read_events
@@ -72,18 +70,9 @@ class ClientPool:
 
     async def finish(self) -> tuple[str, ...]:
         """Let all clients finish their calls and exit; return a sentence for each that failed."""
-        for child in self._children.values():
-            child.close_stdin()
-        # A client that does not exit in time is stopped below, and its exit status shows this.
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FINISH_TIMEOUT):
-                await asyncio.gather(*(child.wait() for child in self._children.values()))
-        problems: list[str] = []
-        for number, child in self._children.items():
-            status = await child.stop()
-            if status != 0:
-                problems.append(f"client {number} ended with status {status}: see its log")
-        return tuple(problems)
+        named = {f"client {number}": child for number, child in self._children.items()}
+        exits = (child.wait() for child in named.values())
+        return await finish_children(named, exits, within=FINISH_TIMEOUT)
 
     async def stop(self) -> None:
         """Kill all clients; does nothing after `finish`."""

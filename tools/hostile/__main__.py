@@ -7,12 +7,12 @@ length-bombs, because a server may buffer four incomplete frames). Otherwise it 
 
 import argparse
 import asyncio
-import os
 import sys
 from collections.abc import Sequence
 
 import msgspec
 
+from liferaft.ops.child import watch_stdin
 from liferaft.ops.node import new_event_loop
 from tools.hostile.attacks import ATTACKS, Target
 from tools.hostile.measure import Outcome, attack, measure, serve, table
@@ -78,13 +78,7 @@ async def _attack(name: str, target: Target) -> int:
 def _stdin_ended() -> asyncio.Event:
     """Return an event that is set when the parent process exits or closes our standard input."""
     ended = asyncio.Event()
-
-    def look() -> None:
-        if not os.read(sys.stdin.fileno(), 4096):
-            asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
-            ended.set()
-
-    asyncio.get_running_loop().add_reader(sys.stdin.fileno(), look)
+    watch_stdin(ended)
     return ended
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 import sys
 from functools import partial
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Annotated, Final
 from cyclopts import App, ArgumentCollection, Parameter, Token
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.ops.child import watch_stdin
 from liferaft.ops.node import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.ops.settings import NodeSettings, read_settings
 from liferaft.replicated.loader import load_objects
@@ -59,14 +59,8 @@ def run(
 
     async def serve(stop: asyncio.Event) -> None:
         if stop_with_stdin:
-            asyncio.get_running_loop().add_reader(sys.stdin.fileno(), _watch_stdin, stop)
+            watch_stdin(stop)
         await serve_node(options, stop=stop, on_listening=partial(print, flush=True))
 
     NodeThread(serve).run_until_stopped()
     return ExitStatus.OK
-
-
-def _watch_stdin(stop: asyncio.Event) -> None:
-    if not os.read(sys.stdin.fileno(), 4096):
-        asyncio.get_running_loop().remove_reader(sys.stdin.fileno())
-        stop.set()

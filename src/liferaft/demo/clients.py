@@ -6,7 +6,6 @@ of JSON. When its standard input ends, it finishes the current call and exits.
 """
 
 import asyncio
-import contextlib
 import random as random_module
 import sys
 import threading
@@ -19,7 +18,7 @@ import msgspec
 import liferaft
 from liferaft.demo.verification import ClientResults
 from liferaft.errors import LiferaftError, Refused, Unreachable
-from liferaft.ops.child import ChildProcess
+from liferaft.ops.child import ChildProcess, finish_children, watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
@@ -173,12 +172,7 @@ def main() -> None:
     """Make calls until standard input ends."""
     options = msgspec.json.decode(sys.argv[1], type=ClientOptions)
     stopping = threading.Event()
-
-    def watch_stdin() -> None:
-        sys.stdin.read()
-        stopping.set()
-
-    threading.Thread(target=watch_stdin, daemon=True).start()
+    watch_stdin_in_thread(stopping)
     network = LeakyNetwork(SystemNetwork(), seed=options.seed, outgoing=options.leak)
     random = random_module.Random(options.seed)
     todo = _connect(options.address, network, stopping)
@@ -280,18 +274,7 @@ class Clients:
 
     async def finish(self) -> tuple[str, ...]:
         """Let all clients finish their calls and exit; return a sentence for each that failed."""
-        for child in self._children.values():
-            child.close_stdin()
-        # A client that does not exit in time is stopped below, and its exit status shows this.
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FINISH_TIMEOUT):
-                await asyncio.gather(*self._readers)
-        problems: list[str] = []
-        for name, child in self._children.items():
-            status = await child.stop()
-            if status != 0:
-                problems.append(f"{name} exited with status {status}: see its log")
-        return tuple(problems)
+        return await finish_children(self._children, self._readers, within=FINISH_TIMEOUT)
 
     async def stop(self) -> None:
         """Kill all clients that still run."""

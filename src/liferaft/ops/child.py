@@ -1,7 +1,7 @@
 """A child process that ends when its parent does, even if the parent is killed.
 
 - The child's standard input is a pipe from the parent. When the parent has ended, even by SIGKILL,
-  the pipe is closed. The child must watch the pipe and stop when it closes.
+  the pipe is closed. The child must watch the pipe and stop when it closes: see `watch_stdin`.
 - The child has its own process group, so that Ctrl-C in a terminal reaches only the parent. If the
   parent ends while the child is stopped by SIGSTOP, the system sends SIGHUP to the child, because
   its process group has become an orphan.
@@ -13,8 +13,10 @@ import asyncio
 import contextlib
 import os
 import signal
+import sys
+import threading
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
@@ -115,3 +117,46 @@ class ChildProcess:
                 return await self.wait()
         except TimeoutError:
             return await self.kill()
+
+
+async def finish_children(
+    children: Mapping[str, ChildProcess], ends: Iterable[Awaitable[object]], *, within: float
+) -> tuple[str, ...]:
+    """Ask the named children to exit, and return a sentence for each that failed.
+
+    The children are stopped when all awaitables in `ends` are done, or after `within` seconds.
+    """
+    for child in children.values():
+        child.close_stdin()
+    # A child that does not exit in time is stopped below, and its exit status shows this.
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(within):
+            await asyncio.gather(*ends)
+    problems: list[str] = []
+    for name, child in children.items():
+        status = await child.stop()
+        if status != 0:
+            problems.append(f"{name} exited with status {status}: see its log")
+    return tuple(problems)
+
+
+def watch_stdin(closed: asyncio.Event) -> None:
+    """In a child with a running event loop, set `closed` when standard input ends."""
+    loop, stdin = asyncio.get_running_loop(), sys.stdin.fileno()
+
+    def read() -> None:
+        if not os.read(stdin, 4096):
+            loop.remove_reader(stdin)
+            closed.set()
+
+    loop.add_reader(stdin, read)
+
+
+def watch_stdin_in_thread(closed: threading.Event) -> None:
+    """In a child without an event loop, set `closed` when standard input ends."""
+
+    def read() -> None:
+        sys.stdin.read()
+        closed.set()
+
+    threading.Thread(target=read, daemon=True).start()

@@ -116,3 +116,12 @@ class Fault(msgspec.Struct, frozen=True):
     about: str
     inject: Callable[[FaultContext], Awaitable[bool]]
     needs: tuple[Requirement, ...] = ()
+
+
+async def becomes_true(condition: Callable[[], bool], *, within: float, interval: float) -> bool:
+    """Check a condition every `interval` seconds; return False after `within` seconds."""
+    for _ in range(round(within / interval)):
+        if condition():
+            return True
+        await asyncio.sleep(interval)
+    return False

@@ -8,7 +8,7 @@ from typing import Final
 
 from liferaft.ops.processes import POLL_INTERVAL
 from liferaft.raft.types import NodeId
-from tools.chaos.faults.context import Fault, FaultContext, Lane
+from tools.chaos.faults.context import Fault, FaultContext, Lane, becomes_true
 from tools.chaos.power import cut_power
 from tools.chaos.requirements import Requirement
 from tools.chaos.strace import Injection, Trace
@@ -53,11 +53,9 @@ async def _fill(context: FaultContext) -> bool:
 
 async def _waits_for_space(data: Path) -> bool:
     """Wait until the log cannot create its next segment because the disk is full."""
-    for _ in range(round(HIT_TIMEOUT / POLL_INTERVAL)):
-        if _is_out_of_space(data):
-            return True
-        await asyncio.sleep(POLL_INTERVAL)
-    return False
+    return await becomes_true(
+        lambda: _is_out_of_space(data), within=HIT_TIMEOUT, interval=POLL_INTERVAL
+    )
 
 
 def _is_out_of_space(data: Path) -> bool:

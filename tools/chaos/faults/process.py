@@ -8,7 +8,7 @@ from liferaft.errors import LiferaftError
 from liferaft.ops.processes import children_of, has_ended
 from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
-from tools.chaos.faults.context import Fault, FaultContext, Lane
+from tools.chaos.faults.context import Fault, FaultContext, Lane, becomes_true
 
 CHILD_TIMEOUT: Final = 10.0
 """Seconds in which a node must begin a requested snapshot."""
@@ -78,11 +78,9 @@ async def _next_child(pid: int) -> int | None:
 
 async def _ends(pid: int) -> bool:
     """Wait until a process has ended, and return False after a timeout."""
-    for _ in range(round(CHILD_ENDS_WITHIN / CHILD_POLL_INTERVAL)):
-        if has_ended(pid):
-            return True
-        await asyncio.sleep(CHILD_POLL_INTERVAL)
-    return False
+    return await becomes_true(
+        lambda: has_ended(pid), within=CHILD_ENDS_WITHIN, interval=CHILD_POLL_INTERVAL
+    )
 
 
 async def _kill_all(context: FaultContext) -> bool:
