@@ -10,7 +10,7 @@ import pytest
 from liferaft.check.history import UNKNOWN, HistoryError, Operation
 from liferaft.check.linearizability import Outcome, check
 from liferaft.check.model import Model, ModelError, Trait
-from liferaft.check.models import MODELS, KeyValue, Queue, model_named
+from liferaft.check.models import MODELS, KeyValue, Queue
 from liferaft.recipes.todo import Item, NoSuchItem, TodoList
 from tests.check.objects import CALLS, OBJECTS, simulate
 
@@ -24,7 +24,7 @@ def one_after_the_other(*calls: tuple[str, Any, Any], key: Hashable = "k") -> li
 
 
 def outcome(model: str | Model, *calls: tuple[str, Any, Any], **arguments: object) -> Outcome:
-    made = model_named(model, **arguments) if isinstance(model, str) else model
+    made = MODELS[model](**arguments) if isinstance(model, str) else model
     return check(made, one_after_the_other(*calls)).outcome
 
 
@@ -289,11 +289,6 @@ def test_operations_of_a_store_need_a_key() -> None:
 def test_a_return_before_the_invocation_is_refused() -> None:
     with pytest.raises(HistoryError, match="before it was invoked"):
         check(MODELS["register"](), [Operation(1, "write", 1, None, 2, 1)])
-
-
-def test_an_unknown_model_is_refused() -> None:
-    with pytest.raises(HistoryError, match="there is no model 'stack': the models are register"):
-        model_named("stack")
 
 
 def test_a_violation_is_reported_while_the_queue_has_an_initial_value() -> None:

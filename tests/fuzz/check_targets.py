@@ -7,7 +7,7 @@ from pathlib import Path
 
 from liferaft.check.history import HistoryError
 from liferaft.check.linearizability import check
-from liferaft.check.models import MODELS, model_named
+from liferaft.check.models import MODELS
 from liferaft.check.reading import read_history
 from tests.fuzz.target import Target
 
@@ -22,7 +22,7 @@ def run_history(data: bytes) -> None:
     operations = read_history(_FILE)
     for name in MODELS:
         try:
-            check(model_named(name), operations[:20], timeout=0.05, memory_bytes=10_000_000)
+            check(MODELS[name](), operations[:20], timeout=0.05, memory_bytes=10_000_000)
         except HistoryError:
             continue
 

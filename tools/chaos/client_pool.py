@@ -83,10 +83,6 @@ class ClientPool:
         """Return the path of a client's history."""
         return self._directory / HISTORIES.replace("*", str(number))
 
-    def recorded_bytes(self) -> int:
-        """Return the number of bytes that all clients have recorded so far."""
-        return sum(file.stat().st_size for file in self._files())
-
     def calls(self) -> list[Call]:
         """Return all calls of all clients that may have been executed."""
         return [call for file in self._files() for call in calls_of(read_events(file))]

@@ -48,9 +48,7 @@ ANSWER_TIMEOUT: Final = 30.0
 
 
 @asynccontextmanager
-async def single_node(
-    data: Path, disk: Disk, *, segment_bytes: int = SEGMENT_BYTES
-) -> AsyncIterator[AsyncTodo]:
+async def single_node(data: Path, disk: Disk) -> AsyncIterator[AsyncTodo]:
     """Run a node on `data` that serves a to-do list, and yield a stub of the list.
 
     Raises the errors of `Node.start`, and the node's own failure if it stops meanwhile.
@@ -60,7 +58,7 @@ async def single_node(
         node_id=NODE,
         peers={NODE: _ADDRESS},
         data=str(data),
-        segment_bytes=segment_bytes,
+        segment_bytes=SEGMENT_BYTES,
         raft=_RAFT,
         snapshots=_SNAPSHOTS,
     )

@@ -55,9 +55,9 @@ class Target(msgspec.Struct, frozen=True):
 class Attacker:
     """Runs an attack over many connections, and counts its actions in `done`."""
 
-    def __init__(self, target: Target, seed: int = 0) -> None:
+    def __init__(self, target: Target) -> None:
         self.target = target
-        self.random = Random(seed)
+        self.random = Random(0)
         self.done = 0
         self._reached = asyncio.Event()
 

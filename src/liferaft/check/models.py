@@ -683,7 +683,7 @@ def _is_no_such_item(result: object) -> bool:
     return type(result).__name__ == "NoSuchItem"
 
 
-MODELS: Final[Mapping[str, type[Model]]] = {
+MODELS: Final[Mapping[str, Callable[..., Model]]] = {
     "register": Register,
     "cas-register": CasRegister,
     "kv": KeyValue,
@@ -694,14 +694,3 @@ MODELS: Final[Mapping[str, type[Model]]] = {
     "todo": TodoList,
 }
 """The models by the names that `liferaft check --model` accepts."""
-
-
-def model_named(name: str, **arguments: object) -> Model:
-    """Return a new model, with the initial value `initial=...` if it is given.
-
-    Raises `HistoryError` if there is no model with this name, or if the initial value is invalid.
-    """
-    if name not in MODELS:
-        raise HistoryError(f"there is no model {name!r}: the models are {', '.join(MODELS)}")
-    make: Callable[..., Model] = MODELS[name]
-    return make(**arguments)

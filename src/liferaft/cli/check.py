@@ -1,9 +1,9 @@
 """`liferaft check`: decide whether a recorded history is linearizable."""
 
 import re
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Hashable, Sequence
 from pathlib import Path
-from typing import Annotated, Final, cast
+from typing import Annotated, Final
 
 import msgspec
 from cyclopts import Parameter
@@ -113,8 +113,7 @@ def check(
 def _model(name: str, initial: str | None) -> Model:
     if name not in MODELS:
         raise ConfigurationError(f"--model is {name}: it must be one of {', '.join(MODELS)}")
-    # All models in MODELS have the parameter `initial`, but their base class does not.
-    make = cast(Callable[..., Model], MODELS[name])
+    make = MODELS[name]
     if initial is None:
         return make()
     try:

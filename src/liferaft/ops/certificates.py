@@ -22,7 +22,6 @@ from liferaft.errors import ConfigurationError
 AUTHORITY: Final = "authority"
 """The name of the authority's files, without the suffix."""
 AUTHORITY_DAYS: Final = 3_650
-CERTIFICATE_DAYS: Final = 397
 CLOCK_SKEW: Final = dt.timedelta(minutes=5)
 """A new certificate is backdated by this much, so that a machine whose clock is behind accepts
 it."""

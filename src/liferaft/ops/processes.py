@@ -92,7 +92,6 @@ class LocalCluster:
         directory: Path | None = None,
         leak: Leak | None = None,
         seed: int = 0,
-        cluster_id: str = CLUSTER_ID_DEFAULT,
         segment_bytes: int = SEGMENT_BYTES,
         options: Sequence[str] = (),
     ) -> None:
@@ -105,7 +104,6 @@ class LocalCluster:
         self._objects = tuple(objects)
         self._leak = leak or Leak()
         self._seed = seed
-        self._cluster_id = cluster_id
         self._segment_bytes = segment_bytes
         self._options = tuple(options)
         # Unix socket paths have a short length limit, which a path in `directory` may exceed. So
@@ -276,12 +274,12 @@ class LocalCluster:
             )
         return self._admins[node]
 
-    async def status(self, node: NodeId, *, within: float = STATUS_TIMEOUT) -> NodeStatus | None:
-        """Return the status of a node, or None if it does not answer within `within` seconds."""
+    async def status(self, node: NodeId) -> NodeStatus | None:
+        """Return the status of a node, or None if it does not answer within `STATUS_TIMEOUT`."""
         if not self.is_running(node):
             return None
         try:
-            with deadline(within):
+            with deadline(STATUS_TIMEOUT):
                 return await (await self.admin(node)).status()
         except (ConnectionError, TimeoutError, OutcomeUnknown, RemoteError):
             return None  # the node is down, has just restarted, or is stopping
@@ -324,7 +322,7 @@ class LocalCluster:
     def _command(self, node: NodeId) -> list[str]:
         peers = ",".join(f"{name}={address}" for name, address in self._peers[node].items())
         command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
-        command += ["--id", node, "--peers", peers, "--cluster", self._cluster_id]
+        command += ["--id", node, "--peers", peers, "--cluster", CLUSTER_ID_DEFAULT]
         command += ["--data", str(self.data(node)), "--control", self._control(node)]
         command += [f"--segment-bytes={self._segment_bytes}"]
         command += [f"--loss={self._leak.loss}", f"--delay-max={self._leak.delay_max}"]

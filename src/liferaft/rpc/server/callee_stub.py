@@ -9,7 +9,6 @@ import functools
 import random as random_module
 import threading
 from collections.abc import Callable, Sequence
-from random import Random
 from typing import Final, Self
 
 from typing_extensions import TypeForm
@@ -51,7 +50,6 @@ class CalleeStub:
         is_serial: bool = False,
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
-        random: Random | None = None,
         limits: Limits | None = None,
         memory: Memory | None = None,
         tokens: Tokens | None = None,
@@ -69,7 +67,7 @@ class CalleeStub:
         self._dispatchers: dict[str, ObjectDispatcher] = {}
         self._address = address
         self._network = network
-        self._random = random or random_module.SystemRandom()
+        self._random = random_module.SystemRandom()
         self._limits = limits
         self._memory = memory
         self._server: Server | None = None
