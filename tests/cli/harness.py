@@ -4,7 +4,8 @@ import json
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from liferaft.ops.processes import free_addresses
@@ -12,6 +13,24 @@ from tests.running import output_of, running
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"
 DEADLINE = 60.0
+
+
+def run(*arguments: object) -> subprocess.CompletedProcess[str]:
+    """Run a `liferaft` command to its end."""
+    command = [sys.executable, "-m", "liferaft", *map(str, arguments)]
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE)
+
+
+@contextmanager
+def running_node(
+    node: str, data: Path, peers: str, *options: str
+) -> Iterator[subprocess.Popen[str]]:
+    """Run `liferaft node` with a to-do list. The block begins when the node listens."""
+    command = [sys.executable, "-m", "liferaft", "node", "--id", node, "--peers", peers]
+    command += ["--data", str(data), "--object", TODO, *options]
+    with running(*command, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert "listens on" in output_of(process).readline()
+        yield process
 
 
 class Cluster:
@@ -33,19 +52,8 @@ class Cluster:
     def start(self, node: str, *options: str) -> None:
         names = {"n1", "n2", "n3", node}
         peers = ",".join(f"{name}={self.addresses[name]}" for name in sorted(names))
-        command = [sys.executable, "-m", "liferaft", "node", "--id", node, "--peers", peers]
-        command += ["--data", str(self.directory / node), "--object", TODO]
-        command += [*self._options, *options]
-        process = self._stack.enter_context(
-            running(*command, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
-        )
-        assert "listens on" in output_of(process).readline()
-        self.processes[node] = process
-
-    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "liferaft", *arguments]
-        return subprocess.run(
-            command, capture_output=True, text=True, check=False, timeout=DEADLINE
+        self.processes[node] = self._stack.enter_context(
+            running_node(node, self.directory / node, peers, *self._options, *options)
         )
 
     def kill(self, node: str) -> None:
@@ -54,7 +62,7 @@ class Cluster:
         self.processes[node].wait(DEADLINE)
 
     def member(self, verb: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return self.run("member", verb, self.contacts, *arguments)
+        return run("member", verb, self.contacts, *arguments)
 
     def kinds(self) -> dict[str, str]:
         """Return the kind of each member, or {} if there is no leader."""

@@ -1,8 +1,6 @@
 """`liferaft member` and `liferaft transfer` on a cluster of real processes."""
 
 import re
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -13,7 +11,7 @@ import pytest
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.processes import free_addresses
-from tests.cli.harness import DEADLINE, Cluster, leader_of
+from tests.cli.harness import DEADLINE, Cluster, leader_of, run
 
 pytestmark = pytest.mark.processes
 
@@ -29,7 +27,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 def test_members_are_added_replaced_and_removed_without_losing_state(
     cluster: Cluster,
 ) -> None:
-    assert 0 == cluster.run("call", cluster.contacts, "add", "milk").returncode
+    assert 0 == run("call", cluster.contacts, "add", "milk").returncode
     cluster.start("n4", "--join")
     added = cluster.member("add", "n4", cluster.addresses["n4"])
     kinds = cluster.wait_for({"n1", "n2", "n3", "n4"})
@@ -42,7 +40,7 @@ def test_members_are_added_replaced_and_removed_without_losing_state(
     removed = cluster.member("remove", gone)
     end = cluster.processes[gone].wait(DEADLINE)
     left = cluster.wait_for({"n1", "n2", "n3", "n4", "n5"} - {dead, gone})
-    items = cluster.run("call", cluster.addresses["n5"], "items").stdout
+    items = run("call", cluster.addresses["n5"], "items").stdout
 
     assert "n4 is a member; it becomes a voter as soon as it has the whole log\n" == added.stdout
     assert f"n5 was added, and replaces {dead} as soon as it has the whole log\n" == replaced.stdout
@@ -68,7 +66,7 @@ def test_restarted_nodes_take_the_members_from_their_log(
         cluster.start(node)
     kinds = cluster.wait_for({"n1", "n2", "n3", "n4"})
     leader = leader_of(kinds)
-    added = cluster.run("call", cluster.addresses[leader], "add", "salt")
+    added = run("call", cluster.addresses[leader], "add", "salt")
 
     assert 0 == added.returncode
 
@@ -76,9 +74,9 @@ def test_restarted_nodes_take_the_members_from_their_log(
 def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
     kinds = cluster.kinds()
     target = next(node for node, kind in kinds.items() if kind == "voter")
-    moved = cluster.run("transfer", cluster.contacts, "--to", target)
+    moved = run("transfer", cluster.contacts, "--to", target)
     cluster.wait_for({"n1", "n2", "n3"}, leader=target)
-    stranger = cluster.run("transfer", cluster.contacts, "--to", "n9")
+    stranger = run("transfer", cluster.contacts, "--to", "n9")
     other = next(node for node in kinds if node != target)
     cluster.member("prioritize", other, "5")
     cluster.wait_for({"n1", "n2", "n3"}, leader=other)
@@ -163,13 +161,7 @@ def test_a_command_waits_for_the_election_after_the_leader_was_killed(
 
 def test_the_member_list_of_a_cluster_that_does_not_answer(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
-    answer = subprocess.run(
-        [sys.executable, "-m", "liferaft", "member", "list", address, "--timeout", "0.2"],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=DEADLINE,
-    )
+    answer = run("member", "list", address, "--timeout", "0.2")
 
     assert ExitStatus.UNREACHABLE == answer.returncode
     assert f"no node answers at {address}" in answer.stderr

@@ -1,10 +1,8 @@
 """`liferaft snapshot` and `liferaft recover`, with clusters of real processes."""
 
 import subprocess
-import sys
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -13,26 +11,9 @@ import liferaft
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.processes import free_addresses
 from liferaft.recipes.todo import Todo
-from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of
-from tests.running import output_of, running
+from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node
 
 pytestmark = pytest.mark.processes
-
-
-@contextmanager
-def alone(directory: Path, peers: str, *options: str) -> Iterator[None]:
-    """Run one node, the first one in `peers`."""
-    name = peers.partition("=")[0]
-    command = [sys.executable, "-m", "liferaft", "node", "--id", name, "--peers", peers]
-    command += ["--data", str(directory), "--object", TODO, *options]
-    with running(*command, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        assert "listens on" in output_of(process).readline()
-        yield
-
-
-def run(*arguments: object) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "liferaft", *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=DEADLINE)
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +23,7 @@ def backup(
     """A backup of a cluster of one node, and the output of `snapshot save`."""
     directory = tmp_path_factory.mktemp("backup")
     (address,) = free_addresses(1)
-    with alone(directory / "data", f"n1={address}", "--cluster", "old"):
+    with running_node("n1", directory / "data", f"n1={address}", "--cluster", "old"):
         assert 0 == run("call", address, "add", "milk").returncode
         saved = run("snapshot", "save", address, directory / "todo.backup")
         assert 0 == run("call", address, "add", "too late").returncode
@@ -69,7 +50,7 @@ def test_restore_starts_a_new_cluster_with_the_state_of_the_backup(
     (address,) = free_addresses(1)
     new = ["--id", "a1", "--peers", f"a1={address}", "--data", tmp_path / "a1", "--cluster", "new"]
     restored = run("snapshot", "restore", file, *new)
-    with alone(tmp_path / "a1", f"a1={address}", "--cluster", "new"):
+    with running_node("a1", tmp_path / "a1", f"a1={address}", "--cluster", "new"):
         added = run("call", address, "add", "salt")
         items = run("call", address, "items").stdout
     again = run("snapshot", "restore", file, *new)
@@ -121,9 +102,9 @@ def test_a_node_that_is_far_behind_fetches_a_snapshot(tmp_path: Path) -> None:
         cluster.start(away)
         deadline = time.monotonic() + DEADLINE
         look = ("call", cluster.addresses[away], "items", "--reads", "stale")
-        while "item-79" not in (items := cluster.run(*look)).stdout:
+        while "item-79" not in (items := run(*look)).stdout:
             assert time.monotonic() < deadline, items
-        seen = cluster.run("wal", "inspect", str(tmp_path / away))
+        seen = run("wal", "inspect", str(tmp_path / away))
 
     assert "snapshot: up to entry" in seen.stdout, seen
     assert "log: entries 1 to" not in seen.stdout
@@ -133,7 +114,7 @@ def test_recover_continues_with_one_node_after_the_majority_was_lost(tmp_path: P
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, stack)
         left = leader_of(cluster.wait_for({"n1", "n2", "n3"}))
-        assert 0 == cluster.run("call", cluster.contacts, "add", "milk").returncode
+        assert 0 == run("call", cluster.contacts, "add", "milk").returncode
         for node in ("n1", "n2", "n3"):
             cluster.kill(node)
     told = run("recover", tmp_path / left, "--cluster", "liferaft-2")
@@ -142,11 +123,11 @@ def test_recover_continues_with_one_node_after_the_majority_was_lost(tmp_path: P
     address, joining = free_addresses(2)
     name = ("--cluster", "liferaft-2")
     with ExitStack() as stack:
-        stack.enter_context(alone(tmp_path / left, f"{left}={address}", *name))
+        stack.enter_context(running_node(left, tmp_path / left, f"{left}={address}", *name))
         added = run("call", address, "add", "salt")
         items = run("call", address, "items").stdout
         peers = f"a2={joining},{left}={address}"
-        stack.enter_context(alone(tmp_path / "a2", peers, *name, "--join"))
+        stack.enter_context(running_node("a2", tmp_path / "a2", peers, *name, "--join"))
         joined = run("member", "add", address, "a2", joining)
     old = run(
         "node",
