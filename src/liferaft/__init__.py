@@ -73,7 +73,7 @@ if TYPE_CHECKING:
         uuid4,
     )
     from liferaft.replicated.machine import query
-    from liferaft.replicated.versions import version
+    from liferaft.replicated.version_gate import version
     from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.protocol.cancellation import cancelled
     from liferaft.rpc.protocol.deadline import deadline
@@ -178,7 +178,7 @@ _MODULES: Final = {
     **dict.fromkeys(("changed", "depends_on"), "liferaft.replicated.determinism"),
     **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
     "query": "liferaft.replicated.machine",
-    "version": "liferaft.replicated.versions",
+    "version": "liferaft.replicated.version_gate",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
     "CallerStubCreator": "liferaft.rpc.protocol.stub",
     "codec": "liferaft.rpc.wire.custom",

@@ -15,7 +15,7 @@ from typing import TypeVar, get_args
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, InterfaceError
-from liferaft.replicated.features import check_needs_no_node
+from liferaft.replicated.serve_check import check_needs_no_node
 from liferaft.rpc.client.balancing import Balance, BalancedConnection
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.bridge import Bridge

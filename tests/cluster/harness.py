@@ -17,7 +17,7 @@ from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import DamagedSnapshot, NoSuchObject
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Entry, NodeId
-from liferaft.replicated.versions import Versions
+from liferaft.replicated.version_gate import VersionGate
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
 from liferaft.transport.memory import MemoryNetwork
@@ -30,7 +30,7 @@ class ListMachine:
         self.lines: list[bytes] = []
         self.applied_index = 0
         self.prepared = 0
-        self.versions = Versions({})
+        self.versions = VersionGate({})
 
     def apply(self, entry: Entry) -> bytes:
         assert entry.index > self.applied_index

@@ -11,7 +11,7 @@ from liferaft.cluster.admin.service import Admin
 from liferaft.rpc.protocol.reads import Reads, Within
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
-from tests.cluster.test_code_versions import administer, roll
+from tests.cluster.test_upgrade_coordinator import administer, roll
 from tests.replicated.board import start, waiting_on
 from tests.replicated.tills import Edited, Till
 

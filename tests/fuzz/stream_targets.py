@@ -5,7 +5,7 @@ from collections.abc import Iterable
 import msgspec
 
 from liferaft.errors import ProtocolError
-from liferaft.rpc.protocol.flow_control import RESULT, WINDOW, CallStreams
+from liferaft.rpc.protocol.stream_delivery import RESULT, WINDOW, CallStreams
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from tests.fuzz.target import Broken, Target, join, pieces

@@ -26,6 +26,7 @@ Modules by topic:
   valid), `member_table` (disks and feature levels), `peers_option` (warns about a wrong `--peers`).
 - State: `snapshots` (take, fetch, restore), `state_transfer` (when a node cannot apply an entry),
   `divergence` (comparison of the replicas).
-- Upgrades: `active_code` (which class may execute the log), `code_versions` (when that changes).
+- Upgrades: `active_code` (which class may execute the log), `upgrade_coordinator` (when that
+  changes).
 - Operators: `admin/` (status, membership changes, backups).
 """

@@ -8,8 +8,8 @@ compares each of its own classes with the active one:
 - A class with the same version and another fingerprint executes nothing.
 - A class with a lower version makes the node exit with an error.
 
-This module has the data types and these rules, without I/O. `code_versions` decides when the active
-code changes, and `replicated.versions` applies the change.
+This module has the data types and these rules, without I/O. `upgrade_coordinator` decides when the
+active code changes, and `replicated.version_gate` applies the change.
 """
 
 from collections.abc import Mapping

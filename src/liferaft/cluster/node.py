@@ -32,7 +32,6 @@ from liferaft.cluster.admin.interface import (
     StateDigest,
 )
 from liferaft.cluster.admin.service import Admin
-from liferaft.cluster.code_versions import CodeVersions, HostedCode
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.divergence import (
     COMPARISON_OBJECT,
@@ -62,6 +61,7 @@ from liferaft.cluster.snapshots import (
     SnapshotSource,
 )
 from liferaft.cluster.state_transfer import OverridableMachine, StateTransfer
+from liferaft.cluster.upgrade_coordinator import HostedCode, UpgradeCoordinator
 from liferaft.errors import (
     ConfigurationError,
     DataDirectoryError,
@@ -407,20 +407,20 @@ class ClusterNode:
     def _make_parts(self, driver: Driver, peers: Peers) -> None:
         """Create the components that depend on the driver."""
         config = self.config
-        self._codes = CodeVersions(
+        self._upgrades = UpgradeCoordinator(
             driver,
             self._machine.versions,
             announce=self.member_table.announce_code,
             is_initial=lambda: self._machine.is_initial,
         )
-        self._parts.push_async_callback(self._codes.stop)
+        self._parts.push_async_callback(self._upgrades.stop)
         self._state_transfer = StateTransfer(
             config.node_id,
             self._cluster,
             driver,
             self._machine,
             reach=peers.reach_snapshots,
-            can_use_leaders_state=self._codes.can_use_leaders_state,
+            can_use_leaders_state=self._upgrades.can_use_leaders_state,
         )
         self._parts.push_async_callback(self._state_transfer.stop)
         self.comparison = Comparison(
@@ -623,17 +623,17 @@ class ClusterNode:
             members=members(core.configuration),
             reach=self._describe_reach(),
             cluster=self._cluster(),
-            problem=self._codes.problem() if driver.halt is None else str(driver.halt.error),
+            problem=self._upgrades.problem() if driver.halt is None else str(driver.halt.error),
             log_time=log_time,
             pending_timers=pending_timers,
             waiting_queries=driver.waiting_queries,
             disk_problem=self._event_log.disk_problem,
-            versions=self._codes.status(),
+            versions=self._upgrades.status(),
         )
 
     async def hold_version(self, *, is_held: bool) -> None:
         """Keep the versions of the classes from rising, or let them rise."""
-        await self._codes.hold(is_held=is_held)
+        await self._upgrades.hold(is_held=is_held)
 
     def statistics(self) -> NodeStatistics:
         """Return the node's counters."""
@@ -680,7 +680,7 @@ class ClusterNode:
         table.note_acknowledged(source.disk_id, messages)
         table.note_message(peer, source, self._driver)
         if source.level:
-            self._codes.note_message(peer, source.code)
+            self._upgrades.note_message(peer, source.code)
             self._shutdown.note_message(peer, source.boot_id)
         for message in messages:
             self._driver.post(Received(message))
@@ -755,7 +755,7 @@ class ClusterNode:
     def _role_changed(self, effect: RoleChanged) -> None:
         if self.on_role is not None:
             self.on_role(effect)
-        self._codes.role_changed()
+        self._upgrades.role_changed()
         self._shutdown.role_changed()
 
     def _joined(self, directory: Directory) -> None:
@@ -775,7 +775,7 @@ class ClusterNode:
         self.member_table.learn(configuration)
         self.member_table.addresses.learn(dict(configuration.addresses))
         if self._driver is not None:
-            self._codes.check()
+            self._upgrades.check()
         try:
             self._check_level(configuration)
         except ConfigurationError as error:

@@ -20,17 +20,17 @@ read, and executes the method on the present state. If the method raises `NotYet
 Modules by topic:
 
 - Functions that a replicated class calls: `determinism` (time, random numbers, `after`,
-  `cancel_timer`, `depends_on`, `changed`), `versions` (`version`).
+  `cancel_timer`, `depends_on`, `changed`), `version_gate` (`version`).
 - Commands: `command` (format in the log), `log_time` (the cluster's monotonic clock), `recursion`
   (the same recursion limit in every process).
 - Timers: `timers` (the pending timers), `proposer` (entries that run them when no client calls).
 - Waiting: `waiting` (queries without an answer yet), `wakeups` (the keys that wake them). The
   client's side of a watch is in `rpc.client.watch`.
-- Changes of the code: `versions` (which class may execute an entry), `fingerprint` (whether a class
-  has changed), `upgrade_check` (a trial of a new class on a recorded log). `cluster.code_versions`
-  decides when the version rises.
+- Changes of the code: `version_gate` (which class may execute an entry), `fingerprint` (whether a
+  class has changed), `upgrade_check` (a trial of a new class on a recorded log).
+  `cluster.upgrade_coordinator` decides when the version rises.
 - Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
 - Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.
-- `features` lets `liferaft.serve` recognize a class that needs a node.
+- `serve_check` lets `liferaft.serve` recognize a class that needs a node.
 """

@@ -1,4 +1,4 @@
-"""Time, timers and random numbers that are equal on all replicas, because they come from the log.
+"""The functions that a replicated object calls: time, random numbers, timers and wake-ups.
 
 If a command reads the clock of its node or draws a random number there, the states of the replicas
 differ. So the leader writes its clock readings and a random seed into each command, and `now`,

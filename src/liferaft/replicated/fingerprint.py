@@ -2,7 +2,7 @@
 
 The log holds commands, not their effects. A command that is executed again by changed code may
 produce a different state, so the log names the fingerprint of the code that may execute its
-commands (`versions`).
+commands (`version_gate`).
 
 The fingerprint covers the class, its bases, and the functions, classes and constants that they use,
 recursively, as far as they belong to the application: to the top-level package of the class, or to

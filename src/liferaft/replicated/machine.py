@@ -57,7 +57,7 @@ from liferaft.replicated.state.digest import (
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers
-from liferaft.replicated.versions import Versions, change_in
+from liferaft.replicated.version_gate import VersionGate, change_in
 from liferaft.rpc.protocol.reads import READ_MODE_MARK, WATCH_MARK
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import UPGRADE_METHOD, layers_of
@@ -137,7 +137,7 @@ class ReplicatedObject:
         self.name: Final = name
         self.instance: Final = instance
         self.version = 1
-        """The active version of the class. `Versions` sets it."""
+        """The active version of the class. `VersionGate` sets it."""
         self.state: Final = state_of(instance)
         self.interface: Final = _interface_of(type(instance))
         self.queries: Final = frozenset(
@@ -373,7 +373,7 @@ class ReplicatedMachine:
     """All objects of a cluster, and the sessions of their clients.
 
     `accepts_changed_code` and `skipped_entry` are decisions of an operator: see `NodeConfig`.
-    For `environment`, see `Versions`.
+    For `environment`, see `VersionGate`.
 
     Raises `ConfigurationError` if two objects share a mutable value, and the errors of
     `ReplicatedObject`.
@@ -397,7 +397,7 @@ class ReplicatedMachine:
         self.objects: Final = {
             name: ReplicatedObject(name, instance) for name, instance in objects.items()
         }
-        self.versions: Final = Versions(self.objects, environment)
+        self.versions: Final = VersionGate(self.objects, environment)
         self.is_initial = True
         """Whether the objects are still as their constructors made them."""
         self.sessions: Final = SessionTable()
@@ -554,7 +554,7 @@ class ReplicatedMachine:
         self.versions.activate(active)
 
     def _check_applicable(self, index: int, name: str, method: str, obstacle: str) -> None:
-        """Raise `CannotApply` if this node must not make the call; see `Versions.obstacle`."""
+        """Raise `CannotApply` if this node must not make the call; see `VersionGate.obstacle`."""
         if obstacle and index > self._accepted_until:
             # If timers of this entry have run, the entry is partly applied.
             self._is_state_incomplete = self._timers_index == index

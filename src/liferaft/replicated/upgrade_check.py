@@ -30,7 +30,7 @@ from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
 from liferaft.replicated.loader import load_objects
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import read_machine_head
-from liferaft.replicated.versions import change_in
+from liferaft.replicated.version_gate import change_in
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply

@@ -11,7 +11,7 @@ from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.machine import ReplicatedObject
 from liferaft.replicated.proposer import TIMER_RESOLUTION
 from liferaft.replicated.timers import Timers
-from liferaft.replicated.versions import Versions
+from liferaft.replicated.version_gate import VersionGate
 
 ObjectT = TypeVar("ObjectT")
 
@@ -31,7 +31,7 @@ class ManualClock(Generic[ObjectT]):
     ) -> None:
         hosted = ReplicatedObject(type(instance).__name__, instance)
         # This makes `liferaft.version()` return the version that the class declares.
-        self._versions = Versions({hosted.name: hosted}, environment={})
+        self._versions = VersionGate({hosted.name: hosted}, environment={})
         self._start_wall = start_wall
         self._log_time = LogTime()
         self._timers = Timers({hosted.name: instance})

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConnectionLost, DeadlineExceeded, InvalidArgument, NoLeader, Unreachable
-from liferaft.rpc.protocol.flow_control import CallStreams
 from liferaft.rpc.protocol.retransmission import travel_time
+from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import BYTES_PER_SECOND_MIN

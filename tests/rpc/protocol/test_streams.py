@@ -20,8 +20,8 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.protocol.deadline import deadline
-from liferaft.rpc.protocol.flow_control import WINDOW
 from liferaft.rpc.protocol.incoming import Memory
+from liferaft.rpc.protocol.stream_delivery import WINDOW
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork

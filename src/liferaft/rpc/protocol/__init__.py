@@ -9,7 +9,7 @@ The protocol itself does no I/O and has no clock (import-linter checks this):
 - `core`: `RpcProtocol`, one end of a conversation. Every received frame goes through it
 - `outgoing`: calls that this end makes: handshake, numbering, resending, deadlines
 - `incoming`: calls that this end serves: duplicate detection and stored replies
-- `flow_control`: chunks and credit of streams
+- `stream_delivery`: order, resending and flow control of the chunks of streams
 - `retransmission`: when a frame counts as lost
 - `dispatch`: the interface between a connection and the object that serves its calls
 

@@ -34,7 +34,6 @@ from liferaft.rpc.protocol.dispatch import (
     is_allowed,
     too_many_in_flight,
 )
-from liferaft.rpc.protocol.flow_control import WINDOW, WINDOW_FIRST
 from liferaft.rpc.protocol.incoming import (
     EXECUTE,
     REPEAT,
@@ -45,6 +44,7 @@ from liferaft.rpc.protocol.incoming import (
 )
 from liferaft.rpc.protocol.interception import Interceptor, Invocation, chained
 from liferaft.rpc.protocol.references import ReferenceTable, Target
+from liferaft.rpc.protocol.stream_delivery import WINDOW, WINDOW_FIRST
 from liferaft.rpc.protocol.streams import ServedStreams, not_repeatable, run_streaming
 from liferaft.rpc.protocol.workers import STOPPING, Job, Workers, awaited, runs_on_loop
 from liferaft.rpc.schema.interface import Interface, MethodSignature

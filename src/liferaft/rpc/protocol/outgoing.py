@@ -40,7 +40,6 @@ from liferaft.errors import (
     Unauthenticated,
     Unreachable,
 )
-from liferaft.rpc.protocol.flow_control import CallStreams
 from liferaft.rpc.protocol.retransmission import (
     LARGE_BYTES,
     RESEND_CAP,
@@ -48,6 +47,7 @@ from liferaft.rpc.protocol.retransmission import (
     RoundTrip,
     travel_time,
 )
+from liferaft.rpc.protocol.stream_delivery import CallStreams
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import (

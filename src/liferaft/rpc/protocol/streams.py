@@ -1,6 +1,7 @@
 """Streams: arguments and results that are iterators.
 
-`flow_control` decides which chunks are sent. The classes here await, encode and decode the items:
+`stream_delivery` decides which chunks are sent. The classes here await, encode and decode the
+items:
 
 - `StreamReader` and `send_all` are used by both ends.
 - `StreamedCall` is the client's side of a call with streams. The user gets a `ResultStream`, or
@@ -31,7 +32,7 @@ from liferaft.errors import (
 from liferaft.rpc.protocol import cancellation
 from liferaft.rpc.protocol.bridge import LoopRunner, check_running_loop
 from liferaft.rpc.protocol.dispatch import Request
-from liferaft.rpc.protocol.flow_control import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
+from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
 from liferaft.rpc.protocol.threads import CallThread, as_failure, close_iterator
 from liferaft.rpc.protocol.workers import Job, Workers, awaited
 from liferaft.rpc.schema.interface import ItemCodec, MethodSignature

@@ -52,7 +52,7 @@ _log: Final = logging.getLogger("liferaft.cluster")
 
 
 class HostedCode(Protocol):
-    """The code of a node's state machine; see `replicated.versions.Versions`."""
+    """The code of a node's state machine; see `replicated.version_gate.VersionGate`."""
 
     own: Mapping[str, ClassCode]
     environment: dict[str, str]
@@ -89,7 +89,7 @@ class _Change:
         self.error.set_result(ChangeRefused(text))
 
 
-class CodeVersions:
+class UpgradeCoordinator:
     """Tracks the code of the members. On the leader, it also changes the active code.
 
     `announce` sets the encoded `CodeReport` for this node's envelopes. `is_initial` tells whether

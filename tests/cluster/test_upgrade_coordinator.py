@@ -195,10 +195,10 @@ def test_commands_need_a_majority_of_the_outgoing_voters_with_the_code(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     leader = cluster.world.nodes[cluster.run(cluster.wait_leader)]
-    assert leader._codes._takes_commands()
+    assert leader._upgrades._takes_commands()
     with monkeypatch.context() as patch:
         pretend_joint(patch, leader.driver.core)
-        assert not leader._codes._takes_commands()
+        assert not leader._upgrades._takes_commands()
 
 
 def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(

@@ -1,9 +1,9 @@
-"""The versions of the hosted classes inside the state machine, and `liferaft.version()`.
+"""Decides whether the classes of this node may execute an entry. Also has `liferaft.version()`.
 
-`Versions` compares the classes of this node with the active code (`cluster.active_code`), and tells
-the machine whether it may execute an entry. A class with a higher `liferaft_version` may execute
-entries for the active class. Until the version rises, its new commands are refused and its new
-attributes stay out of snapshots, so nodes with the old class keep the same state.
+`VersionGate` compares the classes of this node with the active code (`cluster.active_code`), and
+tells the machine whether it may execute an entry. A class with a higher `liferaft_version` may
+execute entries for the active class. Until the version rises, its new commands are refused and its
+new attributes stay out of snapshots, so nodes with the old class keep the same state.
 """
 
 import inspect
@@ -155,7 +155,7 @@ def change_in(frame: bytes | memoryview, active: ActiveCode) -> ActiveCode | Non
     return change if change.revision == active.revision + 1 else None
 
 
-class Versions:
+class VersionGate:
     """The classes of one machine, and the active code in its state.
 
     `environment` replaces the versions of Python and of the distributions; the simulator passes it.

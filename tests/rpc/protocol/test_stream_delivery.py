@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from liferaft.errors import ProtocolError
-from liferaft.rpc.protocol.flow_control import (
+from liferaft.rpc.protocol.retransmission import LARGE_BYTES_PER_SECOND
+from liferaft.rpc.protocol.stream_delivery import (
     RESEND_FIRST,
     WINDOW,
     WINDOW_FIRST,
@@ -16,7 +17,6 @@ from liferaft.rpc.protocol.flow_control import (
     Receiver,
     Sender,
 )
-from liferaft.rpc.protocol.retransmission import LARGE_BYTES_PER_SECOND
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.frames import Chunk, Credit
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
