@@ -160,12 +160,13 @@ class KvLab:
     def snapshot_bytes(self, node_id: NodeId) -> list[int]:
         """Return the sizes of a node's snapshots, the oldest first.
 
-        The encoded configuration is not counted, because it does not grow with the number of calls.
+        The members and the active code are not counted, because they do not grow with the calls.
         """
         disk = self.cluster.world.disks[node_id]
         members = encoded(self.cluster.world.cores()[node_id].configuration)
+        code = msgspec.msgpack.encode(self.cluster.world.nodes[node_id]._machine.versions.active)
         paths = [path for path in disk.paths() if path.endswith(".snapshot")]
-        return [len(disk.content(path)) - len(members) for path in sorted(paths)]
+        return [len(disk.content(path)) - len(members + code) for path in sorted(paths)]
 
     def segments(self, node_id: NodeId) -> int:
         """Return the number of files in a node's log."""

@@ -153,7 +153,8 @@ def test_a_client_that_knows_only_removed_nodes_cannot_find_the_cluster() -> Non
 
     async def story(told: Scenario) -> None:
         client = Client(told.world, "client")
-        await told.lead("n2")
+        # The leader is removed last. Otherwise the client could be redirected to a new node.
+        await told.lead("n3")
         client.stub("TodoList", AsyncTodo)
         for _ in range(3):
             await told.add()
