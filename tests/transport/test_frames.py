@@ -78,6 +78,11 @@ def test_a_tls_handshake_is_named_in_the_error() -> None:
         FrameSplitter(FRAME_BYTES_MAX).feed(bytes.fromhex("16030102"))
 
 
+def test_an_http_response_is_named_in_the_error() -> None:
+    with pytest.raises(ProtocolError, match="The other end is an HTTP server"):
+        FrameSplitter(FRAME_BYTES_MAX).feed(b"HTTP/1.1 400 Bad Request")
+
+
 def test_an_announced_length_allocates_no_memory() -> None:
     splitter = FrameSplitter(2**30)
     tracemalloc.start()

@@ -155,6 +155,8 @@ class FrameSplitter:
     def _refusal(self, length: int) -> ProtocolError:
         # A TLS handshake begins with the bytes 0x16 0x03 (RFC 8446, section 5.1).
         hint = ". The other end uses TLS: enable it on both ends" if length >> 16 == 0x1603 else ""
+        if length.to_bytes(4, "big") == b"HTTP":
+            hint = ". The other end is an HTTP server: use the address of a liferaft server or node"
         return ProtocolError(
             f"received a frame length of {length} bytes; 1 to {self._frame_bytes_max} are allowed"
             f"{hint}"
