@@ -110,7 +110,10 @@ def test_an_undeclared_exception_is_logged_with_traceback_and_method(
         machine.apply(log.call(ALICE, 6, "refuse"))
     [record] = caplog.records
 
-    assert "Book.write raised ValueError" == record.getMessage()
+    assert (
+        "Book.write raised ValueError. If clients should handle this exception, declare it with"
+        " @liferaft.raises"
+    ) == record.getMessage()
     assert record.exc_info is not None
     assert "secret" not in caplog.text.replace("write(self", "")
 

@@ -30,6 +30,7 @@ from liferaft.errors import (
     InterfaceError,
     InvalidArgument,
     InvariantViolated,
+    LiferaftError,
     NoSuchObject,
     NotYet,
     OutcomeUnknown,
@@ -256,14 +257,16 @@ class ReplicatedObject:
     ) -> bytes:
         """Return the reply for an exception of a method, and log it unless it is expected."""
         if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
-            self._log_exception(call.method, call.arguments, error)
+            advice = ". If clients should handle this exception, declare it with @liferaft.raises"
+            is_declarable = isinstance(error, Exception) and not isinstance(error, LiferaftError)
+            self._log_exception(call.method, call.arguments, error, advice if is_declarable else "")
         # Only queries get a traceback. The reply to a command is replicated state, and a traceback
         # has file paths, which may differ between the nodes.
         is_query = call.method in self.queries
         return encode_raised(call.number, error, declared, has_traceback=is_query)
 
     def _log_exception(
-        self, method: str, encoded: bytes | msgspec.Raw, error: BaseException
+        self, method: str, encoded: bytes | msgspec.Raw, error: BaseException, advice: str = ""
     ) -> None:
         """Log an exception that the interface does not declare, with its traceback.
 
@@ -278,7 +281,7 @@ class ReplicatedObject:
             return
         self._logged[name, raised] = now, 0
         more = f" ({left_out} more since the last line like this)" if left_out else ""
-        _log.error("%s raised %s%s", name, raised, more, exc_info=error)
+        _log.error("%s raised %s%s%s", name, raised, more, advice, exc_info=error)
         if _log.isEnabledFor(logging.DEBUG):
             try:
                 arguments = msgspec.msgpack.decode(encoded)
