@@ -81,3 +81,11 @@ def test_the_text_explains_the_versions(versions: VersionStatus, line: str) -> N
     found = summarize(replace(LEADER, versions=versions), MEMBERSHIP, [])
 
     assert line in describe(found).splitlines()
+
+
+def test_the_text_says_how_to_continue_if_a_member_has_stopped_applying() -> None:
+    halted = Member("n2", "a:2", "voter", False, 5, 0, "stopped applying")
+    membership = replace(MEMBERSHIP, members=(*MEMBERSHIP.members, halted))
+
+    assert "the advice in the log of n2" in describe(summarize(LEADER, membership, []))
+    assert "advice" not in describe(summarize(LEADER, MEMBERSHIP, []))

@@ -226,6 +226,7 @@ def test_without_a_majority_that_runs_the_same_code_no_commands_are_taken(
         cluster.run(cluster.stub(Till, "Till", timeout=5.0).sell(100))
 
     assert "no majority of its voters runs the same code" in caplog.text
+    assert "this ends when a majority has been restarted" in caplog.text
 
 
 POOR: list[int] = []

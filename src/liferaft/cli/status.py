@@ -137,6 +137,11 @@ def describe(found: ClusterStatus) -> str:
     lines = [f"health: {found.health}", *(f"problem: {each}" for each in found.problems)]
     if found.membership is None or found.versions is None:
         return "\n".join(lines)
+    if halted := [e.node_id for e in found.membership.members if e.state == "stopped applying"]:
+        lines.append(
+            "advice: during a rolling restart with an edited class, restart the next node that runs"
+            f" the old code. Otherwise follow the advice in the log of {', '.join(halted)}"
+        )
     silent = [each.node_id for each in found.membership.members if each.node_id not in found.nodes]
     uncounted = f" (no answer from {', '.join(silent)})" if silent else ""
     lines += [

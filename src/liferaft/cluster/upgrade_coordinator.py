@@ -369,7 +369,8 @@ class UpgradeCoordinator:
         _log.error(
             "node %s: the cluster takes no commands, because no majority of its voters runs the"
             " same code of the hosted classes: %s as this node, %s other code%s. Start the nodes"
-            " with the same code",
+            " with the same code. During a rolling restart with changed code, this ends when a"
+            " majority has been restarted",
             self._node_id,
             ", ".join(voter for voter in known if voter in like),
             ", ".join(voter for voter in known if voter not in like) or "none",
