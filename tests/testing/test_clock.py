@@ -53,3 +53,35 @@ class Second:
 
 def test_the_version_of_the_class_is_active() -> None:
     assert 2 == ManualClock(Second()).stub.version()
+
+
+class Third(Second):
+    liferaft_version = 3
+
+    def __init__(self) -> None:
+        self.upgrades: list[tuple[int, int, float]] = []
+
+    def liferaft_upgrade(self, version: int) -> None:
+        self.upgrades.append((version, liferaft.version(), liferaft.monotonic()))
+
+
+def test_an_older_version_is_active_until_the_upgrade() -> None:
+    clock = ManualClock(third := Third(), version=1)
+    clock.advance(5)
+    assert 1 == clock.stub.version()
+
+    clock.upgrade()
+
+    assert 3 == clock.stub.version()
+    assert [(2, 2, 5.0), (3, 3, 5.0)] == third.upgrades
+
+
+@pytest.mark.parametrize("version", [0, 3])
+def test_a_version_that_the_class_cannot_run_is_refused(version: int) -> None:
+    with pytest.raises(liferaft.ConfigurationError, match="cannot run as version"):
+        ManualClock(Second(), version=version)
+
+
+def test_a_class_instead_of_an_object_is_refused() -> None:
+    with pytest.raises(liferaft.ConfigurationError, match=r"use ManualClock\(Second\(\)\)"):
+        ManualClock(Second)

@@ -5,13 +5,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Generic, TypeVar, cast
 
-from liferaft.errors import InvalidArgument
+from liferaft.errors import ConfigurationError, InvalidArgument
 from liferaft.replicated.determinism import CommandContext, QueryContext, running_in
 from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.machine import ReplicatedObject
 from liferaft.replicated.proposer import TIMER_RESOLUTION
 from liferaft.replicated.timers import Timers
 from liferaft.replicated.version_gate import VersionGate
+from liferaft.rpc.schema.members import UPGRADE_METHOD
 
 ObjectT = TypeVar("ObjectT")
 
@@ -23,15 +24,34 @@ class ManualClock(Generic[ObjectT]):
     `start_wall`; `seed` determines the random numbers. Arguments and results are not copied. All
     exceptions reach the test unchanged, including `NotYet` and those of timers.
 
+    `version` is the active version until `upgrade` is called; by default that of the class.
+
     Raises `InterfaceError` or `ConfigurationError` if a node would refuse the object.
     """
 
     def __init__(
-        self, instance: ObjectT, *, start_wall: float = 1_700_000_000.0, seed: int = 0
+        self,
+        instance: ObjectT,
+        *,
+        start_wall: float = 1_700_000_000.0,
+        seed: int = 0,
+        version: int | None = None,
     ) -> None:
+        if isinstance(instance, type):
+            raise ConfigurationError(
+                f"ManualClock needs an object, not a class: use ManualClock({instance.__name__}())"
+            )
         hosted = ReplicatedObject(type(instance).__name__, instance)
         # This makes `liferaft.version()` return the version that the class declares.
         self._versions = VersionGate({hosted.name: hosted}, environment={})
+        self._hosted, self._class_version = hosted, hosted.version
+        if version is not None:
+            if not 1 <= version <= hosted.version:
+                raise ConfigurationError(
+                    f"{hosted.name} cannot run as version {version}: pass a version from 1 to its"
+                    f" liferaft_version, which is {hosted.version}"
+                )
+            hosted.version = version
         self._start_wall = start_wall
         self._log_time = LogTime()
         self._timers = Timers({hosted.name: instance})
@@ -73,6 +93,17 @@ class ManualClock(Generic[ObjectT]):
             log_time.now = end if due is None else min(due, end)
             self._commands.wall_now = self._start_wall + log_time.seconds
             self._run_due_timers()
+
+    def upgrade(self) -> None:
+        """Raise the version to that of the class, and call `liferaft_upgrade` for each step."""
+        self._run_due_timers()
+        hosted = self._hosted
+        method = getattr(hosted.instance, UPGRADE_METHOD, None)
+        while hosted.version < self._class_version:
+            hosted.version += 1
+            if method is not None:
+                with running_in(self._commands):
+                    method(hosted.version)
 
     def _run_due_timers(self) -> None:
         queue = self._timers.queue
