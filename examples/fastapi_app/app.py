@@ -44,6 +44,7 @@ async def health() -> dict[str, str | bool]:
 
 
 @app.exception_handler(liferaft.LiferaftError)
-async def unavailable(_: Request, error: liferaft.LiferaftError) -> JSONResponse:
-    """Report a failed call, for example while the cluster has no leader."""
-    return JSONResponse({"detail": type(error).__name__}, status_code=503)
+async def failed(_: Request, error: liferaft.LiferaftError) -> JSONResponse:
+    """Report a failed call: 500 if the method raised an undeclared exception, otherwise 503."""
+    status = 500 if isinstance(error, liferaft.RemoteError) else 503
+    return JSONResponse({"detail": type(error).__name__}, status_code=status)

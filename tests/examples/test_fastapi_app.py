@@ -95,3 +95,15 @@ def test_no_sold_ticket_is_lost_when_the_leading_copy_is_killed(tmp_path: Path) 
         for copy in copies.values():
             copy.terminate()
             copy.communicate()
+
+
+@pytest.mark.processes
+def test_an_exception_of_a_method_is_not_reported_as_an_outage(tmp_path: Path) -> None:
+    program = (
+        "import asyncio, app, liferaft\n"
+        "for error in liferaft.RemoteError('KeyError', '1', ''), liferaft.NoLeader('no leader'):\n"
+        "    print(asyncio.run(app.failed(None, error)).status_code)"
+    )
+    settings = {"LIFERAFT_ID": "n1", "LIFERAFT_DATA": str(tmp_path)}
+    with running(sys.executable, "-c", program, cwd=EXAMPLE, env=os.environ | settings) as process:
+        assert ["500", "503"] == process.communicate()[0].split()
