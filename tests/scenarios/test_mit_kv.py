@@ -236,6 +236,7 @@ def test_snapshot_size() -> None:
                     await clerk.put("x", "1")
                     assert "1" == await clerk.get("x")
             await lab.cluster.wait_equal()
+            await asyncio.sleep(1.0)  # A node may still have to delete its oldest snapshot.
 
         lab.cluster.run(story)
         for node in lab.cluster.nodes:
