@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.tools.bench.rounds import measure_with_calls
 from tools.bench import replication
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
 from tools.bench.samples import Options, in_turns
@@ -18,7 +19,7 @@ from tools.bench.stores.liferaft import READS
 async def test_writes_are_measured_without_an_error() -> None:
     options = Options(without=("etcd",), rounds=1, seconds=0.5, in_flight=(4,))
 
-    samples = [each async for each in replication.writes(options)]
+    samples = await measure_with_calls(replication.writes, options)
 
     assert [("liferaft", 0), ("PySyncObj", 0)] == [(each.system, each.errors) for each in samples]
     assert all(each.figures["rate"] > 0 and each.figures["cpu"] > 0 for each in samples)
@@ -27,7 +28,7 @@ async def test_writes_are_measured_without_an_error() -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 async def test_each_kind_of_read_is_measured_without_an_error() -> None:
-    samples = [each async for each in replication.consistency(Options(rounds=1))]
+    samples = await measure_with_calls(replication.consistency, Options(rounds=1))
 
     assert list(READS) == [each.case for each in samples]
     assert all(each.figures["rate"] > 0 and each.errors == 0 for each in samples)

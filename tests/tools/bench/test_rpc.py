@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.tools.bench.rounds import measure_with_calls
 from tools.bench import rpc
 from tools.bench.rpc import LIBRARIES, idle_connections, missing_packages, remote_calls
 from tools.bench.samples import Options
@@ -18,12 +19,11 @@ async def test_every_library_is_measured_in_the_same_run(monkeypatch: pytest.Mon
     monkeypatch.setattr(rpc, "SIZES", (200,))
     assert [] == missing_packages()
 
-    samples = [each async for each in remote_calls(Options(rounds=1, in_flight=(1, 4)))]
+    samples = await measure_with_calls(remote_calls, Options(rounds=1, in_flight=(1, 4)))
 
     assert ALONE + SEVERAL == [sample.system for sample in samples]
     assert not any(sample.errors for sample in samples)
-    # RPyC passes objects by reference, and may finish no call in such a short round.
-    assert all(sample.figures["rate"] > 0 for sample in samples if sample.system != "RPyC")
+    assert all(sample.figures["rate"] > 0 for sample in samples)
 
 
 async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,7 +41,7 @@ async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.M
 async def test_the_memory_of_idle_connections_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rpc, "IDLE_CONNECTIONS", 50)
 
-    _, idle = [each async for each in idle_connections(Options(seconds=0.1))]
+    _, idle = await measure_with_calls(idle_connections, Options(seconds=0.1))
 
     assert "50 idle connections" == idle.case
     assert idle.figures["memory"] > 0
