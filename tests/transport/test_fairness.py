@@ -236,3 +236,17 @@ async def test_batches_do_not_wait_for_credit_but_share_the_limit_of_a_turn() ->
     assert [[size], [size], []] == [client.shares for client in clients]
     await asyncio.sleep(0)
     assert [size] == clients[2].shares
+
+
+@pytest.mark.parametrize("count", [100, 500])
+async def test_many_waiting_connections_all_get_turns_while_another_is_active(count: int) -> None:
+    turns, floods = turns_by(Clock()), [Flood() for _ in range(count)]
+    for flood in floods:
+        turns.wait(flood)
+    rounds = 10 * count
+    for _ in range(rounds):
+        turns.is_served_at_once(FRAMES_AT_ONCE_MAX)
+        await asyncio.sleep(0)
+
+    assert all(flood.delivered for flood in floods)
+    assert sum(flood.delivered for flood in floods) <= rounds * FRAMES_AT_ONCE_MAX / 2

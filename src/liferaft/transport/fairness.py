@@ -140,7 +140,9 @@ class Turns:
         if not self._waiting or now - self._served_at > ALONE_AFTER:
             self._credit = 0.0
             return FRAMES_PER_TURN_MAX
-        share = int(self._credit / len(self._waiting))
+        # Divide the credit only among the connections that fit into one turn. Otherwise even
+        # `CREDIT_MAX` would be too little for 100 connections, and none of them would get a turn.
+        share = int(self._credit / min(len(self._waiting), FRAMES_OF_ALL_MAX // FRAMES_TOGETHER))
         if share < FRAMES_TOGETHER:
             return 0
         return min(FRAMES_PER_TURN_MAX, share)
