@@ -182,3 +182,38 @@ def test_the_total_is_limited_regardless_of_the_shares() -> None:
         assert host.ask(b"%d" % number) is None
 
     assert host.ask(b"one more") is not None
+
+
+@pytest.mark.parametrize("ticks_after", [0, 1, 5])
+def test_a_pause_of_the_process_is_not_mistaken_for_low_throughput(ticks_after: int) -> None:
+    """The renewal of a lease must be accepted, although other commands waited during the pause."""
+    host = Host()
+    host.run(2.1, b"busy")
+    host.now += 60.0
+    for _ in range(ticks_after):
+        host.pass_tick()
+
+    assert host.ask(b"holder", time_left=2.0) is None
+    assert WAIT_MAX == host.ask(b"busy")
+
+
+def test_a_stall_that_has_ended_is_not_mistaken_for_low_throughput() -> None:
+    host = Host()
+    host.run(2.0, b"busy")
+    for _ in range(3 * PACE):
+        host.ask(b"busy")
+        host.pass_tick(is_stalled=True)
+    host.pass_tick()
+
+    assert host.ask(b"holder", time_left=2.0) is None
+
+
+def test_a_queue_that_stays_slow_refuses_a_deadline_above_the_permitted_wait() -> None:
+    host = Host()
+    for _ in range(COMMANDS_MIN):
+        host.ask(b"slow")
+    for _ in range(COMMANDS_MIN // 2):
+        host.now += 0.1
+        host.pass_tick()
+
+    assert host.ask(b"hasty", time_left=2.0) is not None

@@ -29,6 +29,9 @@ a short queue is slow, the cause is the disk, and refusing commands would not he
 WAIT_MIN: Final = 0.25
 """The lowest default for `wait_max`, in seconds. One slow disk write may take a tenth of this."""
 
+PAUSE_WINDOWS: Final = 3
+"""If one measurement of the throughput lasts this many windows, the node was paused or idle: no
+command ended for at least `wait_max` seconds."""
 
 BYTES_SHARED_MIN: Final = 1024 * 1024
 """The lower bound on the bytes that sessions share. With less, a share would hold only about one
@@ -87,7 +90,7 @@ class Admission:
         wait, limit = 0.0, COMMANDS_SHARED
         if now >= self._maybe_slow_at and self._is_slow(now):
             per_second = self._throughput.per_second(now)
-            wait = count / per_second if per_second else self._wait_max
+            wait = self._expected_wait(now, per_second)
             limit = max(COMMANDS_MIN, min(int(per_second * self._wait_max), limit))
         is_too_late = deadline is not None and deadline - now <= wait
         is_full = count >= limit or self._size_bytes + size_bytes > self._bytes_shared
@@ -124,6 +127,18 @@ class Admission:
         self._maybe_slow_at = since + self._wait_max / 2
         return now >= self._maybe_slow_at
 
+    def _expected_wait(self, now: float, per_second: float) -> float:
+        """Return how long a new command would wait behind the open commands.
+
+        Just after a pause or a stall, the measured throughput is nearly zero. An estimate from the
+        throughput alone would be minutes, and even the renewal of a lease would be refused. So the
+        estimate exceeds `wait_max` only if the oldest command has waited that long since the pause.
+        """
+        if not per_second:
+            return self._wait_max
+        waited = now - max(next(iter(self._tickets)).admitted_at, self._throughput.resumed_at)
+        return min(len(self._tickets) / per_second, max(self._wait_max, waited))
+
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
         """Return whether the session would stay within an equal share if this command is added.
 
@@ -149,12 +164,16 @@ class _Throughput:
         self._applied = 0
         self._since = 0.0
         self._latest = 0.0
+        self.resumed_at = 0.0
+        """The end of the last window in which the node applied nothing, or was paused."""
 
     def done(self, now: float, *, is_applied: bool) -> None:
         """Record a finished command. It adds to the throughput only if it was applied."""
         self._applied += is_applied
         elapsed = now - self._since
         if elapsed >= self._window:
+            if not self._applied or elapsed >= PAUSE_WINDOWS * self._window:
+                self.resumed_at = now
             self._latest = self._applied / elapsed
             self._applied, self._since = 0, now
 
