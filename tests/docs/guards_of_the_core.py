@@ -134,7 +134,7 @@ ELECTIONS = (
     ),
     Guard(
         10,
-        "raft.core:RaftCore._is_disk_stalled",
+        "raft.core:RaftCore.is_disk_stalled",
         "return since is not None and state.now - since > state.config.disk_stall_max",
         "return False",
         "tests/raft/test_replication.py::test_trap_10_a_leader_with_a_stalled_disk_is_replaced",

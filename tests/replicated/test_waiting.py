@@ -1,6 +1,7 @@
 """Queries that raise `NotYet` wait on a node, and are woken by the keys that commands change."""
 
 import asyncio
+import errno
 import itertools
 from collections.abc import Iterator
 from typing import Any
@@ -400,3 +401,20 @@ def test_more_queries_can_wait_than_calls_may_be_in_flight(
     cluster.run(board.put("a", "x"))
 
     assert ["x"] * count == cluster.run(asyncio.gather(*steps))
+
+
+@pytest.mark.parametrize("is_waiting", [True, False])
+def test_queries_leave_a_follower_whose_disk_is_full(
+    cluster: SimulatedCluster, board: Any, is_waiting: bool
+) -> None:
+    """The follower still receives heartbeats, but the leader soon stops sending entries to it."""
+    cluster.run(board.touch("a"))
+    followers = [node_id for node_id in cluster.nodes if node_id != cluster.leader]
+    reader = cluster.stub(Board, reads="follower", nodes=followers)
+    calls = start(cluster, reader.text("a")) if is_waiting else []
+    cluster.world.disks[followers[0]].fail("write", errno.ENOSPC, count=1_000_000)
+    for _ in range(100):
+        cluster.run(board.touch("b"))
+    cluster.run(board.put("a", "x"))
+
+    assert "x" == cluster.run(calls[0] if is_waiting else reader.text("a"))

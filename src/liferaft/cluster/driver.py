@@ -194,6 +194,8 @@ BLOCKING_COMMANDS_MAX: Final = 24
 fast. It then reads and answers other commands during the sync. Measured: 6 % more throughput with
 64 commands in flight, 20 % more with 256, and 3 % less with 16."""
 
+_FOLLOW: Final = ReadKind.FOLLOW  # Looking up a member of an enum is slow in Python 3.11.
+
 TIMER_LATE_AFTER: Final = 0.02
 """If the Raft timer is more than this many seconds late, received messages are processed first."""
 
@@ -424,11 +426,15 @@ class Driver:
 
     def read(self, read: Read, kind: ReadKind = ReadKind.QUORUM) -> None:
         """Queue a linearizable read. `read` is called when the state machine may be read."""
-        if self._is_stopped:
+        # A follower that cannot write may never get the entries up to the read index.
+        if self._is_stopped or (kind is _FOLLOW and self._is_stalled_follower()):
             read.rejected(None)
             return
         self._reads.add(read, kind)
         self._schedule()
+
+    def _is_stalled_follower(self) -> bool:
+        return self.core.is_disk_stalled() and self.core.role != "leader"
 
     @property
     def is_stopped(self) -> bool:

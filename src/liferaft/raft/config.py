@@ -51,7 +51,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     - `read_bytes_max`: the total size of the entries requested from the disk in one `ReadEntries`.
     - `keep_entries`: the number of entries before a snapshot that stay in the log, so that a
       follower that is only slightly behind does not need the snapshot.
-    - `disk_stall_max`: a leader steps down when a write to its disk takes longer than this.
+    - `disk_stall_max`: a leader steps down when a write to its disk takes longer than this. A
+      follower then redirects the queries that need new entries.
     - `lease_clock_error`: None disables leader leases. Otherwise the largest relative difference
       between the speeds of two nodes' clocks, such as 0.1. With leases, a restarted node waits one
       election timeout before it votes.

@@ -470,7 +470,7 @@ class RaftCore:
 
     def _lead(self, leader: Leader) -> None:
         state = self.state
-        if self._is_disk_stalled() and len(state.configuration.voters) > 1:
+        if self.is_disk_stalled() and len(state.configuration.voters) > 1:
             # Step down because the disk is stalled. The leader can still send heartbeats, so the
             # followers would never replace it by themselves.
             become_follower(state, None, self._outbox)
@@ -480,7 +480,8 @@ class RaftCore:
         if leader.departing:
             forget_departed(state, leader)
 
-    def _is_disk_stalled(self) -> bool:
+    def is_disk_stalled(self) -> bool:
+        """Return whether a write has been unfinished for more than `disk_stall_max` seconds."""
         since, state = self._outbox.oldest_write_began(), self.state
         return since is not None and state.now - since > state.config.disk_stall_max
 

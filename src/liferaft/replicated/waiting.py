@@ -262,9 +262,11 @@ class WaitingQueries:
         # A leader without a quorum steps down by itself. A learner never starts an election, so it
         # may still name a leader that has been silent for a long time.
         role = driver.core.state.role
-        return (
-            isinstance(role, Follower) and self._loop.time() > role.contact + self._election_timeout
-        )
+        if not isinstance(role, Follower):
+            return False
+        is_leader_silent = self._loop.time() > role.contact + self._election_timeout
+        # A follower that cannot write still receives heartbeats, but no further entries.
+        return is_leader_silent or driver.core.is_disk_stalled()
 
     def _schedule_slice(self) -> None:
         if (self._woken or self._answers) and not self._is_slice_scheduled:
