@@ -6,7 +6,7 @@ import pytest
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
-from liferaft.transport.fairness import FRAMES_PER_TURN_MAX
+from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX
 from liferaft.transport.frames import encode_frame
 from liferaft.transport.stream import (
     JOINED_BYTES_MAX,
@@ -282,6 +282,21 @@ class TestTurns:
         assert frames == recorder.frames
         assert [FRAMES_PER_TURN_MAX] * 3 + [1] == [len(batch) for batch in recorder.batches]
         assert not stream.is_reading_paused
+
+    @pytest.mark.parametrize(
+        ("count", "first"),
+        [(FRAMES_OF_ALL_MAX, FRAMES_OF_ALL_MAX), (FRAMES_OF_ALL_MAX + 1, FRAMES_PER_TURN_MAX)],
+    )
+    async def test_a_batch_is_split_only_if_it_exceeds_a_turn(self, count: int, first: int) -> None:
+        transport = make_transport()
+        FakeTransport(transport)
+        recorder = Recorder(transport)
+        transport.use_large_batches()
+        await pass_turns()
+        transport.data_received(b"".join(encode_frame(frame, 100) for frame in numbered(count)))
+        await pass_turns()
+
+        assert first == len(recorder.batches[0])
 
     @pytest.mark.parametrize("is_early", [False, True])
     async def test_waiting_frames_are_delivered_before_the_end(self, is_early: bool) -> None:

@@ -588,3 +588,43 @@ async def test_a_write_on_the_event_loop_is_sealed_and_wakes_its_readers(disk: F
     await asyncio.sleep(10 * SEAL_AFTER)
     assert syncs + 1 == disk.syncs
     await opened.log.close()
+
+
+async def test_flush_does_not_block_if_the_caller_forbids_it(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+
+    assert 0 == opened.log.flush(may_block=False)
+    await opened.log.close()
+
+
+async def test_a_batch_that_needs_a_new_segment_is_left_to_the_thread(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    opened.log.append(3, None, make_entries(2, 2, data_bytes=4096), is_deferred=True)
+
+    assert 0 == opened.log.flush()
+    await opened.log.close()
+
+
+async def test_the_first_write_after_a_seal_is_sealed_too(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    opened.log.flush()
+    await asyncio.sleep(10 * SEAL_AFTER)
+    syncs = disk.syncs
+    opened.log.append(3, None, make_entries(2, 2), is_deferred=True)
+    opened.log.flush()
+    await asyncio.sleep(10 * SEAL_AFTER)
+
+    assert syncs + 2 == disk.syncs
+    await opened.log.close()
+
+
+async def test_flush_does_not_overtake_a_write_that_waits_for_space(disk: FaultyDisk) -> None:
+    opened = await open_on_fast_disk(disk)
+    disk.fail("write", errno.ENOSPC, count=2)
+    opened.log.flush()
+    await asyncio.sleep(RETRY_INTERVAL / 2)
+    opened.log.append(3, None, make_entries(2, 2), is_deferred=True)
+    mark = opened.log.flush()
+    await opened.log.close()
+
+    assert (0, make_entries(1, 2)) == (mark, (await read_log(disk))[1])
