@@ -62,7 +62,8 @@ if TYPE_CHECKING:
         UsageError,
     )
     from liferaft.ops.embedded.node import Node
-    from liferaft.replicated.determinism import (
+    from liferaft.replicated.machine import query
+    from liferaft.replicated.object_api import (
         after,
         cancel_timer,
         changed,
@@ -72,7 +73,6 @@ if TYPE_CHECKING:
         random,
         uuid4,
     )
-    from liferaft.replicated.machine import query
     from liferaft.replicated.version_gate import version
     from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.protocol.cancellation import cancelled
@@ -173,9 +173,9 @@ _MODULES: Final = {
     ),
     **dict.fromkeys(
         ("after", "cancel_timer", "monotonic", "now", "random", "uuid4"),
-        "liferaft.replicated.determinism",
+        "liferaft.replicated.object_api",
     ),
-    **dict.fromkeys(("changed", "depends_on"), "liferaft.replicated.determinism"),
+    **dict.fromkeys(("changed", "depends_on"), "liferaft.replicated.object_api"),
     **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
     "query": "liferaft.replicated.machine",
     "version": "liferaft.replicated.version_gate",

@@ -12,8 +12,8 @@ from liferaft.raft.types import Entry, EntryKind
 from liferaft.replicated import machine as machine_module
 from liferaft.replicated import sessions as sessions_module
 from liferaft.replicated.command import CommandKind, pack
-from liferaft.replicated.determinism import monotonic, now, random, uuid4
 from liferaft.replicated.machine import ReplicatedMachine, query
+from liferaft.replicated.object_api import monotonic, now, random, uuid4
 from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX
 from liferaft.rpc.schema.interface import raises
 from liferaft.rpc.wire.codec import decode_frame, encode

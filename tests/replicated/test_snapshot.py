@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConfigurationError, DamagedSnapshot, InvariantViolated
-from liferaft.replicated.determinism import monotonic
 from liferaft.replicated.machine import ReplicatedMachine, query
+from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
 from liferaft.replicated.snapshot import SESSIONS_BYTES, SectionKind, read_sections, write_sections
 from tests.replicated.commands import ALICE, BOB, Log, failure_of, result_of

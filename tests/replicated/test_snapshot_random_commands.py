@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from liferaft.raft.types import Entry
-from liferaft.replicated.determinism import now, random, uuid4
 from liferaft.replicated.machine import ReplicatedMachine, query
+from liferaft.replicated.object_api import now, random, uuid4
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
 from liferaft.rpc.schema.interface import raises
 from tests.profiles import machine_settings

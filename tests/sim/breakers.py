@@ -31,8 +31,8 @@ from liferaft.raft.state import Leader, RaftState
 from liferaft.raft.types import Configuration, Entry, HardState, NodeId
 from liferaft.replicated import machine as machine_module
 from liferaft.replicated.command import Command
-from liferaft.replicated.determinism import CommandContext
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.object_api import CommandContext
 from liferaft.replicated.sessions import Session
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Call, Reply

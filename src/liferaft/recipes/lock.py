@@ -12,8 +12,8 @@ Log time does not advance while there is no leader, so an election prolongs a le
 from dataclasses import dataclass
 from typing import Protocol
 
-from liferaft.replicated.determinism import after, cancel_timer, monotonic
 from liferaft.replicated.machine import query
+from liferaft.replicated.object_api import after, cancel_timer, monotonic
 from liferaft.replicated.timers import TIMER_SECONDS_MAX
 from liferaft.rpc.schema.interface import raises
 

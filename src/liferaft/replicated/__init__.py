@@ -19,7 +19,7 @@ read, and executes the method on the present state. If the method raises `NotYet
 
 Modules by topic:
 
-- Functions that a replicated class calls: `determinism` (time, random numbers, `after`,
+- Functions that a replicated class calls: `object_api` (time, random numbers, `after`,
   `cancel_timer`, `depends_on`, `changed`), `version_gate` (`version`).
 - Commands: `command` (format in the log), `log_time` (the cluster's monotonic clock), `recursion`
   (the same recursion limit in every process).

@@ -40,10 +40,10 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.raft.types import Entry
-from liferaft.replicated import determinism
+from liferaft.replicated import object_api
 from liferaft.replicated.command import HEADER_BYTES, Command, CommandKind, unpack
-from liferaft.replicated.determinism import CommandContext, QueryContext, running, running_in
 from liferaft.replicated.log_time import MICROSECONDS, LogTime
+from liferaft.replicated.object_api import CommandContext, QueryContext, running, running_in
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
 from liferaft.replicated.snapshot import Contents, MachineHead, read_snapshot, write_snapshot
@@ -82,10 +82,10 @@ _TIME: Final = int(CommandKind.TIME)
 _CODE: Final = int(CommandKind.CODE)
 
 _DETERMINISTIC: Final = (
-    determinism.now,
-    determinism.monotonic,
-    determinism.random,
-    determinism.uuid4,
+    object_api.now,
+    object_api.monotonic,
+    object_api.random,
+    object_api.uuid4,
 )
 
 _QUERY_MARK: Final = "__liferaft_query__"

@@ -1,7 +1,7 @@
 """Pending timers: method calls that the state machine makes at a later log time.
 
-`Timers` is a part of the replicated state. Commands change it through `determinism.after` and
-`determinism.cancel_timer`. Each log entry first runs the timers that are due at its log time, and
+`Timers` is a part of the replicated state. Commands change it through `object_api.after` and
+`object_api.cancel_timer`. Each log entry first runs the timers that are due at its log time, and
 then its own command (`ReplicatedMachine.apply`). No message or entry names a timer, so a leader
 that was paused cannot end a lease that another leader has renewed. When no client calls, the leader
 appends an entry that only advances log time (`proposer`).
@@ -131,7 +131,7 @@ class Timers:
         return len(self.queue.pending)
 
     def arm(self, now: int, seconds: object, method: object, arguments: tuple[Any, ...]) -> None:
-        """Add or move a timer; see `determinism.after`."""
+        """Add or move a timer; see `object_api.after`."""
         if not (isinstance(seconds, int | float) and 0 <= seconds <= TIMER_SECONDS_MAX):
             shown = seconds if isinstance(seconds, int | float) else f"a {type(seconds).__name__}"
             raise InvalidArgument(

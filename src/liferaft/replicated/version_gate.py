@@ -30,8 +30,8 @@ from liferaft.errors import (
     InvariantViolated,
     NoSuchObject,
 )
-from liferaft.replicated.determinism import running
 from liferaft.replicated.fingerprint import class_fingerprint, environment_of
+from liferaft.replicated.object_api import running
 from liferaft.replicated.state.digest import encoded_pieces
 from liferaft.replicated.state.encoding import ObjectState
 from liferaft.replicated.state.old_layout import OldLayout, record_fields

@@ -7,7 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from liferaft.errors import UsageError
-from liferaft.replicated.determinism import (
+from liferaft.replicated.log_time import MICROSECONDS, LogTime
+from liferaft.replicated.object_api import (
     CommandContext,
     QueryContext,
     monotonic,
@@ -16,7 +17,6 @@ from liferaft.replicated.determinism import (
     running_in,
     uuid4,
 )
-from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.timers import Timers
 
 
