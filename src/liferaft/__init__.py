@@ -1,13 +1,13 @@
 """Remote objects for Python, and Raft consensus that keeps them available.
 
-This module exports all public names. Each is imported on first use, so that `import liferaft` is
-fast.
+This module exports all public names. Each name is imported on first use, so that `import liferaft`
+is fast.
 
 `serve` and `connect` (in `liferaft.api`) are the place to start. A replicated object is an ordinary
 class whose nodes are started with `liferaft node` or `Node`; clients use the same `connect`.
 For timers, waiting queries and versions, see the package `replicated`. `Node` is in `ops.embedded`.
 
-The packages, from the top:
+The packages, from the highest layer to the lowest:
 
     cli                        the command `liferaft`
     demo, testing              the demonstration; clusters for your tests

@@ -1,7 +1,8 @@
 """The public functions: `serve` an object, `connect` to one, `describe` an unknown one, `close`.
 
-Each has a blocking form and an asyncio form, whose name begins with "a". All blocking forms share
-one background thread that runs an event loop. The thread ends when the last stub is closed.
+Each function has a blocking form and an asyncio form, whose name begins with "a". All blocking
+forms share one background thread that runs an event loop. The thread ends when the last stub is
+closed.
 
 `serve` makes a `CalleeStub` (`rpc.server`). `connect` makes a connection, which chooses the server
 and reconnects, and a stub with the methods of the interface (`rpc.protocol.stub`).
@@ -57,8 +58,9 @@ def serve(
     """Serve an object from a background thread until `stop` is called on the returned stub.
 
     Raises `InterfaceError` if the object lacks a method of the interface, `AddressError` if the
-    address cannot be used, and `ConfigurationError`. A method may be `def` or `async def` in either
-    the interface or the object, so type checkers do not compare the two.
+    address cannot be used, and `ConfigurationError`. A method may be `def` in the interface and
+    `async def` in the object, or the reverse. For that reason, type checkers do not check the
+    object against the interface.
 
     Raises `InterfaceError` if the class uses timers or `NotYet`, which need a `liferaft.Node`.
 
@@ -251,7 +253,7 @@ def connect_in_background(
     token: str,
     is_insecure: bool,
 ) -> InterfaceT:
-    """Return a stub without waiting for its connection, for `liferaft.Node.stub`.
+    """Return a stub without waiting until it is connected. `liferaft.Node.stub` uses this.
 
     The stub is async if the interface has `async def` methods, and blocking otherwise.
     """

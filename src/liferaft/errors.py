@@ -48,9 +48,9 @@ class LiferaftError(Exception):
     """Base class of all exceptions that liferaft raises on purpose.
 
     `is_call_error` is True if a stub raised the exception for one of its calls. Suppose that a
-    served method makes such a call and does not catch the exception. Part of that method has then
-    been executed, so the server must not pass the exception on to its own client as one that means
-    "nothing was executed".
+    served method makes such a call and does not catch the exception. The served method has then run
+    in part. So the server must not forward the exception unchanged, because its own client would
+    conclude that nothing was executed.
     """
 
     is_call_error = False
@@ -86,8 +86,8 @@ class UsageError(LiferaftError, RuntimeError):
 class NotYet(LiferaftError):
     """Raised by a query of a replicated object that has nothing to return yet.
 
-    The client does not receive this exception. The node keeps the call until its deadline, and
-    evaluates the query again after a change: see `liferaft.depends_on`.
+    The client does not receive this exception. The node keeps the call waiting until its deadline,
+    and evaluates the query again when the object changes (see `liferaft.depends_on`).
     """
 
 
@@ -182,7 +182,8 @@ class NodeExited(LiferaftError):
 class Removed(LiferaftError):
     """This node was removed from its cluster.
 
-    Its name cannot be used again, and the cluster no longer needs its data directory.
+    The name of a removed node cannot be used again, and the cluster no longer needs its data
+    directory.
     """
 
 
@@ -211,7 +212,10 @@ class CannotApply(LiferaftError):
 
 
 class Unauthenticated(Refused, PermissionError):
-    """The server requires a token, and the client's is missing or unknown. Nothing was executed."""
+    """The server requires a token, and the client sent no token or an unknown one.
+
+    Nothing was executed.
+    """
 
 
 class PermissionDenied(Refused, PermissionError):

@@ -1,7 +1,7 @@
 """`Gateway`: an ASGI 3 app that calls objects.
 
-It can be mounted in Starlette or FastAPI, or run by a server such as uvicorn. It does not
-authenticate clients; use a reverse proxy or middleware for that.
+The gateway can be mounted in Starlette or FastAPI, or run by a server such as uvicorn. The gateway
+does not authenticate clients; use a reverse proxy or middleware for that.
 """
 
 import asyncio
@@ -81,7 +81,7 @@ class Gateway:
     def host(
         self, implementation: object, interface: TypeForm[object], *, name: str | None = None
     ) -> None:
-        """Add an object, or a stub of a remote one, under `name`.
+        """Serve an object over HTTP under `name`. The object may be local or a stub.
 
         Some methods get no route: those with references or arrays, and those that take a stream
         together with other parameters. Raises `InterfaceError` if no method remains, and
@@ -120,7 +120,10 @@ class Gateway:
         )
 
     def close(self) -> None:
-        """Wait for running methods and end the threads. The ASGI lifespan calls this as well."""
+        """Wait for running methods and end the threads.
+
+        The gateway also calls `close` when the ASGI server shuts down.
+        """
         self._threads.close()
         self._threads.join()
 

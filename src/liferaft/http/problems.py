@@ -66,7 +66,7 @@ _STATUSES: Final[tuple[tuple[type[LiferaftError], int], ...]] = (
     (PermissionDenied, 403),
     (ReadOnly, 403),
     (NoLeader, 503),
-    (NotYet, 503),  # Only a local object raises it: the queries of a stub wait.
+    (NotYet, 503),  # Only a local object raises `NotYet`. Through a stub, the query waits instead.
     (Overloaded, 503),
     (Refused, 503),
     (OutcomeUnknown, 502),
@@ -77,7 +77,7 @@ _PERMANENT: Final = (NoSuchObject, PermissionDenied, ReadOnly)
 
 
 def problem(status: int, detail: str = "") -> Problem:
-    """Return a problem with the title of its status."""
+    """Return the body of an error response, with the title that belongs to the HTTP status."""
     return Problem(TITLES[status], status, detail)
 
 

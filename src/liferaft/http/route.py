@@ -1,6 +1,6 @@
 """`Route`: one method over HTTP. Converts JSON to arguments, calls the object, returns the result.
 
-It does not depend on ASGI. The object may be a local one or a stub.
+`Route` does not depend on ASGI. The object may be a local one or a stub.
 """
 
 import contextlib
@@ -37,7 +37,7 @@ class Route:
         self.method = method
         self.is_streaming = method.result_items is not None
         self.takes_lines = bool(method.argument_items)
-        # If the body or the result is a stream, its type below is the type of one item.
+        # For a streamed body or result, `body_type` or `result_type` is the type of a single item.
         self.body_type = _body_type(object_name, method)
         self.result_type = _item_type(method.signature.return_annotation)
         if is_stub and not (method.is_async or method.has_streams or method.is_oneway):
@@ -97,10 +97,10 @@ class Route:
 
 
 def _without_thread(stub_method: Any) -> Callable[..., Any]:
-    """Return an async function that makes the call of a blocking stub's method.
+    """Return an async version of a blocking stub method, which needs no thread while it waits.
 
     If each call used a thread, a few waiting queries would occupy the whole thread pool and block
-    the commands that they wait for. They would also continue after their HTTP client has
+    the commands that they wait for. The queries would also keep waiting after their HTTP client has
     disconnected.
     """
     core = core_of(stub_method.__self__)

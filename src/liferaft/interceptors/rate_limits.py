@@ -14,7 +14,7 @@ from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
 
 KEYS_MAX: Final = 10_000
 """Limit for the number of buckets. Above the limit, the least recently used bucket is removed. If
-its key appears again, the key gets a new, full bucket."""
+the key of a removed bucket appears again, the key gets a new, full bucket."""
 
 
 class _Bucket:
@@ -33,7 +33,7 @@ def rate_limit(
     burst: float | None = None,
     key: Callable[[Invocation], str] | None = None,
 ) -> Interceptor:
-    """Return an interceptor that accepts `per_second` calls per second, and `burst` at once.
+    """Return an interceptor that allows `per_second` calls per second, in bursts up to `burst`.
 
     `burst` is by default `per_second`, and at least 1. With `key`, for example
     `lambda call: call.peer`, each value that `key` returns has a separate limit. Calls above the

@@ -24,7 +24,7 @@ def retry(
 ) -> Interceptor:
     """Return an interceptor for clients that makes up to `attempts` attempts.
 
-    It repeats calls that were not executed (`Unreachable`, or a `Refused` other than
+    The interceptor repeats calls that were not executed (`Unreachable`, or a `Refused` other than
     `NoSuchObject`), and idempotent calls with an unknown outcome. The deadline applies to all
     attempts together: if the next pause would exceed it, the last error is raised. Raises
     `ConfigurationError` for fewer than one attempt.
@@ -52,8 +52,8 @@ def retry(
                 if not left or not _may_repeat(error, invocation) or _exceeds_deadline(wait):
                     if unknown is None or unknown is error:
                         raise
-                    # The last error says that nothing was executed, but an earlier attempt may have
-                    # been executed.
+                    # Raise the earlier `OutcomeUnknown`. The last error says that nothing was
+                    # executed, but an earlier attempt may have been executed.
                     raise unknown from error
             await asyncio.sleep(wait)
             pause = min(2 * pause, pause_max)

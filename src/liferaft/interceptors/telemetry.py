@@ -1,6 +1,6 @@
 """Interceptors that observe calls: `log_calls`, `measure` (Prometheus) and `trace` (OpenTelemetry).
 
-None of them records arguments or results, because these may be secret.
+None of these interceptors records arguments or results, because these may be secret.
 """
 
 import asyncio
@@ -74,8 +74,8 @@ def measure(side: Side, *, registry: "CollectorRegistry | None" = None) -> Inter
 
     The metrics are `liferaft_SIDE_calls_total` (labels interface, method, outcome),
     `liferaft_SIDE_call_seconds` and `liferaft_SIDE_calls_in_progress` (labels interface, method).
-    Create one interceptor per side and registry, and use it for all stubs or servers. `registry` is
-    by default the global one.
+    Create one interceptor per side and registry, and use it for all stubs or servers. `registry`
+    defaults to the global Prometheus registry.
     """
     _check_side(side)
     with _needs_extra("prometheus"):
@@ -120,8 +120,8 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
     """Return an interceptor that creates a span for each call. Needs `liferaft[otel]`.
 
     The client's interceptor sends the trace context in the call's metadata, in the format of the
-    configured propagator. The server's span continues that trace. `provider` is by default the
-    global one. Names and attributes follow OpenTelemetry's conventions for RPC.
+    configured propagator. The server's span continues that trace. `provider` defaults to the global
+    tracer provider. Names and attributes follow OpenTelemetry's conventions for RPC.
     """
     _check_side(side)
     with _needs_extra("otel"):
@@ -142,7 +142,7 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
                 "rpc.method": invocation.method,
                 "network.peer.address": invocation.peer,
             },
-            # Disable both options. They record the exception's text, which may contain secret
+            # Do not let OpenTelemetry record the exception's text, which may contain secret
             # arguments.
             record_exception=False,
             set_status_on_exception=False,
@@ -163,7 +163,8 @@ def trace(side: Side, *, provider: "TracerProvider | None" = None) -> Intercepto
 def _outcome(error: BaseException | None) -> str:
     """Return "ok", "cancelled" or the name of the exception's class.
 
-    For a `RemoteError` it is the class of the exception on the server, without its module.
+    For a `RemoteError`, return the class name of the server's original exception, without its
+    module.
     """
     if error is None:
         return "ok"

@@ -1,7 +1,7 @@
 """The transport: connections that carry frames between two processes.
 
-`rpc` passes each frame to `Transport.send`, and gets frames in `Receiver.frames_received`. It does
-not know which transport is in use: a `Network` makes the connections, from an `Address`.
+`rpc` passes each frame to `Transport.send`, and gets frames in `Receiver.frames_received`. `rpc`
+does not know which transport is in use: a `Network` makes the connections, from an `Address`.
 
     base         Network, Listener, Transport, Receiver: the interface of all transports
     address      Address: "127.0.0.1:7400", "unix:/path", "memory:name"

@@ -18,7 +18,7 @@ class Address(msgspec.Struct, frozen=True):
     """An address to listen on or to connect to.
 
     `host` is a name or an IP address for "tcp", the path for "unix" and the name for "memory".
-    `port` 0 lets the operating system choose a port. It is always 0 for "unix" and "memory".
+    `port` 0 lets the operating system choose a port. `port` is always 0 for "unix" and "memory".
     """
 
     kind: Literal["tcp", "unix", "memory"]

@@ -1,9 +1,10 @@
 """The transport interface: `Network`, `Listener`, `Transport` and `Receiver`.
 
 A `Transport` is one connection that carries frames in both directions. A frame has 1 to
-`frame_bytes_max` bytes, which the transport does not interpret. It is sent as `bytes` or as several
-buffers (`Gathered`), and arrives as `bytes`. A transport may lose, duplicate, delay or reorder
-frames (`LeakySocket` does, TCP does not), but each frame that arrives is complete and unchanged.
+`frame_bytes_max` bytes, which the transport does not interpret. A frame is sent as `bytes` or as
+several buffers (`Gathered`), and arrives as `bytes`. A transport may lose, duplicate, delay or
+reorder frames (`LeakySocket` does, TCP does not), but each frame that arrives is complete and
+unchanged.
 
 All methods and callbacks run on the thread of the event loop. The only clock is `loop.time()`, so
 the simulator can replace it.
@@ -17,8 +18,8 @@ from liferaft.transport.address import Address
 from liferaft.transport.frames import Sendable
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
-"""Default limit for one frame. It admits snapshot chunks and large results, but does not let a peer
-make this process allocate gigabytes."""
+"""Default limit for one frame. The limit allows snapshot chunks and large results, but does not let
+a peer make this process allocate gigabytes."""
 
 BYTES_PER_SECOND_MIN = 128 * 1024
 """Slowest rate at which a large frame may arrive: 1 Mbit/s, a poor mobile connection."""

@@ -54,7 +54,7 @@ _sockets: Final[dict[int, tuple[int, int] | None]] = {}
 
 
 def close_on_fork(descriptor: int) -> Callable[[], None]:
-    """Close a socket in each forked child; return a function to call when the socket is closed.
+    """Register a socket to be closed in forked children; return a function that unregisters it.
 
     A child that kept the socket would keep the port in use, and hide the end of a connection from
     the peer.
@@ -62,7 +62,8 @@ def close_on_fork(descriptor: int) -> Callable[[], None]:
     identity = _sockets[descriptor] = _identity(descriptor)
 
     def closed() -> None:
-        if _sockets.get(descriptor) is identity:  # otherwise another socket has the number by now
+        # A newer socket may have reused the descriptor number; keep that socket registered.
+        if _sockets.get(descriptor) is identity:
             _sockets.pop(descriptor, None)
 
     return closed

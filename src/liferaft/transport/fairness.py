@@ -58,7 +58,8 @@ class Turns:
     """Divides the time of the event loop between the connections of one listener.
 
     One socket read may return thousands of small frames. A connection with few frames is served at
-    once. A connection with many waits for turns, at most one in each iteration of the event loop:
+    once. A connection with many frames waits for turns, at most one in each iteration of the event
+    loop:
 
     - While other clients are active, the waiting connections together get half as many frames as
       were delivered without waiting. Clients that wait for each reply thus keep two thirds of the
@@ -76,7 +77,8 @@ class Turns:
         self._loop = asyncio.get_running_loop()
         self._clock = time.perf_counter
         self._turned_at = 0.0
-        # Maps each waiting connection to the size of its batch, or to 0.
+        # Maps each waiting connection to the number of frames that it delivers in its next turn. 0
+        # means that the connection gets the normal share.
         self._waiting: dict[Waiting, int] = {}
         self._served = 0
         self._served_at = 0.0
@@ -94,8 +96,9 @@ class Turns:
         """Give the connection turns until none of its frames is waiting.
 
         With `batch`, that number of frames is delivered in one turn, even while other connections
-        are active. A node uses this for its clients. Its connections to the other nodes are always
-        active, so each batch would otherwise wait for `ALONE_AFTER` seconds.
+        are active. A cluster node passes `batch` for its client connections. The connections
+        between nodes are always active, so without `batch` the frames of a client would wait for
+        `ALONE_AFTER` seconds.
         """
         if not self._waiting:
             self._served, self._served_at, self._credit = 0, 0.0, 0.0
@@ -181,7 +184,7 @@ class Budget(Generic[HolderT]):
 
     @property
     def total_bytes(self) -> int:
-        """Sum of the last measured values; the holders may use less by now."""
+        """The total bytes of all holders when last measured; the holders may use less by now."""
         return self._total_bytes
 
     def note(self, holder: HolderT) -> None:

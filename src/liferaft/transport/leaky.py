@@ -1,11 +1,11 @@
 """`LeakySocket` and `LeakyNetwork`: transports that drop, delay, duplicate and reorder frames.
 
-Both wrap another transport and implement its interface, so the higher layers run on them unchanged.
-`Leak` holds the settings of one direction. They may change at any time.
+Both classes wrap another transport and implement its interface, so the higher layers run on them
+unchanged. `Leak` holds the settings of one direction. The settings may change at any time.
 
-Whole frames are affected; the byte stream below stays reliable. The faults are reproducible: each
-direction has its own random generator, so the fault of the hundredth frame depends only on the
-seed, the settings and the number of frames before it.
+Faults apply to whole frames; the underlying byte stream stays reliable. The faults are
+reproducible: each direction has its own random generator, so the fault of the hundredth frame
+depends only on the seed, the settings and the number of frames before it.
 
     LeakyNetwork     wraps a Network; each of its connections becomes a LeakySocket
     LeakySocket      wraps a Transport; one LeakyDirection for sent and one for received frames
@@ -554,7 +554,8 @@ class LeakyNetwork:
     """A `Network` that wraps another one and applies faults to all of its connections.
 
     Settings for a peer apply to the outgoing connections to that peer's address. Accepted
-    connections have no such address, so only the settings for all connections apply to them.
+    connections are not matched to a peer address, so only the settings for all connections apply to
+    them.
 
     The random generator of each connection depends on `seed` and the number of the connection: the
     same connections, made in the same order, have the same faults again.

@@ -53,7 +53,7 @@ class NameConnector:
             del self._tried[next(iter(self._tried))]
 
         async def attempt(ip: str) -> Transport:
-            tried[ip] = tried.pop(ip, None)  # moves it to the end
+            tried[ip] = tried.pop(ip, None)  # mark this IP address as the most recently tried
             return await connect(ip)
 
         return await _first_connected([*(ip for ip in ips if ip not in tried), *tried], attempt)
@@ -89,7 +89,7 @@ async def resolve(address: Address) -> list[str]:
 
 
 async def _first_connected(ips: list[str], connect: Connect) -> Transport:
-    """Start one attempt after another, without ending the earlier ones, until one succeeds."""
+    """Try the IP addresses in parallel with staggered starts; return the first connection made."""
     attempts: list[asyncio.Task[Transport]] = []
     reasons: list[str] = []
     try:

@@ -1,12 +1,14 @@
 """`StreamTransport`: one connected socket, TCP or Unix, as a `Transport`.
 
-The class is the `asyncio.Protocol` of the socket. Besides framing it provides:
+The class is the `asyncio.Protocol` of the socket. Besides framing, it batches writes and limits
+what the peer can consume.
 
-Few system calls, low latency. The frames that are sent in one iteration of the event loop are
-written together at its end, in groups of `FRAMES_PER_WRITE_MAX`, so that the peer can start on the
-first group early. Large frames are written separately, because joining would copy them. The first
-frame after a socket read is written at once if exactly one frame was sent between the last two
-reads. That pattern means that the client waits for each reply, so no further frames are expected.
+Writes are batched to save system calls while keeping latency low. The frames that are sent in one
+iteration of the event loop are written together at its end, in groups of `FRAMES_PER_WRITE_MAX`, so
+that the peer can start on the first group early. Large frames are written separately, because
+joining would copy them. The first frame after a socket read is written at once if exactly one frame
+was sent between the last two reads. That pattern means that the client waits for each reply, so no
+further frames are expected.
 
 Limits for the peer:
 
@@ -17,8 +19,8 @@ Limits for the peer:
 - If many frames arrive at once, most of them wait for a turn (`fairness.Turns`), and the socket is
   not read until they have been delivered.
 - A server stops reading from a client that does not read its replies. If the client reads nothing
-  for `frame_timeout` seconds, the connection is closed. A client never pauses reading for this
-  reason, because both ends would wait forever if both stopped.
+  for `frame_timeout` seconds, the connection is closed. A client keeps reading even if its own
+  write buffer is full, because the connection would deadlock if both ends stopped reading.
 - All connections of one listener share a memory limit (`fairness.Budget`).
 - After `close`, a peer that reads nothing cannot keep the socket open.
 
@@ -72,8 +74,9 @@ the throughput from 88,000 to 136,000 calls/s. With 16 concurrent calls, it doub
 """
 
 LARGE_BATCH_FRAMES = 32
-"""Replaces `FRAMES_PER_WRITE_MAX` on the connections of replicated objects. There, each batch costs
-a round trip to the followers and a sync on each node."""
+"""Maximum number of frames in one socket write on a connection to a replicated object. The limit is
+higher than `FRAMES_PER_WRITE_MAX`, because each batch of commands costs a round trip to the
+followers and a disk sync on each node."""
 
 JOINED_BYTES_MAX = 64 * 1024
 """Frames above this size get their own write, because copying them into a batch costs more than an

@@ -1,7 +1,7 @@
 """Connections over TCP, with or without TLS.
 
-Nagle's algorithm would delay small frames. It is switched off for each connection,
-and `test_tcp.py` checks that.
+Nagle's algorithm would delay small frames. So `TCP_NODELAY` is set on each connection, and
+`test_tcp.py` checks that.
 """
 
 import asyncio
@@ -115,8 +115,9 @@ async def listen_tcp(
 def _bind(ips: list[str], port: int) -> list[socket.socket]:
     """Return a listening socket for each address that this machine has; raises `OSError`.
 
-    The event loop could do this, but uvloop would start the thread pool of libuv for it. A forked
-    child then crashes when it exits, because libuv joins threads that the child does not have.
+    The event loop could bind the sockets itself, but uvloop would start the thread pool of libuv
+    for it. A forked child then crashes when it exits, because libuv joins threads that the child
+    does not have.
     """
     sockets: list[socket.socket] = []
     with contextlib.ExitStack() as on_error:

@@ -23,11 +23,11 @@ HANDSHAKE_TIMEOUT: Final = 5.0
 class Tls(msgspec.Struct, frozen=True):
     """Paths of certificate files in PEM format.
 
-    `certificate` and `key` belong to this side. A client needs them only if the server requires a
-    client certificate. `authority` holds the CA certificates that this side trusts: a client uses
-    them instead of the system's, and a server that has them requires a certificate from each
-    client. `name` is the host name that the server's certificate must contain; "" means the host
-    of the address.
+    `certificate` and `key` identify this process to its peers. A client needs them only if the
+    server requires a client certificate. `authority` holds the CA certificates that this side
+    trusts: a client uses them instead of the system's, and a server that has them requires a
+    certificate from each client. `name` is the host name that the server's certificate must
+    contain; "" means the host of the address.
     """
 
     certificate: str = ""

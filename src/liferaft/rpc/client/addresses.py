@@ -13,8 +13,8 @@ BACKOFF_MAX: Final = 1.0
 """Maximum backoff: the time in seconds for which an address is skipped after a failure.
 
 The backoff starts at `BACKOFF_FIRST`, doubles with each failure, and is reduced at random by up to
-half. The client also waits for one initial backoff before it tries a different address, unless it
-follows a redirect.
+half. Before it tries a different address, the client also pauses for up to `BACKOFF_FIRST` seconds,
+unless it follows a redirect.
 """
 CONNECT_TIMEOUT: Final = 3.0
 CONNECT_TIMEOUT_FIRST: Final = 1.0
@@ -51,9 +51,9 @@ class AddressBook:
     """The addresses of a client's servers. `current` is the one in use.
 
     Each address has its own backoff: after a failure the address is skipped for a time that doubles
-    with each failure, and the other addresses are tried meanwhile. So one dead server does not
-    delay the connection to its successor. A redirect is followed at once, unless the client has
-    just failed to connect there.
+    with each failure, and the other addresses are tried meanwhile. So a dead server does not delay
+    connecting to the other servers. A redirect is followed at once, unless the client has just
+    failed to connect there.
     """
 
     def __init__(self, addresses: Sequence[Address], random: Random) -> None:
@@ -112,10 +112,12 @@ class AddressBook:
             server.failure = None
 
     def failed(self, reason: LiferaftError, *, is_guess: bool = False) -> LiferaftError:
-        """Record why the current server cannot be used, and return an error about all servers.
+        """Record why the current server cannot be used, and return a combined error.
 
-        With `is_guess`, the attempt is still running and `reason` is provisional, so it does not
-        replace an earlier answer of the server.
+        The combined error is based on the last failure of each address.
+
+        Pass `is_guess=True` while the attempt to connect is still running. `reason` is then
+        provisional, and does not replace an error that the server sent earlier.
         """
         if not is_guess or type(self._current.failure) in (type(None), Unreachable):
             self._current.failure = reason
@@ -140,7 +142,8 @@ class AddressBook:
         """Choose the next address, and return how many seconds to wait before connecting.
 
         `is_gone` is True if the server was unreachable or silent, False if it refused the client.
-        Pass `stays=True` to try the current address again, if all servers would answer the same.
+        Pass `stays=True` to retry the current address, for an error that every other server would
+        report too.
         """
         left, named, self._named = self._current, self._named, None
         self._is_seeking = True

@@ -22,7 +22,7 @@ Balance = Literal["failover", "round-robin", "least-pending"]
 
 
 class BalancedConnection:
-    """Connections to several equal servers of one stateless object, used as one.
+    """Balances calls over several interchangeable servers of a stateless object.
 
     If a server goes away, its unsent calls and its idempotent calls are passed to another server.
     All other calls wait for their server to return. See `ClientConnection` for the methods. The
@@ -64,7 +64,7 @@ class BalancedConnection:
             connection.open()
 
     async def wait_bound(self) -> None:
-        """Wait until any server has bound the object; see `ClientConnection.wait_bound`."""
+        """Wait until the handshake with any server is done; see `ClientConnection.wait_bound`."""
         waits = [asyncio.ensure_future(each.wait_bound()) for each in self._connections]
         left = list(waits)
         try:
@@ -192,7 +192,7 @@ class BalancedConnection:
                 await self.wait_bound()
 
     def _pick(self) -> ClientConnection:
-        """Return the connection for the next call, preferably a bound one."""
+        """Return the connection for the next call, preferably one whose handshake is done."""
         self._turn += 1
         turn = self._turn % len(self._connections)
         in_turn = self._connections[turn:] + self._connections[:turn]

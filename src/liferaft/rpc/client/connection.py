@@ -5,7 +5,8 @@
   `FailoverConnection` opens a `ClientConnection` to another server for new calls, while the old one
   receives its last replies.
 
-Both live on one event loop. How calls are made is in `liferaft.rpc.protocol.driver`.
+Each connection is used on a single event loop. The code that makes the calls is in
+`liferaft.rpc.protocol.driver`.
 """
 
 import asyncio
@@ -65,8 +66,8 @@ SETTLED_AFTER: Final = 1.0
 
 _open: "weakref.WeakSet[ClientConnection]" = weakref.WeakSet()
 _forked: list[object] = []
-"""Tasks inherited through `fork()`. The child cannot end them, so this list prevents their garbage
-collection."""
+"""Tasks inherited through `fork()`. The child process cannot finish these tasks, so this list keeps
+them from being garbage-collected."""
 
 
 class ClientConnection(CallDriver):
@@ -93,8 +94,8 @@ class ClientConnection(CallDriver):
         `timeout` limits each call without an ambient deadline, in seconds. With `is_balanced`, a
         call that another server may execute raises `Unreachable` or `Reassignable` as soon as the
         current server is gone. `token` authenticates the client. `metadata` is sent with every
-        call. `interceptors` apply to calls of references, as in `CallDriver`, and
-        `callback_interceptors` to calls by the server.
+        call. `interceptors` wrap the calls to objects that the server passed by reference.
+        `callback_interceptors` wrap the server's calls to objects of this client.
         """
         self._book = AddressBook(addresses, random)
         self._random = random
@@ -129,8 +130,8 @@ class ClientConnection(CallDriver):
         self._inquiry: asyncio.Task[None] | None = None
         self._transport: Transport | None = None
         self._events: _ConnectionEvents | None = None
-        # The last transport that this client closed after sending `Goodbye`. It may still be
-        # sending.
+        # The last transport that this client closed after sending `Goodbye`. That transport may
+        # still be flushing its write buffer.
         self._closing: Transport | None = None
         self._reconnecting: asyncio.Task[None] | None = None
         self._bound_waiter: asyncio.Future[None] | None = None
@@ -201,8 +202,8 @@ class ClientConnection(CallDriver):
         except TimeoutError:
             reason = copy_error(calls.failure)
             if type(reason) is ConnectionLost:
-                # The handshake did not finish, so no call was sent. `Unreachable` tells the user
-                # that.
+                # The handshake did not finish, so no call was sent. Raise `Unreachable`, which
+                # guarantees that nothing was executed.
                 reason = Unreachable(
                     f"{reason} before it answered: it has too many connections, only one side uses"
                     " TLS, or it does not accept the client's certificate"
@@ -276,7 +277,11 @@ class ClientConnection(CallDriver):
         self._flush()
 
     def _start_protocol(self) -> None:
-        """Create the `RpcProtocol`. It survives reconnects until the references are forgotten."""
+        """Create the `RpcProtocol`.
+
+        The same instance is used across reconnects, until the server forgets this client's
+        references.
+        """
         self._protocol = RpcProtocol(
             Side.CLIENT,
             peer="the server",
@@ -288,8 +293,8 @@ class ClientConnection(CallDriver):
         )
         self._protocol.session = CALLBACK_SESSION
         if any(method.has_references for method in self.interface.methods.values()):
-            # The dispatcher has no main object. The server can call only the objects that this
-            # client passes by reference.
+            # Pass None as the implementation, because a client serves no named object. The server
+            # can call only the objects that this client passes by reference.
             self._callbacks = ObjectDispatcher(
                 None,
                 Interface("the client", object, {}),
@@ -383,7 +388,7 @@ class ClientConnection(CallDriver):
             await asyncio.sleep(pause)
         await self._close_drained()
 
-    # Leaving a server that is about to stop.
+    # Methods that move the client away from a server that is shutting down.
 
     def _is_drained(self) -> bool:
         """Whether new calls go to a different server and this connection has no pending call."""
@@ -401,7 +406,10 @@ class ClientConnection(CallDriver):
             self._bound_waiter.set_result(None)
 
     def _hand_over(self, *, is_refused: bool) -> None:
-        """Pass the remaining calls to the owner if the server was stopping and is gone."""
+        """Once a draining server is gone, let the `FailoverConnection` resend idempotent calls.
+
+        All other unanswered calls fail.
+        """
         calls = self._calls
         is_late = self._loop.time() - calls.received_at > GONE_AFTER
         if self._owner is not None and self._successor is not None and (is_refused or is_late):
@@ -486,7 +494,7 @@ class ClientConnection(CallDriver):
             await asyncio.wait([inquiry])
 
     async def _use(self, transport: Transport) -> bool:
-        """Use the connection until it ends or must be left; return whether its server is gone."""
+        """Run the connection until either side ends it; return whether the server may be down."""
         opened_at = self._loop.time()
         events = _ConnectionEvents(self, self._loop.create_future())
         self._transport, self._events = transport, events
@@ -534,7 +542,7 @@ class ClientConnection(CallDriver):
 
 
 class _ConnectionEvents:
-    """Receives the events of one network connection, and ignores those that come after its end."""
+    """Receives the events of one network connection, and ignores them once it has ended."""
 
     def __init__(
         self, connection: ClientConnection, ended: asyncio.Future[LiferaftError | None]
@@ -606,9 +614,10 @@ if hasattr(os, "register_at_fork"):
 class FailoverConnection:
     """Uses one of several servers, and moves to the next one when the current server stops.
 
-    A server that is drained tells its clients to leave. New calls then go to the next address over
-    a new `ClientConnection`, while the old one receives its last replies and ends. `make` creates a
-    connection from a list of addresses, which are tried in order.
+    A server that shuts down gracefully tells its clients to move to a different server. New calls
+    then go to the next address over a new `ClientConnection`, while the old one receives its last
+    replies and ends. `make` creates a connection from a list of addresses, which are tried in
+    order.
     """
 
     def __init__(

@@ -33,9 +33,9 @@ During an election, a server delays its answer for up to half of this time.
 
 
 def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
-    """Return whether the server of a durable object owes a reply and has been silent.
+    """Return whether the client awaits a reply from a cluster node that has gone silent.
 
-    Called when a call was not answered in the usual time.
+    The connection checks this on each of its timeouts, for example when a call must be resent.
     """
     if not calls.is_durable or not calls.state.is_bound:
         return False
@@ -47,11 +47,11 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
 class Inquirer:
     """Asks other servers which one serves an object while the current server is silent.
 
-    A machine that fails does not close its connections, and a slow server looks the same. If
-    clients left every silent server, all of them would leave an overloaded one at once. So a client
-    leaves only if another server has the object, or redirects the client to a different server.
-    This is possible for durable objects only, whose sessions do not belong to one server. The
-    inquirer never opens a session and sends no calls.
+    A crashed machine does not close its connections, so a client cannot tell it from a slow server.
+    If clients left every silent server, an overloaded server would lose all its clients at once. So
+    a client leaves only if another server has the object, or redirects the client to a different
+    server. Switching servers works only for replicated objects, whose sessions are valid on every
+    node. The inquirer never opens a session and sends no calls.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class Inquirer:
                 finally:
                     transport.abort()
         except (LiferaftError, TimeoutError):
-            return None  # another server may know
+            return None  # the client then asks the next server
 
 
 class _Probe:
@@ -134,7 +134,7 @@ class _Probe:
         """See `Receiver`. Nothing to do, as the answers are small."""
 
     def sending_paused(self) -> None:
-        """See `Receiver`. Nothing to do, as little is sent."""
+        """See `Receiver`. A probe sends too little data to need backpressure."""
 
     def sending_resumed(self) -> None:
         """See `Receiver`."""

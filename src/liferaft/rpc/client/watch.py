@@ -1,9 +1,10 @@
 """`watch`: iterates over the results of a query of a replicated object.
 
-Each step is one call, which carries the digest of the previous result. The node answers as soon as
-the result has a different digest (`replicated.waiting`). So a watch has no state on a node between
-its steps, and continues on any other node. No result is older than the previous one, because each
-call is a linearizable read that starts after the previous call has ended.
+Each step of the iteration is one call, which carries the digest of the previous result. The node
+answers as soon as the result has a different digest (`replicated.waiting`). So nodes store nothing
+about a watch between its steps, and the watch can continue on any node. No result is older than the
+previous one, because each call is a linearizable read that starts after the previous call has
+ended.
 """
 
 import asyncio
@@ -32,27 +33,31 @@ ResultT = TypeVar("ResultT")
 Parameters = ParamSpec("Parameters")
 
 RENEW_INTERVAL: Final = 30.0
-"""Seconds after which a watch asks again. This limits the delay after a forgotten `changed`."""
+"""Seconds after which a watch repeats its query. If a command forgets to call `liferaft.changed`,
+the watch still sees the new result within this time."""
 
 
 class Watch(Generic[ResultT]):
     """An iterator and async iterator over the results of a query; see `watch`.
 
-    Only one thread or task may use it at a time. It holds no resources between two steps, so it
-    need not be closed. After an exception, the next step continues after the last result.
+    Only one thread or task may use a watch at a time. A watch holds resources only while it waits
+    for a result, so it need not be closed. After an exception you can keep iterating: the watch
+    yields the next result that differs from the last one it yielded.
     """
 
     def __init__(self, core: StubCore, method: MethodSignature, arguments: tuple[Any, ...]) -> None:
         self._core = core
         self._method = method
         self._arguments = arguments
-        # `WATCH_MARK` is a part of the method's name, not of the metadata. So a server that cannot
-        # watch the method refuses the call, instead of executing a command again and again.
+        # Append `WATCH_MARK` to the method name, so that a server that cannot watch the method
+        # refuses the call. A mark in the metadata could be ignored, and a watched command would
+        # then be executed repeatedly.
         self._watched = copy.copy(method)
         self._watched.name += WATCH_MARK
         self._watched.is_idempotent = True
         self._watched.decode_result = self._decode
-        # Encoded results: the last one that arrived, and the last one that a step has returned.
+        # `_received` is the last result from the server, and `_returned` is the last result given
+        # to the application. Both are stored in encoded form.
         self._received = self._returned = b""
 
     def __iter__(self) -> Self:
@@ -88,12 +93,13 @@ class Watch(Generic[ResultT]):
             except (DeadlineExceeded, OutcomeUnknown, Refused, Unreachable) as error:
                 pause = error.retry_after if isinstance(error, Overloaded) else None
                 if pause and clock() + pause < deadline:
-                    # One command can wake so many watches that their next calls exceed the limit of
-                    # calls in flight.
+                    # Pause and retry if the server is overloaded. One command can wake so many
+                    # watches that their next calls exceed the server's limit on calls in flight.
                     await asyncio.sleep(pause)
                     continue
-                # A call that runs out of time raises one of these errors, depending on the state of
-                # the connection. An early error comes from the node or from the query itself.
+                # Ask again only if the call timed out after `RENEW_INTERVAL`. Such a timeout can
+                # raise any of the errors caught here, so recognize it by the elapsed time. An error
+                # that arrives much earlier is a real failure of the node or the query.
                 is_early = clock() - asked_at < RENEW_INTERVAL / 2
                 if is_early or deadline - asked_at <= RENEW_INTERVAL:
                     raise
@@ -157,14 +163,17 @@ def watch(method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Wa
     """Iterate over the results of a query, with `for` or `async for`.
 
     `watch(stub.get, "key")` yields the present result, and then each result that differs from the
-    previous one. It never yields an older result, but may leave results out. It yields nothing
-    while the query raises `NotYet`. Any other exception of the query is raised by the iteration.
+    previous one. The watch never goes back to an older result, but it may skip intermediate
+    results. The watch yields nothing while the query raises `NotYet`. Any other exception of the
+    query is raised by the iteration.
 
-    The watch outlasts elections and outages. The stub's `timeout` does not apply, but a step inside
-    `liferaft.deadline` ends at that deadline. Closing the stub ends a step with `StubClosed`.
+    The watch keeps running through elections and outages. The stub's `timeout` does not limit the
+    wait for the next result, but an enclosing `liferaft.deadline` does. If the stub is closed
+    during the wait, the iteration raises `StubClosed`.
 
-    Raises `UsageError` if `method` is not a method of a stub. The first step raises `UsageError`
-    if the method is a command, the object is not replicated, or the stub reads stale data.
+    Raises `UsageError` if `method` is not a method of a stub. Requesting the first result raises
+    `UsageError` if the method is a command, the object is not replicated, or the stub reads stale
+    data.
     """
     stub = getattr(method, "__self__", None)
     core = core_of(stub) if is_stub(stub) else None

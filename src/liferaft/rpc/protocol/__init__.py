@@ -13,7 +13,7 @@ The protocol itself does no I/O and has no clock (import-linter checks this):
 - `retransmission`: when a frame counts as lost
 - `dispatch`: the interface between a connection and the object that serves its calls
 
-Classes that run it on an asyncio event loop:
+Classes that run the protocol on an asyncio event loop:
 
 - `driver`: `CallDriver` makes calls over one connection at a time
 - `object_dispatcher`: `ObjectDispatcher` serves the calls of one object

@@ -1,8 +1,8 @@
 """Lets blocking code run work on an event loop.
 
 Connections live on an event loop. `LoopRunner` lets other threads use such a loop, and `Bridge` is
-the background loop for `liferaft.serve` and `liferaft.connect`. In each situation in which the loop
-would never run the work, both classes raise an error instead of waiting.
+the background loop for `liferaft.serve` and `liferaft.connect`. If the loop can never run the work,
+for example because it is closed, both classes raise an error instead of hanging.
 """
 
 import asyncio
@@ -53,7 +53,10 @@ def _check_real_threads() -> None:
 
 
 def check_running_loop(loop: asyncio.AbstractEventLoop, subject: str) -> None:
-    """Raise `ConfigurationError` unless `loop`, to which `subject` belongs, is the running one."""
+    """Raise `ConfigurationError` unless `loop` is the running event loop.
+
+    `subject` names the stub or stream in the error message.
+    """
     if loop is not asyncio.get_running_loop():
         state = ", which is closed" if loop.is_closed() else ""
         raise ConfigurationError(
@@ -166,7 +169,10 @@ class LoopRunner:
         future.result()
 
     def release(self) -> None:
-        """Declare that a stub no longer needs the loop. The user's own loop continues to run."""
+        """Declare that a stub no longer needs the loop.
+
+        This base class does nothing, because the application owns the loop.
+        """
 
     def _check_not_ending(self) -> None:
         """Raise `StubClosed` if the loop is ending and may never run the work just submitted."""
@@ -215,7 +221,10 @@ class Bridge(LoopRunner):
 
     @classmethod
     def acquire(cls) -> "Bridge":
-        """Return the running bridge. Each call needs one `release`. See `check_process`."""
+        """Return the running bridge. Call `release` once for each `acquire`.
+
+        Raises the exceptions of `check_process`.
+        """
         check_process()
         with cls._lock:
             if cls._shared is None:
@@ -255,8 +264,8 @@ class Bridge(LoopRunner):
                 try:
                     loop.run_forever()
                 except (SystemExit, KeyboardInterrupt):
-                    # asyncio raises these two exceptions out of `run_forever` if any task raises
-                    # them, even a task that user code started.
+                    # asyncio raises SystemExit and KeyboardInterrupt out of `run_forever` if any
+                    # task raises them, even a task that user code started.
                     logger.exception("a task on liferaft's event loop raised; the loop continues")
             # Refuse new work, and run the loop once more to start the work already submitted.
             self._is_ending = True

@@ -8,7 +8,8 @@ or other servers:
   waiting for it (`workers.Workers`).
 - A callback runs in the context of the call that passed it (`references.Target`).
 
-Only calls that occupy a thread or a serial object, and calls that pass references, add an id.
+A call adds its id to the chain only if it occupies a worker thread, runs on an `is_serial` object,
+or passes references.
 """
 
 import secrets
@@ -19,9 +20,10 @@ from typing import Final
 Chain = tuple[str, ...]
 
 KEY: Final = "liferaft.chain"
-"""The metadata key. Its value is the ids, separated by commas, the outermost call first."""
+"""The metadata key of the call chain. Its value is the ids, separated by commas, the outermost call
+first."""
 CHARACTERS_MAX: Final = 512
-"""Only this many characters at the end of a received chain are kept, about 30 ids."""
+"""A received call chain is truncated to this many characters, which keeps about the last 30 ids."""
 
 current: Final[ContextVar[Chain]] = ContextVar("liferaft_call_chain", default=())
 """The chain that is sent with calls from this context."""

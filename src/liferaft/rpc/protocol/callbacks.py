@@ -1,7 +1,7 @@
 """Callbacks: the calls of a server to objects that its clients passed by reference.
 
-`SessionReferences` has the references of each session. The server calls them with a
-`CallbackConnection`, over the connection that the client opened.
+`SessionReferences` has the references of each session. The server calls the referenced objects
+through a `CallbackConnection`, over the connection that the client opened.
 """
 
 import asyncio
@@ -62,7 +62,11 @@ class SessionReferences:
         self._timer: asyncio.TimerHandle | None = None
 
     def adopt(self, session: bytes, table: ReferenceTable) -> None:
-        """Use an existing table for a session. A client passes the table of its connection."""
+        """Use an existing table for a session.
+
+        A client uses this method so that its own calls and the server's callbacks share one
+        reference table.
+        """
         self._tables[session] = table
 
     def of(self, session: bytes) -> ReferenceTable:
@@ -102,7 +106,7 @@ class SessionReferences:
         return table.find(int(digits)).target
 
     def attach(self, session: bytes, send: Callable[[CallFrame], None]) -> None:
-        """Set the connection over which a session's client is called from now on."""
+        """Send all further callbacks for this session through `send`."""
         self._sends[session] = send
         self._watch()
         connection = self._connections.get(session)

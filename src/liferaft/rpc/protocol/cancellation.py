@@ -1,7 +1,7 @@
 """Tells a blocking method whether its result is still needed.
 
-Methods that are awaited are cancelled by asyncio. A thread cannot be interrupted, so a blocking
-method must call `cancelled` to find out.
+An `async def` method is cancelled through its asyncio task. A thread cannot be interrupted, so a
+blocking method must call `cancelled` to learn that its call was cancelled.
 """
 
 import weakref
@@ -30,9 +30,9 @@ def executing(call: Interruptible | None) -> None:
 def cancelled() -> bool:
     """Return whether the result of the call that this thread executes is no longer needed.
 
-    This is the case if the client cancelled the call or gave it up, its deadline passed, or the
-    server stops. A long blocking method should call this function regularly and stop if it returns
-    True, because the result would be dropped. Returns False outside of a call.
+    The result is no longer needed if the client cancelled the call or gave it up, its deadline
+    passed, or the server stops. A long blocking method should call this function regularly and stop
+    if it returns True, because the result would be dropped. Returns False outside of a call.
     """
     current = _current.get()
     call = None if current is None else current()

@@ -71,9 +71,9 @@ def _has_sessions(dispatcher: Dispatcher) -> TypeGuard[SessionDispatcher]:
 class RpcProtocol:
     """One end of a conversation between two processes.
 
-    The owner sets `session` and `roles` during the handshake, and calls `bind` for each object that
-    the peer may call. Until `session` is set, all frames except `Hello` are ignored, because they
-    may have overtaken the `Hello` in the network.
+    The connection that owns this instance sets `session` and `roles` during the handshake, and
+    calls `bind` for each object that the peer may call. Until `session` is set, all frames except
+    `Hello` are ignored, because they may have overtaken the `Hello` in the network.
 
     Args:
         side: which end this is.
@@ -121,7 +121,7 @@ class RpcProtocol:
         self._redirect_reason = redirect_reason
 
     def bind(self, name: str, dispatcher: Dispatcher) -> None:
-        """Let the peer call an object under `name`, and any object that it passes by reference."""
+        """Let the peer call the object `name`, and the objects that it hands out by reference."""
         self.bound[name] = dispatcher
         if dispatcher not in self.session_dispatchers and _has_sessions(dispatcher):
             self.session_dispatchers.append(dispatcher)
@@ -134,7 +134,7 @@ class RpcProtocol:
             abandon()
 
     def redirect(self, number: int, address: str | None) -> wire.Redirect:
-        """Return the frame that sends the peer to another server."""
+        """Return the frame that redirects the client to another server."""
         return wire.Redirect(number, address, self._redirect_reason() if address is None else "")
 
     def receive(self, frames: list[bytes], now: float) -> None:
@@ -182,7 +182,12 @@ class RpcProtocol:
                 self._on_control(frame, now)
 
     def _compare_waiting(self, ping: wire.Ping) -> tuple[int, ...]:
-        """Drop the queries whose `Cancel` was lost, and return those whose answer was lost."""
+        """Compare the waiting queries listed in a client's ping with those on this server.
+
+        Drop the queries that the client no longer lists, because their `Cancel` frames were lost.
+        Return the numbers of listed queries that no longer wait here, because their replies may
+        have been lost.
+        """
         if ping.waiting == tuple(self.waiting):
             return ()
         for number in sorted(self.waiting.keys() - ping.waiting):

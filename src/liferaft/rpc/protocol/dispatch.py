@@ -54,8 +54,8 @@ class Request(Protocol):
     """A received call, with methods to answer it. It may be a resent copy of an earlier call.
 
     Answers go to the connection on which the request came. If that connection is closed, the answer
-    is dropped, and the client resends the call over a new connection. At most one of the answering
-    methods takes effect.
+    is dropped, and the client resends the call over a new connection. Only the first call of
+    `answer`, `refuse` or `redirect` takes effect.
     """
 
     @property
@@ -70,7 +70,7 @@ class Request(Protocol):
     def is_beyond_limit(self) -> bool:
         """Whether the connection has too many calls in flight, so a new call must be refused.
 
-        A call that was accepted before must not be refused, because it may have been executed.
+        A resent copy of an accepted call must not be refused, because it may have been executed.
         """
 
     @property
@@ -112,7 +112,7 @@ class Request(Protocol):
 
         `on_abandoned` is called if the client cancels the query or its connection ends. Returns
         False if the connection has ended already, or if the call was refused because the connection
-        has too many waiting queries. If it returns True, call `stop_waiting` once when the wait
+        has too many waiting queries. If `wait` returns True, call `stop_waiting` once when the wait
         ends.
         """
 
@@ -160,7 +160,7 @@ class Dispatcher(Protocol):
 class SessionDispatcher(Dispatcher, Protocol):
     """A dispatcher whose sessions and running calls are in the memory of this process.
 
-    Only such a dispatcher supports one-way calls, cancellation, streams and callbacks.
+    Only a `SessionDispatcher` supports one-way calls, cancellation, streams and callbacks.
     """
 
     def notify(self, notification: Notify, sender: Sender) -> None:
@@ -185,7 +185,7 @@ class SessionDispatcher(Dispatcher, Protocol):
         """Drop the stored replies to calls numbered below `acked_below`; the client has them."""
 
     def may_come_back(self, session: bytes) -> bool:
-        """Whether the session is known and its client has not left."""
+        """Whether the session exists and its client has not sent a final `Goodbye`."""
 
     def is_missed(self, since: float) -> bool:
-        """Whether a client was active at or after the loop time `since` and has not left."""
+        """Whether any client was active since the loop time `since` and sent no final `Goodbye`."""

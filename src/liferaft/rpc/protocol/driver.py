@@ -186,7 +186,11 @@ class ConnectionReferences:
         self._is_release_due = False
 
     def settle(self, call: PendingCall[Any], outcome: object) -> None:
-        """Release the references in undelivered arguments, or in a cancelled call's result."""
+        """Release the references that a finished call would otherwise leak.
+
+        These are the references in arguments that were never delivered, or in the result of a
+        cancelled call.
+        """
         if isinstance(outcome, wire.Failure):
             is_lost = outcome.kind == "liferaft" and isinstance(
                 error_by_name(outcome.type_name, ""), Refused | InvalidArgument
@@ -284,7 +288,7 @@ class ThreadWaiter:
 
 
 class Successor(Connection, Protocol):
-    """The connection that takes new calls while the old connection leaves a stopping server."""
+    """The connection that takes new calls while the previous server is shutting down."""
 
     def start_streaming(
         self,
@@ -309,8 +313,8 @@ class Successor(Connection, Protocol):
 class CallDriver:
     """Makes calls to one object and to objects that it refers to, over one connection at a time.
 
-    Each end has a derived class, which provides the connection: it sets `_loop` and `_send`,
-    reports events to `_calls`, and then calls `_flush`.
+    Client and server each have a subclass that provides the connection. The subclass sets `_loop`
+    and `_send`, reports events to `_calls`, and then calls `_flush`.
     """
 
     def __init__(
@@ -324,7 +328,8 @@ class CallDriver:
     ) -> None:
         """Create the driver. `interceptors` apply to the calls of referenced objects.
 
-        `on_state_change` is called when the connection was bound or must be closed.
+        `on_state_change` is called when the handshake has completed or the connection must be
+        closed.
         """
         self._on_state_change = on_state_change
         self.interface = interface
@@ -340,7 +345,7 @@ class CallDriver:
         self._references: ConnectionReferences | None = None
         self._first_reference = 1
         # The connection that takes new calls once the current server announces that it is stopping.
-        # Derived classes set it.
+        # Subclasses set this attribute.
         self._successor: Successor | None = None
 
     @property
@@ -529,8 +534,9 @@ class CallDriver:
     ) -> StreamedCall:
         """Start a call with streams; parameters and exceptions are those of `call`.
 
-        The call ends with its streams. If `time_left` is None, the call has no deadline. In either
-        case it ends early if nothing is received from the server for `timeout` seconds.
+        The call stays open while its streams are running. If `time_left` is None, the call has no
+        deadline. With or without a deadline, the call fails if nothing is received from the server
+        for `timeout` seconds.
         """
         if self._successor is not None and object is None:
             return self._successor.start_streaming(
@@ -605,7 +611,9 @@ class CallDriver:
             return
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
-        if object is not None:  # the chain selects the context of a callback
+        # The receiver uses the call chain to choose the `contextvars` context in which the callback
+        # runs.
+        if object is not None:
             metadata = self._metadata(metadata, call_chain.current.get())
         try:
             self._calls.notify(

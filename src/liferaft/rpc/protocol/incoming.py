@@ -54,7 +54,8 @@ class IncomingSession(Generic[ExecutionT]):
     """The server's half of a session: running calls, and replies that were not acknowledged yet.
 
     `running` maps the number of each running call to its execution, or to None until that starts.
-    The executions belong to the dispatcher. `total` also counts the replies of other sessions.
+    The dispatcher creates the execution objects. `total` is a counter of stored reply bytes that
+    all sessions share.
     """
 
     def __init__(
@@ -110,7 +111,7 @@ class IncomingSession(Generic[ExecutionT]):
     def finish(self, number: int, reply: CallFrame, held: object = None) -> None:
         """Store the reply of a running call until it is acknowledged.
 
-        `held` is kept alive as long as the reply.
+        The session keeps the object `held` from being garbage-collected until the reply is dropped.
         """
         self.running.pop(number, None)
         if number < self.acked_below:
@@ -173,10 +174,10 @@ class Memory(msgspec.Struct, frozen=True):
     """Memory limits for the sessions and calls of clients; in seconds and bytes.
 
     `executions_max` and `execution_bytes_max` limit all running calls, including those of clients
-    that have disconnected. One call is always executed, however large it is. `streams_max` limits
-    the running calls that have streams. Up to `stream_bytes_max` in total, each stream may buffer a
-    whole window; beyond that, further streams buffer less. A `session_idle_max` below 60 is treated
-    as 60.
+    that have disconnected. If no call is running, the next call is accepted even if it exceeds
+    `execution_bytes_max`. `streams_max` limits the running calls that have streams. Each stream may
+    buffer a full flow control window as long as all windows fit into `stream_bytes_max`. Streams
+    that start after that get smaller windows. A `session_idle_max` below 60 is treated as 60.
     """
 
     sessions_max: int = 10_000
@@ -242,12 +243,12 @@ class IncomingSessions(Generic[ExecutionT]):
             known.has_left = True
 
     def may_come_back(self, session_id: bytes) -> bool:
-        """Whether the session is known and its client has not left."""
+        """Whether the session exists and its client has not sent a final `Goodbye`."""
         known = self._sessions.get(session_id)
         return known is not None and not known.has_left
 
     def is_missed(self, since: float) -> bool:
-        """Whether a client was active at or after the time `since` and has not left."""
+        """Whether any client was active since the time `since` and sent no final `Goodbye`."""
         sessions = self._sessions.values()
         return any(each.active_at >= since and not each.has_left for each in sessions)
 
@@ -259,7 +260,7 @@ class IncomingSessions(Generic[ExecutionT]):
     def drop_replies(self) -> None:
         """Drop replies until all sessions together are within their limit.
 
-        The session with the largest replies is the first to lose the older half of its replies.
+        Each round drops the older half of the replies of the session that stores the most bytes.
         """
         while self.replies.count > self._memory.reply_bytes_max:
             largest = max(self._sessions.values(), key=lambda each: each.reply_bytes)
@@ -275,8 +276,8 @@ class IncomingSessions(Generic[ExecutionT]):
     def _drop_unused(self) -> None:
         """Drop half of the sessions that never had a call, the longest idle ones first.
 
-        Dropping an unused session cannot cause a call to be executed twice. It prevents a client
-        that opens thousands of sessions from locking other clients out.
+        Dropping an unused session cannot cause a call to be executed twice. Dropping such sessions
+        prevents a client that opens thousands of sessions from locking other clients out.
         """
         unused = [each for each in self._sessions.items() if each[1].is_unused]
         unused.sort(key=lambda each: each[1].active_at)
@@ -294,7 +295,7 @@ REFUSALS_MAX: Final = 1_024
 
 
 class Refusals:
-    """The refused calls of one connection, so that no copy of them is executed.
+    """Remembers the refused calls of one connection, so that their duplicates are refused too.
 
     The refusal says that nothing was executed, but the network may still deliver a copy of the
     same frame. A deliberate retry by the client is not affected: its frame differs, or it arrives

@@ -1,9 +1,10 @@
 """Interceptors: functions around calls, in the style of ASGI middleware.
 
-An interceptor gets a call and a function that passes the call on, and returns the result. It can
-log or change the call, return a result itself, raise, or repeat the call. On the client it runs
-between stub and connection, on the server between session and method, so it sees a call only once,
-even if frames are repeated. Stubs and objects without interceptors do not use this module.
+An interceptor gets a call and a function that passes the call on, and returns the result. An
+interceptor can log or change the call, return a result itself, raise, or repeat the call. On the
+client, interceptors run before the call reaches the connection. On the server, they run after
+duplicate detection. So an interceptor sees each call once, even if its frame is resent. Stubs and
+objects without interceptors do not use this module.
 """
 
 import contextlib
@@ -30,9 +31,9 @@ class Invocation(msgspec.Struct, frozen=True):
     """A call as interceptors see it.
 
     `arguments` has a value for each parameter in order; a stream is an async iterator on the
-    client. `metadata` is sent with the arguments: short texts such as a trace id. `peer` is the
-    address of the other end, as far as it is known. A call that `has_streams` cannot be repeated,
-    because the items that were read are gone.
+    client. `metadata` holds short strings, such as a trace id, that are sent with the call. `peer`
+    is the address of the other end, as far as it is known. A call that `has_streams` cannot be
+    repeated, because the items that were read are gone.
     """
 
     interface: str
@@ -87,8 +88,9 @@ def _around(interceptor: Interceptor, inner: Proceed) -> Proceed:
         try:
             return await inner(invocation)
         except (SystemExit, KeyboardInterrupt) as error:
-            # Wrap these exceptions. The interceptor may run `proceed` in a separate task
-            # (`asyncio.wait_for` does), where they would end the event loop.
+            # Wrap SystemExit and KeyboardInterrupt in an ordinary exception. The interceptor may
+            # run `proceed` in a separate task (`asyncio.wait_for` does), where they would end the
+            # event loop.
             raise Raised(error) from error
 
     return lambda invocation: interceptor(invocation, proceed)
@@ -279,7 +281,7 @@ class InterceptedConnection:
         *,
         metadata: Mapping[str, str] | None = None,
     ) -> None:
-        """See `Connection`. The event loop reports exceptions of interceptors."""
+        """See `Connection`. If an interceptor raises, the event loop logs the exception."""
 
         async def send(invocation: Invocation) -> None:
             self._inner.notify(method, invocation.arguments, metadata=invocation.metadata)
@@ -323,7 +325,7 @@ class InterceptedConnection:
 def _bounded(
     time_left: float | None, timeout: float | None
 ) -> contextlib.AbstractContextManager[None]:
-    """Set a deadline for the interceptors and the call, so that retries end."""
+    """Set a deadline for the interceptors and the call, so that retries cannot go on forever."""
     if time_left is None and ambient.time_left() is None:
         time_left = timeout
     return contextlib.nullcontext() if time_left is None else ambient.deadline(time_left)

@@ -135,10 +135,10 @@ class _Execution(Job, eq=False, kw_only=True):
     signature: MethodSignature
     streams: ServedStreams | None = None
     # For a call with references: the reference table, and the arguments before and after their
-    # numbers were replaced by stubs. If an interceptor refuses the call, these are needed to undo
-    # the reference counts.
+    # numbers were replaced by stubs. If an interceptor refuses the call, `refused` needs these
+    # values to undo the reference counts.
     given: tuple[ReferenceTable, tuple[Any, ...], tuple[Any, ...]] | None = None
-    # Objects that must live until the client has the reply.
+    # The stubs in the result, which must not be garbage-collected until the client has the reply.
     held: Sequence[Any] = ()
 
     def encode(self, result: Any) -> CallFrame:
@@ -199,12 +199,12 @@ class _Notification(Job, eq=False, kw_only=True):
 class ObjectDispatcher:
     """Serves the calls of one plain object; implements `dispatch.SessionDispatcher`.
 
-    `threads` limits how many blocking methods run at a time. With 0 they run on the event loop
-    itself, which suits methods that return at once. With `is_serial`, one call runs at a time, in
-    order of arrival. Calls go through the `interceptors`, which see the object's `name`. Calls from
-    the server to objects of its clients go through the `callback_interceptors`. `is_called_back` is
-    True on a client, which serves the calls of its server. Raises `InterfaceError` if the
-    implementation lacks a method of the interface.
+    `threads` limits how many blocking methods run at a time. With `threads=0`, blocking methods run
+    on the event loop itself, which suits methods that return at once. With `is_serial`, one call
+    runs at a time, in order of arrival. Calls go through the `interceptors`, which see the object's
+    `name`. Calls from the server to objects of its clients go through the `callback_interceptors`.
+    `is_called_back` is True if this dispatcher runs on a client and serves callbacks. Raises
+    `InterfaceError` if the implementation lacks a method of the interface.
     """
 
     def __init__(
@@ -558,7 +558,7 @@ class ObjectDispatcher:
         self.workers.interrupt(execution, reason)
 
     def refused(self, execution: _Execution, error: Refused) -> None:
-        """Refuse a call that an interceptor did not let through. It may be sent again."""
+        """Refuse a call that an interceptor has rejected. The client may send the call again."""
         self._ended(execution)
         if execution.given is not None:
             table, encoded, _ = execution.given

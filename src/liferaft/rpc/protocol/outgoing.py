@@ -1,14 +1,16 @@
 """The calls that one end makes, without I/O and without a clock.
 
-`OutgoingCalls` is the calling half of a conversation: the handshake, the calls without a reply, and
-whether the server still answers. `driver.CallDriver` reports events to it (`connection_opened`,
-`receive`, `time_passed`, `connection_lost`) and then carries out `outgoing`, `answers` and
-`disconnect`. Times are passed in as `now`, in seconds.
+`OutgoingCalls` is the calling side of the protocol. It performs the handshake, tracks unanswered
+calls, and detects a dead server. `driver.CallDriver` reports events to it (`connection_opened`,
+`receive`, `time_passed`, `connection_lost`) and then sends the frames in `outgoing`, delivers the
+`answers`, and closes the connection if `disconnect` is set. Times are passed in as `now`, in
+seconds.
 
 Delivery is at most once. Calls are numbered within a session (`OutgoingSession`). A call without a
 reply is sent again at growing intervals, and the server recognizes the repetition by its number.
 
-A query that waits on the server moves from the session to `WaitingCalls`.
+When the server reports that a query waits for a change, the client moves that query from the
+session to `WaitingCalls`.
 
 Invariants:
 
@@ -88,7 +90,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     waiter: WaiterT
     sent_count: int = 0
     # True if the client has cancelled the call but still needs the reply to update its reference
-    # counts. Resent copies have no time left, so the server does not start them.
+    # counts. The call is then resent with `time_left=0`, so the server does not start them.
     is_given_up: bool = False
     # When the call was first sent over the current connection.
     begun_at: float = -math.inf
@@ -114,7 +116,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     has_waited: bool = False
 
     def end(self, received_at: float) -> float:
-        """Return when the call is given up, if nothing is received after `received_at`."""
+        """Return when the call times out, assuming that nothing arrives after `received_at`."""
         end = math.inf if self.deadline is None else self.deadline
         if self.silence_max is not None:
             end = min(end, max(self.made_at, received_at) + self.silence_max)
@@ -141,7 +143,10 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
 
     @property
     def arrives_at(self) -> float:
-        """The time by which the call's large frames must have arrived; no reply is due earlier."""
+        """The latest time at which the call's large frames should reach the server.
+
+        The client does not count the server as silent before this time.
+        """
         at = 0.0 if self.streams is None else self.streams.arrives_at(self.begun_at)
         size_bytes = len(self.frame)
         if size_bytes <= LARGE_BYTES or self.has_arrived or not self.sent_count:
@@ -152,7 +157,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     def may_run_twice(self) -> bool:
         """Whether the call may be repeated in a new session.
 
-        It must be idempotent and use neither streams nor references.
+        A repeatable call must be idempotent and use neither streams nor references.
         """
         is_idempotent = self.method.is_idempotent or self.has_waited
         return is_idempotent and self.streams is None and not self.has_references
@@ -202,7 +207,7 @@ class OutgoingSession(Generic[WaiterT]):
         self.pending[call.number] = call
 
     def settle(self, number: int) -> PendingCall[WaiterT] | None:
-        """Remove and return the answered call; None if the answer is a repetition."""
+        """Remove and return the answered call; None if the call is no longer pending."""
         return self.pending.pop(number, None)
 
 
@@ -213,21 +218,23 @@ LIST_INTERVAL: Final = 1.0
 class WaitingCalls(Generic[WaiterT]):
     """The queries that wait on the current server, by their numbers.
 
-    They are not in `OutgoingSession.pending`. There, one waiting query would hold back
-    `acked_below`, until the server refuses commands because it stores too many replies. Waiting
-    queries are not resent either: one ping lists all of them, and the server names the missing
-    ones. A query that must be sent again returns to the session with a new number.
+    Waiting queries are kept out of `OutgoingSession.pending`. A query in `pending` would keep
+    `acked_below` from advancing, so the server would accumulate stored replies and eventually
+    refuse commands. Instead of resending each waiting query, the client lists them all in one ping.
+    The server answers with the numbers of the queries that it does not have. A query that must be
+    sent again returns to the session with a new number.
     """
 
     def __init__(self) -> None:
         self.calls: Final[dict[int, PendingCall[WaiterT]]] = {}
-        # When a ping last listed the queries, or the first of them began to wait.
+        # The time of the last ping that listed the waiting queries. Before that ping, the time at
+        # which the first query began to wait.
         self.listed_at = 0.0
         # A heap of (deadline, number). It may contain queries that no longer wait.
         self._deadlines: list[tuple[float, int]] = []
 
     def add(self, call: PendingCall[WaiterT], now: float) -> None:
-        """Add a query that has left the session."""
+        """Track a waiting query that was removed from `OutgoingSession.pending`."""
         if not self.calls:
             self.listed_at = now
         call.has_waited = True
@@ -264,9 +271,9 @@ LARGE_REPLY_GAP_MAX: Final = 1.0
 class Timing(msgspec.Struct, frozen=True):
     """When a silent server is pinged, and when it is considered gone; in seconds.
 
-    Idle connections are pinged rarely. While a call is unanswered, a dead server must be found
-    soon. With 30 % loss in both directions, half of the pings are answered, and six in a row are
-    lost once in 60 cases.
+    Idle connections are pinged rarely. While a call is unanswered, a dead server must be detected
+    quickly. With 30 % loss in both directions, half of the pings are answered, and the chance that
+    six pings in a row go unanswered is about 1 in 60.
     """
 
     ping_busy: float = 0.5
@@ -292,7 +299,7 @@ class Liveness:
         self._is_sending_paused = False
 
     def begin(self, now: float) -> None:
-        """Start again for a new connection."""
+        """Reset the ping and silence timers for a new connection."""
         self.begun_at = self.received_at = self._pinged_at = now
         self._is_sending_paused = False
 
@@ -364,9 +371,9 @@ class Disconnect(msgspec.Struct, frozen=True):
     """Tells the driver to close the connection and to connect again.
 
     `address` is the address to use, None for the next known one. `reason` is the error for calls
-    that were never sent, if their deadline passes first. With `is_permanent` the next attempt would
-    fail in the same way, so calls do not wait for it. With `is_graceful` a `Goodbye` was sent and
-    must still be delivered.
+    that were never sent, if their deadline passes first. `is_permanent` means that reconnecting
+    would fail in the same way, so unsent calls fail at once. `is_graceful` means that the driver
+    must flush a queued `Goodbye` before it closes the socket.
     """
 
     reason: LiferaftError
@@ -394,7 +401,7 @@ def unsent_error(failure: LiferaftError) -> LiferaftError:
 
 
 def copy_error(error: LiferaftError) -> LiferaftError:
-    """Return a copy of the error: an object that is raised twice collects both tracebacks."""
+    """Return a copy of the error, because raising one instance twice mixes both tracebacks."""
     copied = type(error)(str(error))
     copied.__dict__.update(error.__dict__)
     copied.is_call_error = True
@@ -413,7 +420,8 @@ Outcome = wire.Reply | wire.Failure | LiferaftError
 SUSPENDED_MIN: Final = 1.0
 """The shortest suspension of the machine that is detected, in seconds.
 
-Smaller differences may be noise, because the two clocks are not read at the same instant.
+A suspension is detected by comparing two clocks. They are not read at the same instant, so a small
+difference between them may be noise.
 """
 
 
@@ -459,8 +467,8 @@ class OutgoingCalls(Generic[WaiterT]):
         self._metadata = metadata  # sent with every call
         self._stream_sign = -1 if calls_back else 1
         self._suspended = suspended
-        # The value of `suspended()` when a call was last added to an empty session. A larger value
-        # later shows that the machine was suspended since then.
+        # The value of `suspended()` when the number of pending calls last rose from 0 to 1. A
+        # larger value later shows that the machine was suspended since then.
         self._suspended_before = 0.0
         self.disconnect: Disconnect | None = None
         # How many times the server has forgotten all references.
@@ -483,7 +491,8 @@ class OutgoingCalls(Generic[WaiterT]):
         self._is_balanced = is_balanced
         self._token = token
         self._interface_name = interface_name
-        # Set when the connection was bound or must be closed. The driver resets the flag.
+        # Set when the handshake has completed or the connection must be closed. The driver resets
+        # the flag.
         self.has_state_changed = False
 
     @property
@@ -631,16 +640,17 @@ class OutgoingCalls(Generic[WaiterT]):
             if self._due is None or due < self._due:
                 self._due = due
         elif number not in self.waiting.calls:
-            # The first `Cancel` had no effect if it arrived before the query began to wait.
+            # The client has already given up this query, so cancel it again. The server ignores a
+            # `Cancel` that arrives before the query begins to wait.
             self._send_if_bound(wire.Cancel(number))
 
     def _stop_waiting(self) -> None:
-        """Return all waiting queries to the session, because their connection ends."""
+        """Make all waiting queries pending again, so that the next connection resends them."""
         for call in self.waiting.take_all():
             self.session.take_over(call)
 
     def _check_waiting(self, now: float) -> None:
-        """Handle the deadlines of waiting queries, and list the queries in a ping if it is due."""
+        """Fail the expired waiting queries, and periodically list the others in a ping."""
         for call in self.waiting.expired(now):
             self._expire(call)
         if self.waiting.listed_at + LIST_INTERVAL <= now:
@@ -799,10 +809,10 @@ class OutgoingCalls(Generic[WaiterT]):
         """Start the handshake over a new connection."""
         assert self.state is State.DOWN
         if self._has_greeted and self._bound_incarnation is None:
-            # Use a new session id if the previous handshake did not finish. Its `Bind` could wait
-            # in the socket of a paused server, and reopen the session after it has expired. The
-            # server would then execute late copies of calls that `_session_expired` has already
-            # resent in a new session.
+            # Use a new session id if the previous handshake did not finish. The `Bind` of that
+            # handshake could wait in the socket of a paused server, and reopen the session after it
+            # has expired. The server would then execute late copies of calls that
+            # `_session_expired` has already resent in a new session.
             self.session.session_id = self._new_session_id()
         self._has_greeted = True
         self.state = State.GREETING
@@ -857,8 +867,8 @@ class OutgoingCalls(Generic[WaiterT]):
     def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
         """Record whether the transport's write buffer is full.
 
-        While it is full, no pings are sent, and the transport is responsible for detecting a dead
-        server.
+        While the write buffer is full, no pings are sent, and the transport is responsible for
+        detecting a dead server.
         """
         self._liveness.set_sending_paused(now, is_paused=is_paused)
         self._due = self._next_due()
@@ -892,7 +902,7 @@ class OutgoingCalls(Generic[WaiterT]):
     def give_up(self) -> list[PendingCall[WaiterT]]:
         """Fail the calls to a server that is gone, but return the calls that may run twice.
 
-        There must be no connection.
+        Call this method only while disconnected.
         """
         left: list[PendingCall[WaiterT]] = []
         for call in list(self.session.pending.values()):
@@ -928,7 +938,8 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def ping_frame(self) -> wire.Ping:
         """Return a ping, which acknowledges replies and lists the waiting queries."""
-        # After lost answers, the client may count more waiting queries than the server allows.
+        # Truncate the list to `WAITING_MAX`. If replies were lost, the client may track more
+        # waiting queries than the server accepts in a ping.
         return wire.Ping(self.session.acked_below, tuple(self.waiting.calls)[: wire.WAITING_MAX])
 
     def _send_handshake(self, now: float) -> None:
@@ -1013,13 +1024,14 @@ class OutgoingCalls(Generic[WaiterT]):
 
         A call that was made within the last `CERTAIN_WITHIN` seconds was not executed, and is sent
         again in the new session. Resending would be unsafe if the server could execute one copy of
-        the call, forget the session, and answer a second copy with "expired". That cannot happen so
-        quickly, because a server keeps a session for `SESSION_KEPT_MIN` seconds after its last
-        call. No copy is executed later either, because a forgotten session is never opened again
-        (`connection_opened`).
+        the call, forget the session, and answer a second copy with "expired". That sequence cannot
+        happen within `CERTAIN_WITHIN` seconds, because a server keeps a session for
+        `SESSION_KEPT_MIN` seconds after its last call. No copy is executed later either, because a
+        forgotten session is never opened again (`connection_opened`).
 
-        The outcome of an older call is unknown: it raises `SessionExpired`. If this machine was
-        suspended meanwhile, all calls that were sent are treated as older calls.
+        A sent call that is older than `CERTAIN_WITHIN` raises `SessionExpired`, because its outcome
+        is unknown. If this machine was suspended meanwhile, the age of calls is unknown, so every
+        sent call is treated as too old.
         """
         was_suspended = self._suspended() - self._suspended_before > SUSPENDED_MIN
         self._begin_session(
@@ -1030,7 +1042,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._disconnect(Refused(f"the server has forgotten the session: {message}"))
 
     def _begin_session(self, message: str, *, certain_after: float) -> None:
-        """Continue in a new session with each call that was not executed or may run twice.
+        """Start a new session, and move the calls that are safe to resend into it.
 
         Calls made after the time `certain_after` are known not to have been executed, even if they
         were sent. Streams and references belong to the old session, so calls that use them end with
@@ -1054,7 +1066,7 @@ class OutgoingCalls(Generic[WaiterT]):
         number = frame.number
         is_unanswered = number in self.session.pending or number in self.waiting.calls
         if not (is_unanswered if number else self.state is State.BINDING):
-            return  # a late copy: the call was answered meanwhile
+            return  # ignore a stale redirect: its request is no longer pending
         if frame.address is None:
             reason = f": {frame.reason}" if frame.reason else ""
             self._disconnect(NoLeader(f"the cluster has no leader{reason}"))

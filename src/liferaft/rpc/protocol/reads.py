@@ -1,8 +1,9 @@
 """Read modes of replicated objects: linearizable, lease, follower, within, stale.
 
 The read mode is a suffix of the object's name: `Todo@stale` is `Todo`, read without asking other
-nodes. For the protocol these are ordinary names. A server does not list names with a suffix, and an
-object's own name must not contain "@". docs/explanation/reads.md describes the modes.
+nodes. The RPC protocol treats a name with a suffix like any other object name. A server does not
+list names with a suffix, and an object's own name must not contain "@". docs/explanation/reads.md
+describes the modes.
 """
 
 import hashlib

@@ -1,7 +1,7 @@
 """Objects passed by reference: each end of a session can hold references to the peer's objects.
 
-`ReferenceTable` numbers and counts the references. It does not decide when the other end is gone,
-nor how the other end learns of released references: see `on_release` and `clear`.
+`ReferenceTable` numbers and counts the references. The table's owner does the rest: it reports
+released references to the peer (`on_release`), and calls `clear` when the peer is gone.
 """
 
 import contextvars
@@ -49,10 +49,11 @@ class Target(NamedTuple):
     `functions` maps each method name to its function and to whether that function runs on the event
     loop.
 
-    `interfaces` has the interface of each method. Internal methods, which interceptors do not see,
-    have none. `contexts` maps the chain id of each running call that passed this object as an
-    argument to the context of that call. The key "" holds the context of the latest such call,
-    unless that call overlapped with another one.
+    `interfaces` has the interface of each method. Internal methods have no entry in `interfaces`,
+    so interceptors do not see them. `contexts` holds the `contextvars` context of each running call
+    that passed this object as an argument, keyed by the call's chain id. The key "" holds a
+    fallback: the context of the latest call that passed the object. There is no fallback if that
+    call started while another such call was running.
     """
 
     methods: Mapping[str, MethodSignature]
@@ -75,7 +76,7 @@ class Exported:
         self.target = Target({}, {}, {}, {})
 
     def offer(self, interface: Interface) -> None:
-        """Allow the methods of one more interface."""
+        """Let the peer also call the methods of `interface` on this object."""
         found: dict[str, tuple[Callable[..., Any], bool]] = {}
         for name, method in interface.methods.items():
             function = self.value if interface.is_function else getattr(self.value, name)
@@ -97,13 +98,14 @@ class Exported:
 class ReferenceTable:
     """The references between the two ends of one session, as one end sees them.
 
-    Each end numbers the objects that it sends and keeps them until the other end has released as
-    many references as it received. A reference that is sent back to its owner resolves to the
-    original object. A reference that is received a second time resolves to the existing stub.
-    Thread-safe, because threads convert their own arguments and results.
+    Each end assigns a number to every object that it passes by reference. It keeps the object alive
+    until the peer has released the reference as many times as it was sent. A reference that is sent
+    back to its owner resolves to the original object. A reference that is received a second time
+    resolves to the existing stub. Thread-safe, because threads convert their own arguments and
+    results.
 
-    `make_stub` creates the stub for a number of the other end. `on_release` is called, from any
-    thread, when `take_released` has something to send.
+    `make_stub` creates a stub from the reference number of one of the peer's objects. `on_release`
+    is called, from any thread, when `take_released` has something to send.
     """
 
     def __init__(
@@ -126,7 +128,7 @@ class ReferenceTable:
 
     @property
     def next_number(self) -> int:
-        """The number of the next object that is sent."""
+        """The reference number for the next object that this end passes by reference."""
         return self._next
 
     @property
@@ -144,7 +146,7 @@ class ReferenceTable:
     def arguments_out(
         self, method: MethodSignature, values: tuple[Any, ...]
     ) -> tuple[tuple[Any, ...], list[int]]:
-        """Return the arguments with numbers in place of references, and these numbers.
+        """Replace each reference by its number; return the new arguments and the numbers used.
 
         The numbers of objects that belong to the other end are negative. Raises `InvalidArgument`
         for an object that does not match its annotation.
@@ -157,7 +159,7 @@ class ReferenceTable:
             raise
 
     def result_out(self, method: MethodSignature, value: Any) -> tuple[Any, list[Any]]:
-        """Return a result with numbers in place of references, and the other end's stubs in it.
+        """Replace each reference by its number; return the new result and the replaced stubs.
 
         The stubs must be kept alive until the result has arrived. Otherwise the other end would
         release the referenced objects, and could not resolve the numbers in the result.
@@ -245,7 +247,7 @@ class ReferenceTable:
     # Receiving references.
 
     def arguments_in(self, method: MethodSignature, values: tuple[Any, ...]) -> tuple[Any, ...]:
-        """Return arguments with stubs, or our own objects, in place of numbers.
+        """Replace each reference number in the arguments by a stub or by the local object.
 
         Raises `InvalidArgument` for the number of an object that was released. In that case none of
         the references in the arguments is recorded as received.
@@ -267,7 +269,8 @@ class ReferenceTable:
         """Stop counting the references in the arguments of a refused call.
 
         The other end either undoes its own count for these references or sends them again, so this
-        end must not report them as released. Stubs that were made for them must still exist.
+        end must not report them as released. Call this method before the stubs of these references
+        are garbage-collected.
         """
         numbers: list[int] = []
         method.walk_arguments(values, lambda _, number: numbers.append(number))
@@ -281,7 +284,7 @@ class ReferenceTable:
                     count.times -= 1
 
     def result_in(self, method: MethodSignature, value: Any) -> Any:
-        """Return a result with stubs, or our own objects, in place of numbers."""
+        """Replace each reference number in the result by a stub or by the local object."""
         return method.walk_result(value, self._import)
 
     def take_released(self) -> list[tuple[int, int]]:
@@ -305,8 +308,8 @@ class ReferenceTable:
     def clear(self, kept: Sequence[int] = ()) -> None:
         """Forget everything, because the other end is gone or has forgotten its references.
 
-        Objects whose numbers are in `kept` stay, because unsent calls refer to them. The count of
-        each becomes the number of times that it occurs in `kept`.
+        Objects whose numbers are in `kept` stay, because unsent calls refer to them. The reference
+        count of each kept object is reset to how often its number occurs in `kept`.
         """
         with self._lock:
             exports, self._exports = self._exports, {}

@@ -19,9 +19,9 @@ RESEND_FIRST: Final = 0.25
 RESEND_CAP: Final = 0.5
 """Maximum interval between repetitions of one call, in seconds.
 
-Connections lose frames at random here, not because queues overflow, so waiting longer does not
-help. With 30 % loss in each direction, the slowest call in a hundred took 4.3 s with a maximum of 2
-s, and 1.2 s with 0.25 s.
+The protocol assumes that frame loss is random and not caused by congestion, so a longer backoff
+does not help. With 30 % loss in each direction, the 99th percentile latency was 4.3 s with a cap of
+2 s, and 1.2 s with a cap of 0.25 s.
 """
 LARGE_BYTES: Final = 64 * 1024
 LARGE_BYTES_PER_SECOND: Final = 1024 * 1024

@@ -9,10 +9,10 @@ fewer than `until` bytes. The receiver increases `until` as its reader takes ite
 slows down the writer, and neither end buffers more than the window and one item.
 
 Chunks that were not acknowledged are sent again, at growing intervals. The end of a stream counts
-as one more item, so that it cannot be lost either. Credit is not acknowledged. A sender that waits
-for credit therefore sends, at the same intervals, an empty chunk with an old sequence number. The
-receiver answers every such duplicate with its current credit (as TCP probes a closed window, RFC
-9293, section 3.8.6.1).
+as one more item, so it is acknowledged and resent like any item. `Credit` frames are not
+acknowledged, so they can be lost. A sender that waits for credit therefore sends, at the same
+intervals, an empty chunk with an old sequence number. The receiver answers every such duplicate
+with its current credit (as TCP probes a closed window, RFC 9293, section 3.8.6.1).
 
 Times are passed in as `now`, in seconds. There is no I/O here, and no clock.
 """
@@ -107,7 +107,7 @@ class Sender:
         return bool(self._sent) or not (self.has_room or self.is_ended or self.is_closed)
 
     def take_credit(self, credit: Credit) -> None:
-        """Process a credit. Late and repeated ones have no effect."""
+        """Process a `Credit` frame. Stale and duplicate frames have no effect."""
         if credit.received > self._next_sequence:
             raise ProtocolError("a credit acknowledges items that were never sent")
         if credit.until > self._until:

@@ -232,7 +232,7 @@ class StreamedCall:
             self.outcome.cancel()
 
     def reader(self) -> "ResultStream":
-        """Return the result, which is a stream."""
+        """Return the iterator over the call's result stream."""
         return ResultStream(self)
 
     def is_over(self) -> bool:
@@ -391,10 +391,10 @@ class ServedStreams:
     wait in the method's own thread. An iterator that a blocking method returns is read in the
     thread that called the method, a few items at a time.
 
-    `request` returns the request to which frames are sent, and `received_at` returns when the
-    client was last active. `give_up` is called if the client was silent for more than `SILENCE_MAX`
-    seconds. Each stream buffers at most `window` bytes. `is_called_back` is True on a client that
-    serves a call of its server.
+    `request` returns the newest copy of the call, whose connection carries the stream's frames, and
+    `received_at` returns when the client was last active. `give_up` is called if the client was
+    silent for more than `SILENCE_MAX` seconds. Each stream buffers at most `window` bytes.
+    `is_called_back` is True on a client that serves a call of its server.
     """
 
     def __init__(
@@ -524,7 +524,7 @@ class ServedStreams:
 
 
 class BlockingReader(Iterator[Any]):
-    """An argument that is a stream, for a blocking method. It waits in the method's thread."""
+    """The iterator that a blocking method gets for a stream argument; `next` blocks."""
 
     def __init__(self, reader: StreamReader, loop: asyncio.AbstractEventLoop) -> None:
         self._reader = reader
@@ -602,7 +602,7 @@ class _ReadAhead(AsyncIterator[Any]):
         return self._ready.popleft()
 
     async def aclose(self) -> None:
-        """Close the iterator as soon as it is idle."""
+        """Close the iterator on its thread, after any read in progress has finished."""
         self._is_closed = True
         self._thread.submit(functools.partial(close_iterator, self._items))
 
@@ -669,7 +669,9 @@ def start_deferred(
     tasks: Tasks,
     is_closed: Callable[[], bool],
 ) -> "DeferredStream":
-    """Return the stream of a call that `begin` starts in a new task, which is added to `tasks`.
+    """Run `begin` in a new task, and return the result stream of the call that it starts.
+
+    The task is added to `tasks`.
 
     `is_closed` tells whether the task was cancelled because the stub was closed.
     """
@@ -697,7 +699,7 @@ def spawn(work: Callable[[], Awaitable[Any]], tasks: Tasks) -> "asyncio.Future[A
     async def run() -> Any:
         try:
             return await work()
-        except (SystemExit, KeyboardInterrupt) as error:  # these would end the event loop
+        except (SystemExit, KeyboardInterrupt) as error:  # uncaught, they end the event loop
             logger.exception("an interceptor raised")
             text = f"an interceptor raised {error!r}; the call may have been executed"
             raise UsageError(text) from error

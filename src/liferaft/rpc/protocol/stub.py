@@ -1,7 +1,7 @@
 """Stubs: objects whose methods call another process.
 
 `CallerStubCreator` makes a class with the methods of an interface. `StubCore` is the state of one
-stub. Awaited methods use the connection directly, on its event loop. Blocking methods pass the call
+stub. Async methods use the connection directly, on its event loop. Blocking methods pass the call
 to that loop and wait. A stub does not deal with frames or sessions.
 """
 
@@ -43,7 +43,7 @@ IN_USE_INTERVAL: Final = 1.0
 class StubCore:
     """The state of a stub: its connection, and the event loop of that connection.
 
-    `new_connection` is given if the stub owns the connection. Then the connection is closed when
+    `new_connection` is given if the stub owns the connection. An owned connection is closed when
     the stub is deleted, and replaced when the stub is used in a forked process.
     """
 
@@ -146,7 +146,8 @@ class StubCore:
     def _begin_closing(self) -> bool:
         """Mark the stub as closed, and return whether there is a connection to close."""
         was_closed, self._is_closed = self._is_closed, True
-        # Of several threads that close the stub, only one detaches the finalizer.
+        # If several threads close the stub at once, `detach` succeeds in only one of them, and that
+        # thread closes the connection.
         is_first = not was_closed if self._finalizer is None else bool(self._finalizer.detach())
         return is_first and not self.runner.is_gone
 
@@ -241,9 +242,10 @@ if hasattr(os, "register_at_fork"):
 
 
 def _as_generator(items: Iterable[Any]) -> Iterator[Any]:
-    """Return a generator that can be closed after the call.
+    """Return `items` as a generator, which the stub closes after the call.
 
-    Other iterables are wrapped, so that a file that the user passed as a stream stays open.
+    An iterable that is not a generator is wrapped in one, so that a file that the user passed as a
+    stream stays open.
     """
     return items if inspect.isgenerator(items) else (item for item in items)
 
@@ -294,7 +296,7 @@ class CallerStubCreator:
         self.interface = interface
 
     def create(self, connection: Connection) -> Any:
-        """Return a stub for a connection on the running loop, which the stub does not own.
+        """Return a stub that borrows an existing connection on the running event loop.
 
         All methods are awaited, even those that the interface declares with `def`; one-way methods
         stay as they are declared. Nodes and the simulator use such stubs.

@@ -21,10 +21,10 @@ Submit = Callable[[Callable[[], Any]], Future[Any]]
 class ThreadPool:
     """Runs functions in order on at most `size` threads, which start when they are needed.
 
-    `concurrent.futures.ThreadPoolExecutor` is not suitable, because of its exit handler. It refuses
-    all work once the main thread has returned, and a method that never returns keeps the process
-    alive. Up to Python 3.11 the exit handler also fails in every process that a method starts with
-    `multiprocessing` (CPython issue 88110).
+    `concurrent.futures.ThreadPoolExecutor` is not suitable, because of its exit handler. That
+    executor refuses all work once the main thread has returned, and a method that never returns
+    keeps the process alive. Up to Python 3.11 the exit handler also fails in every process that a
+    method starts with `multiprocessing` (CPython issue 88110).
     """
 
     def __init__(self, size: int, name: str) -> None:
@@ -102,8 +102,8 @@ class CallThread:
 
     A generator must stay on one thread and in one context: a SQLite cursor works only in the thread
     that created it, and `ContextVar.reset` only in the context of its `set`. The context starts as
-    a copy of the current one. `submit` runs functions on the thread, and `close` is called after
-    the last of them.
+    a copy of the current one. `submit` runs functions on the thread, and `close` releases the
+    thread when the call no longer needs it.
     """
 
     def __init__(self, submit: Submit, close: Callable[[], None] | None = None) -> None:

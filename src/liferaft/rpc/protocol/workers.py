@@ -41,9 +41,10 @@ task, which is not a deadlock.
 def runs_on_loop(function: Callable[..., Any], *, is_declared_async: bool) -> bool:
     """Return whether to call a method on the event loop, and not on a worker thread.
 
-    In both cases the result is awaited if it is awaitable. A decorator around an `async def` either
-    passes the coroutine on, and may need the loop, or blocks until it has ended (`asyncio.run`).
-    The declaration in the interface tells which kind of decorator to expect.
+    Wherever the method runs, its result is awaited if it is awaitable. A plain decorator around an
+    `async def` may return the coroutine, or may block until the coroutine has finished
+    (`asyncio.run`). Inspection cannot tell the two apart, so such a method runs on the loop only if
+    the interface declares it as async.
     """
     while isinstance(function, functools.partial):
         function = function.func
@@ -93,13 +94,13 @@ class Workers:
     """Runs the methods of one object: as tasks, on worker threads, or on the event loop itself.
 
     At most `threads` blocking methods run at a time, or one method with `is_serial`. The outcome of
-    each job is passed to its `done` exactly once. Threads exist from the first blocking call to
-    `stop`. A blocking method cannot be interrupted. It may check `cancellation.cancelled`;
-    otherwise it runs to its end and its result is dropped.
+    each job is passed to its `done` exactly once. Worker threads start when blocking calls need
+    them, and end in `stop`. A blocking method cannot be interrupted. Unless a cancelled method
+    checks `cancellation.cancelled`, it runs to its end and its result is dropped.
 
     Two kinds of calls get an additional thread. A call that returns a stream keeps its thread for
-    as long as the client reads. A nested call is one that a running call of this object has caused
-    and probably waits for.
+    as long as the client reads. A nested call also gets a thread if the pool is full. A call is
+    nested if it was caused by a running call of the same object, which probably waits for it.
     """
 
     def __init__(self, *, threads: int, is_serial: bool) -> None:
@@ -109,8 +110,8 @@ class Workers:
         self._jobs: dict[Job, None] = {}
         self._pool = ThreadPool(self._threads, "liferaft-worker")
         self._additional: list[ThreadPool] = []
-        # The chain ids of the running calls that occupy a thread; with `is_serial`, of any running
-        # call.
+        # The chain ids of the running calls that occupy a thread. With `is_serial`, async calls are
+        # included too.
         self._ids: set[str] = set()
         self._id_prefix = call_chain.new_id()
         self._id_numbers = itertools.count()
@@ -172,9 +173,9 @@ class Workers:
     def thread_for(self, job: Job, *, is_stream: bool) -> CallThread:
         """Return a thread for the blocking parts of a job that runs as the current task.
 
-        A part is one function that is submitted to the thread. Without `is_stream`, submit only
-        one. Parts are never interrupted, and `stop` waits for them. Raises `UsageError` if there
-        are too many nested calls.
+        A part is one function that is submitted to the thread. Unless `is_stream` is True, submit
+        only one function. Parts are never interrupted, and `stop` waits for them. Raises
+        `UsageError` if there are too many nested calls.
         """
         if not self._threads:
             return CallThread(lambda function: complete(function, futures.Future()))
@@ -243,7 +244,8 @@ class Workers:
         ambient.set_deadline(loop.time, job.deadline)
         try:
             result = job.function()
-            if type(result) is not types.CoroutineType:  # saves a coroutine for most calls
+            # Most calls return a coroutine, which needs no `awaited` wrapper.
+            if type(result) is not types.CoroutineType:
                 result = awaited(result)
             outcome: CallFrame | BaseException = job.encode(await result)
         except asyncio.CancelledError as error:

@@ -113,8 +113,8 @@ class FieldDescription(msgspec.Struct, frozen=True):
 class FieldsDescription(msgspec.Struct, frozen=True, tag="fields"):
     """A class with fields. `kind` is "dataclass", "struct", "typed_dict" or "named_tuple".
 
-    It is encoded as a map, or as an array if `is_array`. `tag` distinguishes it from the other
-    members of a union.
+    An instance is encoded as a map, or as an array if `is_array`. `tag` distinguishes the class
+    from the other members of a union.
     """
 
     name: str
@@ -358,7 +358,10 @@ class _TypeDescriber:
 
 
 def _field_default(field: Any) -> Any:
-    """Return the default of a field. Only factories of empty containers are called."""
+    """Return the default of a field.
+
+    A default factory is called only if it is a built-in container type, such as `list`.
+    """
     if field.default_factory in (list, dict, set, tuple, frozenset):
         return _plain(field.default_factory())
     return msgspec.UNSET if field.default is msgspec.NODEFAULT else _plain(field.default)

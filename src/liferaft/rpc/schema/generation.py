@@ -1,7 +1,7 @@
 """Makes classes, or their Python source, from the description of an interface.
 
-This lets a client call an object without having its class: `interface_class` returns a class,
-`python_source` the text of a module. Names from the network are checked and never evaluated.
+This module lets a client call an object without having its class: `interface_class` returns a
+class, `python_source` the text of a module. Names from the network are checked and never evaluated.
 """
 
 import builtins
@@ -90,8 +90,9 @@ _ENUMS: Final[Mapping[str, type[enum.Enum]]] = {
 def interface_class(description: Description, *, is_async: bool = False) -> type:
     """Return a class that declares the described interface.
 
-    The class is for `liferaft.connect`, or with `is_async` for `liferaft.aconnect`, regardless of
-    how the server declares its methods. Raises `ProtocolError` for an invalid description.
+    Pass the class to `liferaft.connect`, or to `liferaft.aconnect` if `is_async` is True. It does
+    not matter whether the server's own methods are async. Raises `ProtocolError` for an invalid
+    description.
     """
     description = _in_form(description, is_async=is_async)
     classes = Classes(description.classes)
@@ -501,7 +502,7 @@ class _Writer:
         return "\n\n".join("\n".join(part) for part in (froms, others) if part)
 
     def _in_order(self) -> list[str]:
-        """Return the keys so that each class follows the classes that its defaults may use."""
+        """Return the class keys in dependency order, because defaults may use other classes."""
         order: dict[str, None] = {}
 
         def visit(key: str, within: tuple[str, ...]) -> None:

@@ -1,9 +1,9 @@
 """Interfaces: the methods of a class, their parameters and types, and the decorators for them.
 
 An interface is any class with annotated public methods: a `Protocol`, an ABC or a plain class.
-`reflect` reads it once, when a stub or a server is made, and refuses methods that cannot be called
-remotely, with `Class.method(parameter)` in the message. Client and server compare the signatures as
-text (`TypeWriter`) during the handshake.
+`reflect` inspects the class once, when a stub or a server is made, and refuses methods that cannot
+be called remotely, with `Class.method(parameter)` in the message. Client and server compare the
+signatures as text (`TypeWriter`) during the handshake.
 """
 
 import contextlib
@@ -64,7 +64,7 @@ def oneway(method: MethodT) -> MethodT:
 def idempotent(method: MethodT) -> MethodT:
     """Mark a method that may be executed twice, so that it is repeated if the server restarts.
 
-    Without the mark, a call that was in progress during the restart raises `OutcomeUnknown`.
+    Without this decorator, a call that was in progress during the restart raises `OutcomeUnknown`.
     """
     setattr(method, IDEMPOTENT, True)
     return method
@@ -89,8 +89,8 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
 
     The client raises these exceptions as instances of the declared classes, with their attributes,
     `args`, text, cause and notes; `__init__` is not called. `remote_traceback` has the server's
-    traceback. A subclass arrives as the nearest declared class, unless it is one of Python's
-    built-in exceptions.
+    traceback. If the method raises a subclass of a declared exception, the client gets the nearest
+    declared base class. Python's built-in exceptions keep their exact class.
     """
 
     def mark(decorated: DecoratedT) -> DecoratedT:
@@ -255,7 +255,7 @@ class Interface:
 
     @staticmethod
     def of_target(target: ReferenceTarget) -> "Interface":
-        """Return the interface of a referenced object. For a function it has one method."""
+        """Return the interface of a referenced object. A function has the one method `call`."""
         interface = Interface.of(target.interface_class)
         interface.is_function = target.is_function
         return interface
@@ -346,7 +346,7 @@ class TypeWriter:
         return self._text(known)
 
     def definitions(self) -> str:
-        """Return the ` where ...` part for all classes written so far, or an empty text."""
+        """Return the signature's ` where ...` clause, which defines its classes; "" if none."""
         if not self._definitions:
             return ""
         parts = [f"{name} = {body}" for name, body in sorted(self._definitions.items())]
@@ -527,7 +527,7 @@ def reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
 
 
 def _roles(cls: type, function: Callable[..., Any]) -> frozenset[str]:
-    """Return the roles of a method: its own, or those of the nearest class that has some."""
+    """Return the roles that a method requires, falling back to its class and base classes."""
     for owner in (function, *cls.__mro__):
         found: frozenset[str] | None = vars(owner).get(ROLES)
         if found is not None:
@@ -688,7 +688,7 @@ def _default_text(where: str, default: object) -> str:
 def _declared(
     cls: type, where: str, function: Callable[..., Any], known: Sequence[type]
 ) -> list[ExceptionCodec]:
-    """Return codecs for the exceptions of the method and of the classes that it belongs to."""
+    """Return codecs for the exceptions declared on the method, its class or a base class."""
     found: list[type[BaseException]] = list(vars(function).get(RAISES, ()))
     for owner in cls.__mro__:
         found += vars(owner).get(RAISES, ())

@@ -1,6 +1,6 @@
 """Finds the methods of an interface class, and refuses public members that cannot be served.
 
-A method need not be a plain function. It may be decorated, cached, compiled, or made by
+A method need not be a plain function. A method may be decorated, cached, compiled, or made by
 `functools.partial`. `methods_of` returns the same kind of `Method` for all of them.
 """
 
@@ -33,7 +33,8 @@ SPECIAL_METHODS: Final = frozenset(
 """The special ("dunder") methods that clients can call, despite their leading underscores."""
 
 UPGRADE_METHOD: Final = "liferaft_upgrade"
-"""A node calls this method when the version of a replicated class rises. Clients cannot."""
+"""The name of the method that a node calls when a replicated class is upgraded to a higher version.
+Clients cannot call this method."""
 
 AWAITABLES: Final = (abc.Awaitable, abc.Coroutine)
 

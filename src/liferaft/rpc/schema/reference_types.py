@@ -1,7 +1,8 @@
 """Annotations of values that are passed by reference: interfaces, and functions as `Callable`.
 
-A reference can be a parameter or a result, or be inside lists, tuples and dictionaries. On the wire
-it is an integer. `walk_of` returns a function that finds and replaces the references in a value.
+A reference can be a parameter or a result, or be inside lists, tuples and dictionaries. On the
+wire, a reference is an integer. `walk_of` returns a function that finds and replaces the references
+in a value.
 """
 
 import enum

@@ -1,6 +1,7 @@
 """`CalleeStub`: one or more objects behind one server, started and stopped together.
 
-`liferaft.serve` returns it. The dispatchers execute the calls, the server handles the connections.
+`liferaft.serve` returns a `CalleeStub`. The dispatchers execute the calls, the server handles the
+connections.
 """
 
 import asyncio
@@ -33,9 +34,9 @@ their replies."""
 class CalleeStub:
     """Objects served at one address.
 
-    Blocking: `start`, `stop`, `with`. On a running loop: `astart`, `astop`, `async with`. A stop
-    leaves no thread, task, socket or file descriptor open. Stopping waits for blocking methods that
-    are running.
+    In blocking code, use `start` and `stop`, or a `with` block. In async code, use `astart` and
+    `astop`, or `async with`. A stop leaves no thread, task, socket or file descriptor open.
+    Stopping waits for blocking methods that are running.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class CalleeStub:
 
     @property
     def address(self) -> str:
-        """The address for clients; after the start, with the port that the system chose."""
+        """The server's address. While the server runs, port 0 is replaced by the actual port."""
         return str(self._address if self._server is None else self._server.address)
 
     @property
@@ -115,9 +116,10 @@ class CalleeStub:
     ) -> None:
         """Serve one more object at this address, at once if the server is running.
 
-        Clients select it by `name`, which is the interface's name by default. If there is only one
-        object clients may omit the name. `threads`, `is_serial` and the interceptors are as in
-        `liferaft.serve`. Raises `InterfaceError`, and `ConfigurationError` if the name is in use.
+        Clients select the object by `name`, which is the interface's name by default. If there is
+        only one object clients may omit the name. `threads`, `is_serial` and the interceptors are
+        as in `liferaft.serve`. Raises `InterfaceError`, and `ConfigurationError` if the name is in
+        use.
         """
         if self._check is not None:
             self._check(implementation)

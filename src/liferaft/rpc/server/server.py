@@ -5,9 +5,9 @@ handshake, and passes all frames to its `RpcProtocol`. The object's dispatcher e
 (`liferaft.rpc.protocol.dispatch`). A client that breaks the protocol loses its connection; this
 logs one warning and affects no one else.
 
-Ordinary clients cannot use up all connections. Some connections are reserved for handshakes, so
-that a refused client learns the reason, and for reserved objects. In a cluster, the reserved
-objects serve the other nodes and administration.
+Ordinary clients cannot use up all connections. The server allows some extra connections for two
+purposes: to tell a refused client the reason, and to keep objects hosted with `is_reserved`
+reachable. In a cluster, the reserved objects serve the other nodes and administration.
 """
 
 import asyncio
@@ -77,9 +77,10 @@ for handshakes and for reserved objects."""
 class Limits(msgspec.Struct, frozen=True):
     """Limits of one server; times in seconds.
 
-    `connections_max` counts the connections of clients; the limit of open files may reduce it.
-    `in_flight_max` applies to each connection; a cancelled call counts towards that limit until its
-    method has ended. `frame_bytes_max` may be lower than that of the network.
+    `connections_max` is the maximum number of client connections. The server allows fewer if the
+    process's limit on open files is too low. `in_flight_max` applies to each connection; a
+    cancelled call counts towards that limit until its method has ended. `frame_bytes_max` can set a
+    lower frame size limit than the network's own.
     """
 
     connections_max: int = 1_000
@@ -104,7 +105,8 @@ class Server:
     ) -> None:
         """Create the server. With `tokens`, only clients that have one of them are accepted.
 
-        `redirect_reason` returns the text for clients that a dispatcher redirects to no address.
+        `redirect_reason` returns the explanation that a client gets if a dispatcher redirects it
+        but knows no address, for example because there is no leader.
         """
         self.redirect_reason = redirect_reason
         self.tokens = tokens
@@ -136,7 +138,7 @@ class Server:
 
     @property
     def address(self) -> Address:
-        """The address; after the start, with the port that the system chose."""
+        """The server's address. While the server runs, port 0 is replaced by the actual port."""
         return self._asked_address if self._listener is None else self._listener.address
 
     @property
@@ -192,7 +194,7 @@ class Server:
         """Refuse new clients, ask the connected clients to leave, and wait until they are gone.
 
         The running calls of connected clients are answered first. A client that lost its connection
-        may come back for its replies. Returns after `timeout` seconds at the latest.
+        may reconnect to receive its replies. Returns after `timeout` seconds at the latest.
         """
         if self._listener is None:
             return
@@ -253,10 +255,10 @@ class Server:
     def find(self, name: str, bind: wire.Bind | None = None) -> tuple[str, Dispatcher]:
         """Return the full name and the dispatcher of an object; raises `NoSuchObject`.
 
-        An empty name means the only object. If there are several objects, an empty name selects the
-        object that is named like the interface in `bind`, or else the only object that has the
-        methods of that interface. A bare suffix such as "@stale" selects that same object with a
-        read mode.
+        If the server has only one object, an empty name selects it. If there are several objects,
+        an empty name selects the object that is named like the interface in `bind`, or else the
+        only object that has the methods of that interface. A name that is only a suffix, such as
+        "@stale", is resolved like an empty name and adds that read mode.
         """
         candidates = public = self.object_names
         if name[:1] in ("", READ_MODE_MARK):
@@ -360,7 +362,10 @@ class Server:
         return True
 
     def _reject(self, transport: Transport) -> None:
-        """Send the reason, and close the connection soon even if the client does not read it."""
+        """Tell the client that there are too many connections, and close its connection.
+
+        The connection is aborted after `REJECT_WITHIN` seconds, even if the client reads nothing.
+        """
         if not transport.is_closed:
             transport.send(encode(wire.Goodbye(TOO_MANY, is_final=False)))
             transport.close()

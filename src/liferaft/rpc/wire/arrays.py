@@ -25,7 +25,8 @@ EXTENSION: Final = 1
 ALIGNMENT: Final = 16
 """The alignment of array data, in bytes.
 
-It suffices for every element type, and received frames start at addresses that are multiples of it.
+This alignment suffices for every element type. Received frames start at memory addresses with the
+same alignment.
 """
 
 _EXT_32: Final = 0xC9
@@ -123,7 +124,9 @@ def decode_array(hint: Any, value: object) -> Any:
 
 
 def read_array(value: object) -> Any:
-    """Return the array in an extension. It is read-only, because it uses the frame's memory.
+    """Decode an array from a MessagePack extension.
+
+    The array is read-only, because it shares the frame's memory.
 
     The data is copied only if it is not aligned. Raises `ValueError`.
     """

@@ -1,12 +1,12 @@
 """Sends large buffers in calls and replies without copying them.
 
-The encoded part of such a message is its outline, with a placeholder for each large buffer. The
-frame consists of the pieces of the outline and the buffers between them. The receiver sees the same
-bytes as if the buffers had been copied.
+A message is first encoded with a placeholder for each large buffer; the result is called the
+outline. The frame consists of the pieces of the outline and the buffers between them. The receiver
+sees the same bytes as if the buffers had been copied.
 
-An argument must not change until the call has its reply. A result must stay the same as long as a
-repeated call may be answered with it, so it is sent without a copy only if it cannot change:
-`bytes`, and arrays to which no other code refers.
+An argument must not change until the call has its reply. The server stores each result to answer
+resent calls, so the result must not change either. Therefore only two kinds of results are sent
+without a copy: `bytes`, and arrays to which no other code refers.
 """
 
 import itertools
@@ -35,9 +35,9 @@ the additional system calls."""
 
 _BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 _PLACEHOLDER: Final = b"\xc4\x10\x9f\x1c\x83\x5e\x27\xb1\x60\x0a\xd2\x4b\x95\xee\x38"
-"""Start of a placeholder: a MessagePack binary of 16 bytes. No suffix of it is also a prefix, so
-matches cannot overlap. The last three bytes are a counter, which is increased if the message
-happens to contain the placeholder."""
+"""Start of a placeholder: a MessagePack binary of 16 bytes. No suffix of these bytes equals a
+prefix of them, so two occurrences cannot overlap. The last three bytes are a counter, which is
+increased if the message happens to contain the placeholder."""
 
 
 class LargeFrame(Gathered):
@@ -101,7 +101,7 @@ _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 def may_have_large(values: tuple[Any, ...]) -> bool:
     """Return False if the values are scalars or short `bytes`, which need no zero-copy encoding.
 
-    Most calls are like this, and the check saves them about a tenth of their CPU time.
+    Most calls have only such arguments, and the check saves them about a tenth of their CPU time.
     """
     for value in values:
         cls = type(value)
@@ -250,4 +250,4 @@ def _count_references() -> int:
 
 
 _REFERENCES: Final = _count_references()
-_REFERENCES_OF_BASE: Final = 2  # the array, and the argument of getrefcount
+_REFERENCES_OF_BASE: Final = 2  # held by the view and by the argument of `getrefcount`

@@ -44,8 +44,9 @@ _CALL_ERRORS: Final = (
     errors.DeadlineExceeded,
     errors.OutcomeUnknown,
 )
-"""Errors that keep their class on the way to the client. Others, such as `Unreachable`, describe
-calls that the server itself made, and would wrongly tell the client that nothing was executed."""
+"""Errors that the client raises with their original class. Other errors, such as `Unreachable`,
+come from calls that the server itself made. Passing them on unchanged would wrongly tell the client
+that its own call was not executed."""
 
 ErrorT = TypeVar("ErrorT", bound=LiferaftError)
 
@@ -149,7 +150,7 @@ class ResultCodec(ValueCodec):
         self._method = method
 
     def error(self, cause: Exception) -> TypeError:
-        """Return the method's error for a result that cannot be packed or encoded."""
+        """Return the error to raise when the method's result cannot be packed or encoded."""
         reason = _reason(cause)
         return TypeError(f"{self._method} was executed, but returned an invalid result: {reason}")
 

@@ -7,7 +7,8 @@ each annotation. `pack` checks a value before it is encoded, and returns most va
 Each converter also has a *wire type*, an annotation that msgspec supports. msgspec validates the
 received data against it, and `unpack` converts the result to the annotated type. Wire types come in
 two forms. The *exact* form is used for MessagePack. The *public* form is used for signatures,
-descriptions and JSON; it omits details that matter only to Python, such as a `bool` for an `int`.
+descriptions and JSON; it omits details that matter only to Python, such as whether a value
+annotated as `int` is really a `bool`.
 """
 
 import datetime as dt
@@ -439,7 +440,7 @@ class _Record(Converter):
         self._has_wire_types = False
         # Whether `pack` must reject attributes that are not fields. Classes with code such as
         # `__post_init__` are exempt, because that code may recreate the attributes at the receiver.
-        # For them, the sender decodes the value once and compares the attributes.
+        # For such classes, the sender decodes the value once and compares the attributes.
         self._has_dict = bool(layout.cls.__dictoffset__) and not layout.runs_user_code
         # Register this converter before compiling the fields, which may refer to their own class.
         compiler.records[hint] = self
@@ -490,7 +491,7 @@ class _Record(Converter):
 
     def unpack(self, value: Any) -> Any:
         if type(value) is not self._struct:
-            return value  # The wire type was the class itself.
+            return value  # msgspec has already decoded the value as the user's class.
         values = {}
         for slot, field, part in zip(self._slots, self._layout.fields, self.parts, strict=True):
             if (item := getattr(value, slot)) is not UNSET:
@@ -681,7 +682,11 @@ class _Custom(Converter):
 
 
 def _call(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Call user code. Its exception becomes a `Mismatch`, which gets the position of the value."""
+    """Call user code.
+
+    Any exception except `MemoryError` is converted to a `Mismatch`, so that the error message can
+    say where the invalid value is.
+    """
     try:
         return function(*arguments)
     except (Mismatch, MemoryError):
@@ -747,7 +752,7 @@ class Untyped(Converter):
                     " annotation, convert the value, or register the type with liferaft.codec"
                 )
             elif not is_model(cls):
-                return value  # JSON has no types to restore.
+                return value  # JSON carries no type names, so pass the value on unchanged.
         if self._class_named(cls.__name__) not in (cls, None):
             raise Mismatch(f"two classes are named `{cls.__name__}`: name one in the annotation")
         return self._named(cls.__name__, self._compile(cls)[0].pack(value))
@@ -806,7 +811,10 @@ class Opaque:
 
 
 class Compiler:
-    """Builds converters in the exact or the public form. `known` classes are allowed as `Any`.
+    """Builds the converters for annotations.
+
+    `is_exact` selects the exact wire types (MessagePack) or the public ones (JSON and signatures).
+    Instances of the `known` classes may be sent where the annotation is `Any`.
 
     `adapt` may replace the wire type of each record by a subclass.
     """

@@ -1,7 +1,7 @@
 """Converts exceptions to `Failure` frames and back, with their attributes, notes and causes.
 
-The receiver creates only classes that the interface declares and Python's built-in exceptions. All
-others become a `RemoteError`.
+The receiver creates only classes that the interface declares and Python's built-in exceptions. Any
+other exception becomes a `RemoteError`.
 """
 
 import builtins
@@ -60,7 +60,7 @@ class _Details(msgspec.Struct, omit_defaults=True):
 class ExceptionCodec:
     """A declared exception class. `fields` has the types of its annotated attributes.
 
-    Its `args` and its other attributes may contain instances of the `known` classes.
+    The exception's `args` and unannotated attributes may contain instances of the `known` classes.
     """
 
     def __init__(
@@ -107,7 +107,8 @@ def _traceback_of(error: BaseException) -> str:
 def make_printable(record: logging.LogRecord) -> bool:
     """Replace an exception that cannot be formatted by a text; a filter for loggers.
 
-    Otherwise the logging call raises, and the call that has failed gets no reply.
+    Without this filter, logging the exception would itself raise, and the client would get no
+    reply.
     """
     if record.exc_info and (error := record.exc_info[1]) is not None:
         try:
@@ -294,8 +295,8 @@ def _recreate(
             attributes[name] = field.decode(value)
     error = _create(cls, args, attributes)
     if text_of(error) != failure.message:
-        # Make `str(error)` return the server's message. The two differ if the server raised a
-        # subclass, or replaced a value that it could not send.
+        # Make `str(error)` return the server's message. The recreated exception has a different
+        # message if the server raised a subclass, or replaced a value that it could not send.
         error = _create_with_text(cls, args, attributes | {_TEXT: failure.message})
     if _CAUSE in nested:
         object.__setattr__(error, _CAUSE, nested[_CAUSE])

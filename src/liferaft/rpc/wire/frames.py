@@ -2,8 +2,8 @@
 
 See docs/reference/wire.md.
 
-The network may lose, repeat or reorder any frame. Every exchange can therefore be repeated safely:
-the sender repeats a request until its answer arrives.
+The network may lose, repeat or reorder any frame. So the sender repeats a request until its answer
+arrives, and every request is safe to repeat.
 """
 
 from typing import Annotated, Final
@@ -121,10 +121,10 @@ class Failure(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """The method raised an exception, or the call was not executed.
 
     `kind` is "declared" if the interface declares the exception: `type_name` and `fields` then
-    recreate it. It is "remote" for any other exception. Otherwise `type_name` is a class of
-    liferaft.errors, and `kind` is "liferaft" if the call itself was refused or ended, "raised" if
-    its method raised a refusal, and "expired" if the server does not know the session, so that this
-    copy of the call was not executed.
+    recreate it. `kind` is "remote" for any other exception. For the remaining three kinds,
+    `type_name` is a class of liferaft.errors. "liferaft" means that the server refused or ended the
+    call. "raised" means that the method itself raised a refusal. "expired" means that the server
+    does not know the session, and did not execute this copy of the call.
     """
 
     number: int
@@ -141,8 +141,8 @@ class Redirect(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """Tells the client to send call `number` to another server; 0 refers to the last `Bind`.
 
     Resending is safe: either this server executed nothing, or the session is durable. `address` is
-    the address of the other server. If it is None, this server knows no such server, `reason`
-    explains why, and the client tries its other addresses after a pause.
+    the address of the other server. If `address` is None, this server does not know where to
+    redirect, `reason` explains why, and the client tries its other addresses after a pause.
     """
 
     number: int
@@ -154,8 +154,9 @@ class Working(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """The answer to a repeated call that is still running. The client then resends less often.
 
     The server also sends this frame, with `is_waiting` set, when a query begins to wait for a
-    change of the state. The server stores no reply for a query, so the client may acknowledge later
-    calls. The client lists the query in its pings instead of resending it.
+    change of the state. The server stores no reply for a query, so the client may advance
+    `acked_below` past the waiting query. The client lists the query in its pings instead of
+    resending it.
     """
 
     number: int
@@ -180,8 +181,8 @@ class Notify(msgspec.Struct, frozen=True, array_like=True, tag=12):
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=13):
     """Asks whether the server is alive. Also acknowledges the replies below `acked_below`.
 
-    `waiting` has the numbers of the client's waiting queries. The server drops all other waiting
-    queries below `acked_below`.
+    `waiting` has the numbers of the client's waiting queries. The server drops each waiting query
+    that is not listed and whose number is below `acked_below`.
     """
 
     acked_below: int
@@ -189,7 +190,10 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """The answer to `Ping`. `missing` has the listed queries that do not wait on this server."""
+    """The answer to `Ping`.
+
+    `missing` contains the numbers from `Ping.waiting` for which the server has no waiting query.
+    """
 
     missing: _Numbers = ()
 
@@ -207,7 +211,7 @@ class Goodbye(msgspec.Struct, frozen=True, array_like=True, tag=15):
 class Leaving(msgspec.Struct, frozen=True, array_like=True, tag=16):
     """The server is about to stop. It answers running calls; new ones must go to another server.
 
-    The server repeats this until the client has closed the connection or a timeout has passed.
+    The server resends `Leaving` until the client has closed the connection or a timeout has passed.
     """
 
 

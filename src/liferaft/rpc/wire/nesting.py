@@ -42,14 +42,15 @@ _COUNTED_BYTES_MAX: Final = 16 * 1024
 """Up to this size, counting the bytes that may start a container is the fastest check."""
 
 _COPIED_BYTES_MAX: Final = 1024 * 1024
-"""For frames above this size, the check uses up its stack margin with nested calls
-(`_skip_at_depth`). That is faster than copying the frame to prepend containers (`_spare`)."""
+"""The check parses a frame at an artificially increased depth, to leave a safety margin. For frames
+above this size, it adds the depth with recursive calls (`_skip_at_depth`). That is faster than
+copying the frame to wrap it in nested arrays (`_spare`)."""
 
 _VALUES_MAX: Final = 48
 """Maximum number of values that `_has_few_values` examines.
 
-Checking this many takes about as long as letting msgspec skip over the frame. A typical call with
-one long argument has half as many values.
+Examining this many values takes about as long as letting msgspec skip over the frame. A typical
+call with one long argument has half as many values.
 """
 
 _ROUNDS_MAX: Final = 8
@@ -97,7 +98,7 @@ def _is_deep_by_the_limit(data: bytes) -> bool:
 
 @functools.cache
 def _spare() -> bytes:
-    """Return a prefix of nested arrays that leaves only the allowed depth for the frame."""
+    """Return nested array headers to prepend to a frame, to use up the spare recursion depth."""
     if _HAS_ONE_STACK:
         return b"\x91" * _SPARE_LEVELS
     readable, unreadable = 0, 1 << 20
@@ -164,7 +165,7 @@ def _is_deep(data: bytes | memoryview, levels: int) -> bool:
 
 
 def _skip_at_depth(data: bytes, levels: int) -> None:
-    """Skip `data` after `levels` nested calls: like `_spare`, but without copying the data."""
+    """Parse `data` from `levels` calls deeper in the stack; unlike `_spare`, this needs no copy."""
     if levels:
         _skip_at_depth(data, levels - 1)
     else:
@@ -172,7 +173,7 @@ def _skip_at_depth(data: bytes, levels: int) -> None:
 
 
 def _has_few_values(data: bytes) -> bool:
-    """Return whether `data` has at most `_VALUES_MAX` values before its last bytes.
+    """Return whether `data` has at most `_VALUES_MAX` values, ignoring a short tail.
 
     The last `NESTING_MAX - _VALUES_MAX` bytes are not examined. Each container takes at least one
     byte, so such data cannot be nested deeper than `NESTING_MAX`.
@@ -208,8 +209,8 @@ def _head_of_container(data: bytes | memoryview, offset: int) -> tuple[int, int]
 def _size_of_value(first: int) -> int:
     """Return the size of a value whose first byte is `first`; 0 if it has a length field.
 
-    For containers this is the size of the head. MessagePack, "Formats": fixstr; then bool and nil,
-    float, uint, int and fixext; then array and map.
+    For an array or map, return only the size of its header. The sizes come from the section
+    "Formats" of the MessagePack specification.
     """
     if 0xA0 <= first < 0xC0:
         return 1 + first - 0xA0

@@ -32,8 +32,9 @@ ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError)
 """The exceptions for a value that cannot be packed or encoded."""
 
 CONVERTED_NESTING_MAX: Final = 128
-"""Maximum depth of data that needs `unpack`, which makes up to four nested calls for each level.
-With Python's recursion limit as the only limit, replicas could disagree about a command."""
+"""Maximum nesting depth of data that needs `unpack`, which makes up to four nested calls per level.
+Without a fixed limit, one replica could hit Python's recursion limit on a command that the other
+replicas execute."""
 
 _VALIDATED_AGAIN: Final = (
     "\nThe receiver validates a model again, so each field must accept its own value: correct the"
@@ -109,7 +110,9 @@ class ValueCodec:
             raise
         except Mismatch as error:
             if isinstance(error.__cause__, KeyboardInterrupt):
-                raise error.__cause__ from None  # This is the sender's thread, so it may be Ctrl-C.
+                # Re-raise the interrupt: this code runs in the sender's thread, where the user may
+                # have pressed Ctrl-C.
+                raise error.__cause__ from None
             if any(map(is_model, self.classes)):
                 error.reason += _VALIDATED_AGAIN
             raise
@@ -204,7 +207,7 @@ class PublicTypes:
 
 
 def public_value(value: Any, hint: Any) -> Any:
-    """Return a default value in the form of the public wire type of its annotation."""
+    """Convert a default value to the form that signatures, descriptions and JSON use."""
     try:
         converter = Compiler(is_exact=False).compile(hint)
         return value if converter.wire_type() is converter.hint else converter.pack(value)
