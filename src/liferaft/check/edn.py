@@ -14,7 +14,7 @@ DEPTH_MAX: Final = 64
 """Maximum nesting depth of a value. It prevents the recursive parser from overflowing the stack."""
 
 DIGITS_MAX: Final = 1000
-"""Limit for the length of a number. Python refuses integers with more than 4,300 digits."""
+"""Maximum number of characters in a number. Python refuses integers with more than 4,300 digits."""
 
 _SPACE: Final = re.compile(r"[\s,]*")
 _ATOM: Final = re.compile(r'[^\s,\[\](){}"]+')
@@ -36,7 +36,7 @@ def decode_line(text: bytes, line: int) -> str:
 
 
 def read_value(text: str, *, line: int) -> object:
-    """Return the single value in a text; raises `HistoryError` if there is anything else."""
+    """Parse `text` as one EDN value; raise `HistoryError` unless it contains exactly one."""
     reader = _Reader(text, line)
     value = reader.value(DEPTH_MAX)
     reader.skip_space()
@@ -60,7 +60,7 @@ class _Reader:
         self.position = match.end()
 
     def error(self, expected: str) -> HistoryError:
-        """Return the error for the current position."""
+        """Return a `HistoryError` that says what the parser expected at the current column."""
         found = self._text[self.position : self.position + 20]
         return HistoryError(
             f"expected {expected} at column {self.position + 1}"

@@ -29,21 +29,23 @@ if the search also examines one that is at least as good:
   optional by rule 2.
 5. *Unobserved state.* If an operation can be left out (because it is optional or always legal), and
    no other operation needs the state after it, then no overwriting operation is linearized next at
-   the same position. Without the first operation the same state is reached, with no fewer optional
-   operations, and that configuration is examined too.
+   the same position. The search also tries the overwriting operation alone, which reaches the same
+   state and leaves at least as many operations optional.
 6. *The returning operation is not overwritten.* Rule 2 does not apply to the returning operation.
-   The search can linearize it now, and the overwriting operation after the return.
+   The search gets the same order by linearizing the returning operation now, and the overwriting
+   operation after the return.
 7. *Equal operations.* Of two operations of the same class, the one that returns first is linearized
-   first, unless it is optional and the other is not. Exchanging them changes no result and leaves
-   more time for the other. An operation that never returns comes last.
+   first, unless it is optional and the other is not. Both orders give the same results, and the
+   operation that returns later can be postponed for longer. An operation that never returns comes
+   last.
 8. *Last chance.* An optional operation that is about to return is either left out or linearized
-  now. This gives two configurations, and the operation is in `must` of the second.
+  now. The search creates one configuration without the operation, and one that has it in `must`.
 9. *Dead end.* An operation that can be left out is not linearized if it leads to the model's dead
    end. That state cannot help: every operation that is legal in it is legal in all other states
    too, and only an overwriting operation can leave it.
 10. *Independent operations.* If two operations can be linearized in either order with the same
   final state, neither overwrites it, and no operation needs the state between them, then only one
-  order is examined. An operation that can also come after the returning one is postponed.
+  order is examined. If one of the two is the returning operation, it is linearized first.
 
 The tests compare the results with those of a simple checker that tries all orders.
 """
@@ -58,7 +60,7 @@ _PLACES_KEPT_MAX: Final = 256
 
 
 class Node(NamedTuple):
-    """A configuration before the return of an operation that is in `must`."""
+    """A state of the search, just before the return of an operation that still needs a place."""
 
     position: int
     state: int
@@ -221,7 +223,7 @@ class Expansion:
     ) -> list[Node]:
         """Linearize the operation of `option`, and return the successors.
 
-        `must` and `can` are the sets after that operation.
+        `must` and `can` are the bit masks of the pending operations after this step.
         """
         level = self.problem.levels[node.position]
         assert level is not None

@@ -27,18 +27,18 @@ class Violation(msgspec.Struct, frozen=True, kw_only=True):
     key: Hashable
     """The object with the violation, or None if the history has only one object."""
     prefix: tuple[int, ...]
-    """The longest linearizable prefix, in a legal order. It contains all operations that returned
-    before the first of `unplaceable`, and others that were pending.
-
-    The order respects the results that pending operations returned later. If a queue has a dequeue
-    that never returned, the order also respects which values were dequeued later.
+    """The longest linearizable prefix, in a legal order. The prefix contains every operation that
+    returned before `unplaceable[0]` did, and may contain operations that were still pending then.
+    Its order is consistent with the results that those pending operations returned later. If a
+    queue has a dequeue that never returned, the order is also consistent with the values that were
+    dequeued later.
     """
     unplaceable: tuple[int, ...]
-    """Operations that do not fit into any legal order. The first is the earliest one to return.
-    Each later operation in the list still does not fit when all earlier ones are removed from the
-    history. The list may be incomplete, because the search for it has a step limit."""
+    """Operations that do not fit into any legal order. The list starts with the one that returned
+    earliest. Each later operation in the list still does not fit when all earlier ones are removed
+    from the history. The list may be incomplete, because the search for it has a step limit."""
     states: tuple[str, ...]
-    """The states that the object could have when the first of `unplaceable` returned, at most
+    """The states that the object could have when `unplaceable[0]` returned, at most
     `STATES_MAX` of them."""
     sentence: str
 

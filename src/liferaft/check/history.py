@@ -1,6 +1,6 @@
 """`Operation`: what a client requested, the result, and when. A history is a list of operations.
 
-`recorder` writes histories while they happen, `reading` reads them from files, and
+`recorder` writes a history while the clients run, `reading` reads histories from files, and
 `linearizability` checks them.
 """
 
@@ -52,8 +52,8 @@ class Operation(msgspec.Struct, frozen=True):
 class HistoryError(ValueError):
     """A history is malformed, so it cannot be checked.
 
-    `problem` is the message without the position. `file` and `line` (counted from 1) are set if
-    they are known.
+    `problem` is the error message without the file name and line number. `file` and `line` (counted
+    from 1) are set if they are known.
     """
 
     problem: str
@@ -87,7 +87,7 @@ def describe_value(value: object) -> str:
 
 
 def location_of(operation: Operation) -> str:
-    """Return the lines of the operation in its file, or "" if it has none."""
+    """Return the operation's line numbers in the history file as text, or "" if unknown."""
     if operation.line is None:
         return ""
     if operation.returned_at is None:

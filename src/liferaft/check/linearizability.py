@@ -22,8 +22,8 @@ STEPS_FIRST: Final = 64
 """Number of search steps for each object in the first round. The number doubles in each round."""
 
 STEPS_MAX: Final = 512
-"""Steps between two checks of the time limit. With the models of `models`, a step takes about 50
-microseconds."""
+"""Number of search steps between two checks of the time limit. With the built-in models, a step
+takes about 50 microseconds."""
 
 
 class Outcome(enum.Enum):
@@ -39,7 +39,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
     outcome: Outcome
     reason: str
-    """The outcome as a sentence: the violation, or the limit that was reached."""
+    """A sentence that explains the outcome, such as the violation or the limit that was reached."""
     operation_count: int
     object_count: int
     """Number of independent objects."""
@@ -50,7 +50,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     """Upper estimate of the memory of the search."""
     violation: Violation | None = None
     order: Mapping[Hashable, tuple[int, ...]] | None = None
-    """A legal order for each object, as indexes of operations; only with `with_order`."""
+    """A legal order for each object, as indexes of operations. It is None unless `check` was called
+    with `with_order=True` and the history is linearizable."""
 
 
 def check(
@@ -97,7 +98,7 @@ class _Check:
         self._configuration_count = 0
 
     def run(self, *, with_order: bool) -> Verdict:
-        """Search all objects in turns, and return the result."""
+        """Advance the searches of all objects in round-robin order, and return the result."""
         orders: dict[Hashable, tuple[int, ...]] = {}
         waiting = list(self._parts)
         steps = STEPS_FIRST

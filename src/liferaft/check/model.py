@@ -17,7 +17,7 @@ from liferaft.check.values import frozen
 
 
 class Trait(enum.Flag):
-    """Properties of an operation. A wrong declaration makes the result of a check invalid.
+    """Properties that a model declares for an operation. A wrong trait can falsify the verdict.
 
     The search raises `ModelError` if a step that it computes contradicts a declared trait.
     """
@@ -82,7 +82,7 @@ class Model(ABC):
         return self, operations
 
     def restore(self, order: Sequence[Operation]) -> Sequence[int]:
-        """Return the positions of these operations in a legal order of the original model.
+        """Return the indexes into `order`, rearranged so that the original model accepts them.
 
         Override this method only in a specialized model that accepts orders which the original
         model rejects. The new order contains the same operations with the same results.
@@ -92,10 +92,10 @@ class Model(ABC):
     def dead_end(self) -> Hashable:
         """Return a state in which every legal operation is also legal in all other states.
 
-        This condition does not apply to operations that only read. Only an operation that
-        overwrites the state may lead from this state to a different one. Return `UNKNOWN` if the
-        model has no dead-end state. Any model may return `UNKNOWN`: it can make the search slower,
-        but never changes the result.
+        Read-only operations are exempt: they may be legal in the dead-end state alone. Only an
+        operation that overwrites the state may lead from this state to a different one. Return
+        `UNKNOWN` if the model has no dead-end state. Any model may return `UNKNOWN`: it can make
+        the search slower, but never changes the result.
         """
         return UNKNOWN
 

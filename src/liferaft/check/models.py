@@ -42,7 +42,7 @@ class Register(Model):
         seen: frozenset[Hashable] | None = None,
         has_refusals: bool = False,
     ) -> None:
-        """Create a register with an initial value. `specialize` uses the other parameters."""
+        """Create a register with an initial value. Only `specialize` passes the other arguments."""
         self._initial = exact(initial)
         self._seen = seen
         self._has_refusals = has_refusals
@@ -103,7 +103,7 @@ class CasRegister(Register):
     functions: ClassVar[tuple[str, ...]] = ("read", "write", "cas")
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation; the argument of a cas must be a pair."""
+        """Normalize the operation; raise `HistoryError` if the argument of a cas is not a pair."""
         argument = exact(operation.argument)
         if operation.function == "cas" and not (isinstance(argument, tuple) and len(argument) == 2):
             raise HistoryError(
@@ -113,7 +113,7 @@ class CasRegister(Register):
         return accepted(self, operation, argument=argument, result=exact(operation.result))
 
     def step(self, state: Hashable, operation: Operation) -> tuple[bool, Hashable]:
-        """Extend `Register.step`: a cas must succeed exactly if the state equals `old`."""
+        """Extend `Register.step`: a cas must succeed if and only if the state equals `old`."""
         if operation.function != "cas":
             return super().step(state, operation)
         old, new = cast(tuple[object, object], operation.argument)
@@ -124,7 +124,7 @@ class CasRegister(Register):
         return state == old, self._merge_unseen(new)
 
     def traits(self, operation: Operation) -> Trait:
-        """Return the traits; a refused cas only reads."""
+        """Return the traits; a compare-and-set that returned False is read-only."""
         if operation.function != "cas":
             return super().traits(operation)
         if operation.result is UNKNOWN:
@@ -169,7 +169,8 @@ class KeyValue(Model):
         self._initial = exact(initial)
         self._answers = answers
         self._texts = texts
-        """The strings that gets returned, sorted. Empty if the history contains no append."""
+        """The sorted string results of all `get` operations. Empty if the history contains no
+        append."""
         self._has_deleted_key = has_deleted_key
 
     def initial(self) -> Hashable:
@@ -181,7 +182,7 @@ class KeyValue(Model):
         return UNKNOWN if self._answers is None or self._has_deleted_key else UNSEEN
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation; it needs a key, and an append needs a string."""
+        """Normalize the operation; refuse it if it has no key or appends a non-string."""
         if operation.key is None:
             raise HistoryError(f"a {operation.function} needs a key", line=operation.line)
         if operation.function == "append" and not isinstance(operation.argument, str):
@@ -262,7 +263,8 @@ class KeyValue(Model):
 class Counter(Model):
     """A number: `add`, `increment` and `decrement` (by 1 without an argument), `read` and `get`.
 
-    `add_and_get` returns the new number. The results of other changes are ignored.
+    `add_and_get` returns the new number. The results of `add`, `increment` and `decrement` are
+    ignored.
     """
 
     functions: ClassVar[tuple[str, ...]] = (
@@ -283,7 +285,7 @@ class Counter(Model):
         return self._initial
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation with the signed amount that it adds as its argument."""
+        """Return a copy of the operation whose argument is the signed amount to add."""
         if operation.function in ("read", "get"):
             return accepted(self, operation, argument=0, result=operation.result)
         argument = 1 if operation.argument is None else operation.argument
@@ -323,7 +325,7 @@ class Set(Model):
         return self._initial
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation; the result of a read must be a list."""
+        """Normalize the operation; raise `HistoryError` if its result has the wrong type."""
         if operation.function != "read":
             reported = truth_of(operation.result)
             if (
@@ -361,7 +363,7 @@ class Set(Model):
         return Trait.NONE if reported else Trait.ALWAYS_LEGAL
 
     def partition(self, operations: Sequence[Operation]) -> Mapping[Hashable, list[int]]:
-        """Return the operations by key, and also by element if no operation reads the whole set."""
+        """Group the operations by key, and also by element if no operation reads the whole set."""
         whole = {each.key for each in operations if each.function == "read"}
         parts: dict[Hashable, list[int]] = {}
         for position, each in enumerate(operations):
@@ -387,7 +389,7 @@ class Queue(Model):
         return self._initial
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation; None cannot be enqueued, because it means an empty queue."""
+        """Normalize the operation; refuse to enqueue None, which stands for an empty queue."""
         is_enqueue = operation.function == "enqueue"
         if is_enqueue and operation.argument is None:
             raise HistoryError(
@@ -419,7 +421,8 @@ class Queue(Model):
         """Return the faster `_Unordered` model if no value is enqueued twice.
 
         `Queue` itself fixes the order of concurrent enqueues when they are linearized, and a wrong
-        order shows only when the values are dequeued, much later. The search would try all orders.
+        order shows only when the values are dequeued, much later. With that model, the search would
+        have to try every order of the enqueues.
         """
         enqueued = [each.argument for each in operations if each.function == "enqueue"]
         values = [*self._initial, *enqueued]
@@ -431,19 +434,19 @@ class Queue(Model):
 class _Unordered(Model):
     """A queue whose state is the set of its values. No value is enqueued twice.
 
-    A value can be dequeued unless the queue contains a second value whose enqueue returned before
-    the enqueue of the first was invoked. This rule accepts the same histories as a queue. Given an
-    order that is legal here, the enqueues can be moved so that their order is that of the dequeues:
-    each enqueue takes effect at the latest invocation of an enqueue up to its place in that order,
-    or after the last dequeue that found the queue empty before the value was there, if that is
-    later. That time is before the enqueue returned, because no value that was dequeued earlier had
-    to be enqueued later. It is also before the value's dequeue, because each of these invocations
-    came before an earlier dequeue.
+    A value `x` can be dequeued unless the queue contains a value whose enqueue returned before the
+    enqueue of `x` was invoked. This rule accepts the same histories as a queue. Given an order that
+    is legal here, the enqueues can be moved so that their order is that of the dequeues: let the
+    enqueue of `x` take effect as soon as it and the enqueues of all values dequeued before `x` have
+    been invoked. If a dequeue found the queue empty before `x` was added, also wait for that
+    dequeue. The enqueue of `x` has not returned by this time, because otherwise `x` would have
+    blocked one of the earlier dequeues. Nor has `x` been dequeued yet, because each of those values
+    was enqueued before it was dequeued.
 
-    Operations that did not return: an enqueue whose value was never dequeued can be left out, and
-    everything else stays legal. A dequeue can only have removed a value that no other dequeue
-    returned. Among those values, the model removes the one whose enqueue returned first, because it
-    blocks every dequeue that any of the others would block.
+    If an enqueue never returned and its value was never dequeued, it can be left out without making
+    the order illegal. A dequeue that never returned can only have removed a value that no other
+    dequeue returned. Among those values, the model removes the one whose enqueue returned first,
+    because it blocks every dequeue that any of the others would block.
     """
 
     functions: ClassVar[tuple[str, ...]] = ("enqueue", "dequeue")
@@ -557,7 +560,7 @@ class Lock(Model):
         return self._initial
 
     def accept(self, operation: Operation) -> Operation:
-        """Return the operation; only the truth value of its result matters."""
+        """Normalize the operation: every known result other than False becomes True."""
         result = operation.result
         if result is not UNKNOWN:
             result = truth_of(result) is not False
@@ -585,7 +588,7 @@ class Lock(Model):
 class TodoList(Model):
     """The to-do list of `liferaft.recipes.todo`: `add`, `complete` and `items`.
 
-    Times are ignored, because they come from the leader's clock.
+    The timestamps of the items are ignored, because they come from the leader's clock.
     """
 
     functions: ClassVar[tuple[str, ...]] = ("add", "complete", "items")

@@ -175,7 +175,7 @@ def _bar(index: int, operation: Operation, scene: _Scene, width: int) -> str:
 
 
 def _kind(index: int, scene: _Scene) -> tuple[str, str]:
-    """Return the CSS class of an operation, and a mark that does not depend on colours."""
+    """Return the CSS class of an operation, and a text label that is readable without colour."""
     if index in scene.unplaceable:
         return "unplaceable", "✗"
     if index in scene.placed:

@@ -3,7 +3,8 @@
 `Automaton` numbers the states and the kinds of operations, and remembers the steps between them.
 `Problem` puts invocations and returns in order, and gives each pending operation a bit, so that a
 set of pending operations is an integer. An operation keeps its bit from its invocation to its
-return; after that the bit may be reused. Operations that never return have their own, higher bits.
+return; after that the bit may be reused. Each operation that never returns gets a permanent bit
+above the reusable ones.
 """
 
 import heapq
@@ -27,7 +28,7 @@ MOVE_BYTES: Final = 110
 
 
 class Automaton:
-    """A model's states and steps as integers, created when they are first needed.
+    """Numbers a model's states and caches the transitions between them, both on first use.
 
     Operations with the same function, argument and result (and process, if the model uses it)
     belong to the same class. States are compared by equality, so a number represents exactly one
@@ -77,7 +78,7 @@ class Automaton:
         return self.move(number, class_number) if target is None else target
 
     def move(self, number: int, class_number: int) -> int:
-        """Compute and store a step that `moves` does not contain yet; return its target."""
+        """Compute and store a step that `moves` does not contain yet; return the next state."""
         representative = self._representatives[class_number]
         is_legal, after = self._model.step(self._states[number], representative)
         target = self._number(after) if is_legal else ILLEGAL
@@ -200,7 +201,7 @@ class Candidate(NamedTuple):
 
 
 class Problem:
-    """The input of the search. It does not change.
+    """The history of one object, converted to the events and bit masks that the search reads.
 
     The search identifies an operation by a number, and `indexes[number]` is its position in the
     given history. Reads that never returned are left out, because they have no effect and no result
@@ -239,7 +240,7 @@ class Problem:
         return len(self.operations) * per_operation + self.automaton.bytes_used
 
     def candidates(self, position: int) -> list[Candidate]:
-        """Return the operations that can be linearized before a return, in order of returning."""
+        """Return the operations to try before the return at `position`, sorted by return time."""
         level = self.levels[position]
         assert level is not None
         pending = [number for number in level.pending if number not in (-1, level.operation)]
@@ -327,8 +328,8 @@ class Problem:
 def _in_order(operations: Sequence[Operation]) -> list[tuple[int, bool]]:
     """Return all events in order, each as the operation's number and whether it is a return.
 
-    At equal times invocations come first. The operations are then concurrent, so that a coarse
-    clock cannot cause a false violation.
+    If an invocation and a return have the same time, the invocation comes first. The operations are
+    then concurrent, so that a coarse clock cannot cause a false violation.
     """
     keyed: list[tuple[float | int, bool, int]] = []
     for number, operation in enumerate(operations):

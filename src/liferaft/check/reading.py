@@ -254,8 +254,8 @@ def operations_of(events: Iterable[Event]) -> list[Operation]:
     """Return the operations of the events in the order of their invocations.
 
     Times are line numbers. Failed operations are left out, because they were not executed. An
-    operation that ended with "info", or not at all, has no time of return. Its process may continue
-    after "info".
+    operation that ended with "info", or not at all, has no time of return. A process may invoke
+    further operations after an "info" event.
 
     Raises `HistoryError` if an event does not match the last invocation of its process, or if a
     process invokes a function before its last call has ended.

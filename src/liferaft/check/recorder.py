@@ -1,4 +1,4 @@
-"""`HistoryRecorder`: writes a history in JSON lines while it happens.
+"""`HistoryRecorder`: records the calls of running clients in a file of JSON lines.
 
 Each line is passed to the operating system before the method returns. If the program is killed, the
 outcome of some operations is unknown, but no line is lost.
@@ -94,7 +94,7 @@ class HistoryRecorder:
     def info(self, process: int | str, value: object = None) -> None:
         """Record that the outcome is unknown: the call may have been executed, or may be later.
 
-        `value` can contain the reason.
+        Pass the reason, such as "timeout", in `value` if you want to record it.
         """
         self._answer(process, "info", value)
 

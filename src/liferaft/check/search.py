@@ -1,4 +1,4 @@
-"""`Search`: two strategies that take turns until one of them has the answer.
+"""`Search`: alternates between two search strategies until one of them reaches a verdict.
 
 *Best first* continues with the configuration that is furthest along in the history. It finds a
 linearization quickly if there is one, because most choices do not matter. *Breadth first* examines
@@ -46,8 +46,8 @@ dictionary and a queue. `Search` adds the size of the bit masks `must` and `can`
 class BestFirst:
     """Continues with the configuration that is furthest along in the history.
 
-    Each linearized operation that never returned sets a configuration back by `ASSUMPTION_COST`
-    events.
+    For this ranking, `ASSUMPTION_COST` is subtracted from a configuration's position for each
+    unanswered operation that it assumes to have been executed.
     """
 
     def __init__(self, expansion: Expansion) -> None:
@@ -240,7 +240,7 @@ class Search:
             self.dead_ends = strategy.dead_ends()
 
     def drop_largest(self) -> None:
-        """Drop the strategy that uses most memory. If it was the only one, there is no answer."""
+        """Drop the strategy that uses most memory. If none is left, the search ends undecided."""
         self._is_alone = False
         self._strategies.remove(max(self._strategies, key=lambda strategy: strategy.admitted_count))
 
@@ -280,7 +280,8 @@ class _Replay:
         order."""
         self._taken: list[int] = []
         self._neutral: dict[int, list[int]] = {}
-        """Operations that changed nothing, by the number of operations linearized before them."""
+        """`_neutral[n]` lists the operations that change nothing and are placed after the first `n`
+        operations of `_taken`."""
         self._hidden: dict[int, list[int]] = {}
         """Operations whose effect the next linearized operation overwrites. The keys are as in
         `_neutral`. For each key, these operations are placed after the neutral ones."""

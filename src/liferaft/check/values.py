@@ -1,4 +1,4 @@
-"""Values of histories in a form that can be compared, hashed and stored in states."""
+"""Converts arguments and results to immutable, hashable values that a model's state can hold."""
 
 import enum
 from collections.abc import Hashable, Iterator, Mapping

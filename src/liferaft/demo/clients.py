@@ -40,7 +40,7 @@ LIST_SHARE: Final = 0.08
 
 
 class ClientOptions(msgspec.Struct, frozen=True):
-    """The client's name, the addresses of the nodes, and the faults of the frames it sends."""
+    """The client's name, the addresses of the nodes, and the network faults to inject."""
 
     name: str
     address: str
@@ -99,7 +99,7 @@ def decode_report(line: str) -> Report:
     return report
 
 
-# In a client process.
+# Code that runs in each client process.
 
 
 class Client:
@@ -121,7 +121,7 @@ class Client:
         self._open_ids: list[int] = []
 
     def make_call(self) -> None:
-        """Make one call. A `LiferaftError` is reported; any other exception means lost data."""
+        """Make one call. Report a `LiferaftError`, and let any other exception propagate."""
         draw = self._random.random()
         if draw < LIST_SHARE:
             self._list()
@@ -198,7 +198,7 @@ def _connect(address: str, network: Network, stopping: threading.Event) -> Todo 
     return None
 
 
-# In the process of the demonstration.
+# Code that runs in the main process of `liferaft demo`.
 
 
 class CallCounts(msgspec.Struct):

@@ -48,7 +48,7 @@ class Display(Protocol):
         """Show the result."""
 
     def close(self) -> None:
-        """Restore the terminal. May be called again."""
+        """Restore the terminal. It is safe to call this method more than once."""
 
 
 class SilentDisplay:
@@ -150,7 +150,7 @@ def _describe(call_counts: CallCounts) -> str:
     failed = f", {call_counts.failed} failed" if call_counts.failed else ""
     calls = f"{call_counts.added} items added, {call_counts.completed} completed{failed}"
     if not call_counts.seen_items:
-        return calls  # it has not listed the items yet
+        return calls  # the client has not listed the items yet
     return f"{calls}; sees {call_counts.seen_items} items, {call_counts.seen_done} of them done"
 
 

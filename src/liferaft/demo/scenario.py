@@ -49,7 +49,7 @@ class DemoOptions(msgspec.Struct, frozen=True):
 
     @property
     def leak(self) -> Leak:
-        """The faults of the frames that each process sends."""
+        """The loss, delay and duplication that each process applies to its outgoing frames."""
         return Leak(loss=self.loss, delay_max=self.delay, duplicate=self.duplicate)
 
     def check(self) -> None:
@@ -72,7 +72,7 @@ class DemoOptions(msgspec.Struct, frozen=True):
 
 
 class Fault(StrEnum):
-    """The events of a run."""
+    """The faults that the demonstration injects, and the steps that undo them."""
 
     KILL_LEADER = "kill the leader"
     RESTART = "restart the former leader"
@@ -98,11 +98,11 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """The result of a run, as `--json` prints it; gaps in seconds.
+    """The result of a run, as `--json` prints it. Durations are in seconds.
 
     `longest_gap` is the longest time without an acknowledged write, and `gap_after_kill` the
-    longest one between the kill of the leader and the next fault. `adds_unknown` calls had no
-    reply, and `adds_unknown_found` of these were executed.
+    longest one between the kill of the leader and the next fault. `adds_unknown` counts the `add`
+    calls that got no reply, and `adds_unknown_found` counts how many of them were executed anyway.
     """
 
     is_ok: bool

@@ -140,7 +140,7 @@ async def inspect(cluster: LocalCluster) -> tuple[NodeView, ...]:
 
 
 async def _wait_caught_up(cluster: LocalCluster) -> None:
-    # Nodes only answer requests, so there is no event to wait for.
+    # Poll, because nodes send no notification when they have caught up.
     while not have_caught_up(await cluster.statuses(), len(cluster.nodes)):  # noqa: ASYNC110
         await asyncio.sleep(POLL_INTERVAL)
 
@@ -168,7 +168,7 @@ async def _view(cluster: LocalCluster, node: NodeId) -> NodeView | None:
         while True:
             before = await admin.digest()
             state = await admin.state("Todo")
-            if await admin.digest() == before:  # so the state did not change in between
+            if await admin.digest() == before:  # equal digests show that `state` matches `before`
                 break
     except LiferaftError:
         return None

@@ -122,7 +122,7 @@ class ChildProcess:
 async def finish_children(
     children: Mapping[str, ChildProcess], ends: Iterable[Awaitable[object]], *, within: float
 ) -> tuple[str, ...]:
-    """Ask the named children to exit, and return a sentence for each that failed.
+    """Ask the named children to exit, and return an error message for each that failed.
 
     The children are stopped when all awaitables in `ends` are done, or after `within` seconds.
     """

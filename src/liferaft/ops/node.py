@@ -108,7 +108,7 @@ async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> Non
 
 @asynccontextmanager
 async def _network(options: NodeOptions, socket_path: str) -> AsyncIterator[Network]:
-    """Provide the network of the node, with faults only if they were requested."""
+    """Yield the node's `Network`, which injects faults only if `options` asks for them."""
     config = options.config
     network: Network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
     if socket_path and config.address != f"unix:{socket_path}":
@@ -192,10 +192,10 @@ def _owner(path: Path) -> str:
 class NodeThread(threading.Thread):
     """Runs the node, while the main thread waits for signals.
 
-    Python runs signal handlers in the main thread, between any two instructions. If commands ran
-    there, a handler could interrupt a command on one replica and not on the others.
+    Python runs signal handlers in the main thread, between any two instructions. If commands ran in
+    the main thread, a handler could interrupt a command on one replica and not on the others.
 
-    `serve` runs the node until the event that it receives is set.
+    `serve` is called with an `asyncio.Event`, and must run the node until that event is set.
     """
 
     def __init__(self, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
@@ -244,7 +244,7 @@ class NodeThread(threading.Thread):
     async def _host(self) -> None:
         self._must_stop = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        if self._is_stop_requested:  # the request came before the event loop existed
+        if self._is_stop_requested:  # `request_stop` was called before the event loop existed
             return
         await self._serve(self._must_stop)
 

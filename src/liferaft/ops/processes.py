@@ -56,7 +56,7 @@ class NodeDidNotStart(LiferaftError):
 def children_of(pid: int) -> list[int]:
     """Return the living child processes of a process.
 
-    The list is empty if the process has ended, or if the system does not support this.
+    The list is empty if the process has ended, or if the system does not list children in `/proc`.
     """
     children: list[int] = []
     # Linux lists each child under the thread that created it.

@@ -228,7 +228,7 @@ class _Connection:
         )
 
     async def run(self) -> None:
-        """Forward bytes until both directions have ended, or an end has failed."""
+        """Forward bytes until both directions have ended, or one of the two sockets has failed."""
         tasks = [asyncio.ensure_future(pipe.run()) for pipe in self._pipes]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
@@ -279,7 +279,7 @@ class _Pipe:
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
-        """Forward bytes until the source ends; raise `OSError` if an end fails."""
+        """Forward bytes until the source ends; raise `OSError` if a socket fails."""
         reading = asyncio.ensure_future(self._read())
         try:
             await self._write()
@@ -466,7 +466,7 @@ class _Side:
         """See `Receiver`. Only whole frames are forwarded."""
 
     def sending_paused(self) -> None:
-        """See `Receiver`. The accepted connection stops reading by itself."""
+        """See `Receiver`. Do nothing: the accepted transport pauses its own reading."""
 
     def sending_resumed(self) -> None:
         """See `Receiver`."""
@@ -499,7 +499,7 @@ class ProxyControl(Protocol):
         """Stop forwarding in the given directions, without closing the connections."""
 
     async def heal(self) -> None:
-        """Undo every `cut`."""
+        """Undo every `cut` and `refuse`."""
 
     async def reset(self) -> int:
         """Close all connections, and return their number."""

@@ -16,7 +16,7 @@ How a run works:
 
 Each module imports only modules further down in this list:
 
-- `seeds`: runs many seeds, and shrinks a failing run.
+- `seeds`: runs many seeds, and reduces a failing run to a shorter one with the same failure.
 - `isolation`: runs a user's class in a new process for each seed.
 - `run`: one run and its result.
 - `faults`: the faults and their schedule.

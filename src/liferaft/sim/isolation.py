@@ -1,9 +1,9 @@
 """Makes the runs of a user's class repeatable, by giving each run its own process.
 
 A user's code may keep state in its modules. If all runs shared one process, a run would depend on
-the runs before it, and the command that repeats it alone would not fail. The code may also read the
-real clock or real randomness, so a failure is reported with a command to repeat it only if it
-occurs again with the same seed.
+the runs before it, and rerunning a single seed might not reproduce its failure. The code may also
+read the real clock or real randomness, so a failure is reported with a command to repeat it only if
+it occurs again with the same seed.
 """
 
 import multiprocessing

@@ -30,9 +30,9 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     and waits for all of them. With `burst=0`, about half of the runs have bursts of up to 20 calls;
     calm runs and runs of a user's class have none.
 
-    `keep` lists the steps of the fault schedule that are executed; None means all. `changes` says
-    in which runs the membership changes, leadership is transferred and programs are upgraded: in
-    no run, in some runs that are not calm, or in all. `target`, `workload` and `invariants` name a
+    `keep` lists the steps of the fault schedule that are executed; None means all. `changes`
+    selects the runs that include membership changes, leadership transfers and upgrades: "no"
+    (none), "some" (chosen by the seed) or "all". `target`, `workload` and `invariants` name a
     user's own class and functions as `module:name`; if empty, the built-in ones are used.
     """
 

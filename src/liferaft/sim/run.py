@@ -91,7 +91,7 @@ event."""
 
 
 class TraceDigest:
-    """Computes the digest of a run from every turn of every node, with its virtual time."""
+    """Hashes the events and effects of all nodes, with their times, to identify a run."""
 
     def __init__(self) -> None:
         self._hash = hashlib.blake2b(digest_size=16)
@@ -374,7 +374,7 @@ def _removed(world: World) -> list[NodeId]:
 
 
 async def _discard_lost(world: World) -> None:
-    """Stop removed nodes that know no current member, and so cannot be notified."""
+    """Stop removed nodes that know no current member, and so cannot learn of their removal."""
     for node_id, core in world.cores().items():
         is_removed = node_id in world.members.committed.retired
         if is_removed and not world.members.can_be_notified(core) and node_id in world.nodes:
@@ -435,7 +435,7 @@ class SeedRunner(Protocol):
 
 
 class Simulator(NamedTuple):
-    """A kind of simulation, given by functions that another process can import by their name.
+    """The functions that define a kind of simulation. Worker processes import them by name.
 
     `run` runs one seed; `marks` returns the names of all marks that runs with the options can hit.
     """

@@ -35,7 +35,7 @@ class SeedFailure(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """The combined results of several seeds. `never` are the marks that no run hit."""
+    """The combined results of several seeds. `never` lists the coverage marks that no run hit."""
 
     seeds: int
     first_seed: int
@@ -119,7 +119,7 @@ def summarize(
 ) -> Summary:
     """Return a summary of runs, which are in the order of their seeds.
 
-    `known` are the marks that these runs could hit.
+    `known` lists the coverage marks that these runs could hit.
     """
     results = [outcome for outcome in outcomes if isinstance(outcome, SimulationResult)]
     digest = hashlib.blake2b(digest_size=16)

@@ -48,7 +48,7 @@ def _has(effects: Sequence[Effect], kind: type[Effect]) -> bool:
 
 
 def turns_after(moment: Moment, turns: int) -> Moment:
-    """Return a predicate that is true `turns` turns after `moment` was last true."""
+    """Return a condition like `moment`, but delayed by `turns` batches of events."""
     left: int | None = None
 
     def happens(events: Sequence[Event], effects: Sequence[Effect]) -> bool:
@@ -83,7 +83,7 @@ class Trigger:
 
 
 class Triggers:
-    """The waiting triggers, at most one for each node."""
+    """The registered triggers that have not fired yet, at most one for each node."""
 
     def __init__(self) -> None:
         self._waiting: dict[NodeId, Trigger] = {}

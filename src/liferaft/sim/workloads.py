@@ -149,7 +149,7 @@ class Workload(Protocol):
     async def check_end(self, judge: Client, world: World) -> None:
         """Check the results of all clients, after all faults have ended and while every node runs.
 
-        Raises `InvariantViolated` if one is wrong.
+        Raises `InvariantViolated` if a client has received a wrong result.
         """
 
     def outcomes(self) -> Mapping[str, int]:
@@ -178,7 +178,11 @@ class TodoLedger:
         self.reads = 0
 
     def check_final(self, items: Sequence[Item]) -> None:
-        """Check that every item occurs as often as the outcome of its call allows."""
+        """Check the final to-do list against the outcomes of the `add` calls.
+
+        An acknowledged item must occur once, a refused item never, and an item with an unknown
+        outcome at most once.
+        """
         times = Counter(item.text for item in items)
         for text in self.acknowledged:
             if times[text] != 1:
@@ -373,8 +377,8 @@ def _short(value: bytes | None) -> str | None:
 
 
 RETRY_INTERVAL: Final = 0.1
-"""Virtual seconds that `UserWorkload.check_end` waits before it retries an unanswered call. The
-caller limits the total time."""
+"""Virtual seconds that `UserWorkload.check_end` waits before it retries an unanswered call.
+`Simulation` cancels the retries after `PROGRESS_SECONDS`."""
 
 WAIT_MAX: Final = 15.0
 """Virtual seconds after which a step is cancelled if it still waits for a query or a watch. The
@@ -426,7 +430,7 @@ class UserWorkload:
                 return await self._run_step(stub, client)
         except TimeoutError:
             self._outcomes["still waiting"] += 1
-            return has_waited  # A query begins to wait only after a leader has confirmed the read.
+            return has_waited  # a query that waited proves that the cluster is answering
         finally:
             timer.cancel()
 
@@ -485,7 +489,7 @@ class UserWorkload:
 def user_workload(target: str, workload: str, invariants: Sequence[str]) -> Callable[[], Workload]:
     """Return a function that creates the workload. Each argument has the form `module:name`.
 
-    Raises `ConfigurationError` if one does not exist or has the wrong type.
+    Raises `ConfigurationError` if a named class or function does not exist or has the wrong type.
     """
     found = find_named(target)
     if not isinstance(found, type):

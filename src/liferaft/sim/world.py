@@ -128,9 +128,9 @@ DATA: Final = "/data"
 class World:
     """The cluster, its network and disks, and the `SafetyChecker`.
 
-    `node_ids` are the existing nodes, including non-members and stopped nodes. Machines can be
-    added, and nodes that have ended for good are removed; then `node_ids` is a new tuple. `objects`
-    creates the objects that one node serves, in their initial state.
+    `node_ids` are the existing nodes, including non-members and stopped nodes. The tuple is
+    replaced whenever a machine is added or a node is retired. `objects` creates the objects that
+    one node serves, in their initial state.
     """
 
     def __init__(
@@ -162,7 +162,8 @@ class World:
         self.instances: Final[dict[NodeId, Mapping[str, object]]] = {}
         self.environments: Final[dict[NodeId, dict[str, str]]] = {}
         """The versions of Python and of libraries that each node reports from its next start on.
-        The real versions would get into the log, and a run would then depend on the machine."""
+        Nodes write these versions to the Raft log. With the real versions, the same seed would give
+        different runs on different computers."""
         self.marks = Coverage()
         self._observers = observers
         self.programs: Final = Programs(self._hit)
@@ -311,8 +312,8 @@ class World:
     def crash(self, node_id: NodeId, *, is_power_cut: bool = True) -> None:
         """Crash a node.
 
-        With `is_power_cut`, any part of the unsynced writes may be lost. Without it, only the
-        process ends, and its writes survive.
+        With `is_power_cut`, any part of the unsynced writes may be lost. With `is_power_cut=False`,
+        only the process ends, and its writes survive.
         """
         node = self.nodes.pop(node_id)
         if node.is_running:
@@ -336,7 +337,7 @@ class World:
             disk.kill()
 
     async def shut_down(self, node_id: NodeId) -> bool:
-        """Stop a running node like its process on SIGTERM: a leader transfers leadership first.
+        """Stop a running node gracefully, as SIGTERM does: a leader transfers leadership first.
 
         Returns False if the node is not running, or ends during the leadership transfer.
         """
@@ -573,8 +574,9 @@ class World:
     def _report_writes(self) -> None:
         """Tell the `SafetyChecker` which writes are complete.
 
-        A follower acknowledges a write at once, but the `Stored` event is part of its next turn.
-        Before that turn, the leader can commit the entries, or the follower can crash.
+        A follower acknowledges a write at once, but passes `Stored` to its core only with the next
+        batch of events. The checker must know of the write earlier, because in the meantime the
+        leader can commit the entries, or the follower can crash.
         """
         for node_id, driver in self._drivers.items():
             self.safety.write_completed(node_id, driver.stored_mark)
@@ -630,10 +632,11 @@ class DiskDamage:
     def can_lose_data(self, node_id: NodeId) -> bool:
         """Return whether a node may lose all its data without harm to the cluster.
 
-        This is the case when all other nodes follow one leader in one term, and have stored all
-        entries of that leader, and these are committed. Then no acknowledged entry needs this
-        node's copy, and no candidate needs its vote in an old term. No removed node may still run
-        without knowing of its removal, because it could win an election with a forgotten vote.
+        The loss is harmless when all other nodes follow the same leader in the same term, and the
+        leader's whole log is committed and stored on each of them. Then no acknowledged entry needs
+        this node's copy, and no candidate needs its vote in an old term. No removed node may still
+        run without knowing of its removal, because it could win an election if the wiped node voted
+        twice in one term.
         """
         world = self._world
         if node_id not in world.node_ids or (

@@ -22,9 +22,10 @@ class ManualClock(Generic[ObjectT]):
 
     Call the object's public methods through `stub`. Log time starts at 0 and `liferaft.now()` at
     `start_wall`; `seed` determines the random numbers. Arguments and results are not copied. All
-    exceptions reach the test unchanged, including `NotYet` and those of timers.
+    exceptions reach the test unchanged, including `NotYet` and exceptions that timers raise.
 
-    `version` is the active version until `upgrade` is called; by default that of the class.
+    `liferaft.version()` returns `version` until you call `upgrade`. The default is the class's
+    `liferaft_version`.
 
     Raises `InterfaceError` or `ConfigurationError` if a node would refuse the object.
     """
@@ -42,7 +43,7 @@ class ManualClock(Generic[ObjectT]):
                 f"ManualClock needs an object, not a class: use ManualClock({instance.__name__}())"
             )
         hosted = ReplicatedObject(type(instance).__name__, instance)
-        # This makes `liferaft.version()` return the version that the class declares.
+        # The `VersionGate` makes `liferaft.version()` return the version that the class declares.
         self._versions = VersionGate({hosted.name: hosted}, environment={})
         self._hosted, self._class_version = hosted, hosted.version
         if version is not None:
@@ -87,15 +88,16 @@ class ManualClock(Generic[ObjectT]):
         while log_time.now < end:
             due = self._timers.queue.next_due
             if due == log_time.now:
-                # A timer has armed a timer without a delay. As in a cluster, time passes between
-                # them, so the loop ends even if that repeats for ever.
+                # A timer's method has scheduled a new timer with a delay of 0. Advance the clock a
+                # little first, as a cluster does. Otherwise a timer that keeps rescheduling itself
+                # would make this loop endless.
                 due += round(TIMER_RESOLUTION * MICROSECONDS)
             log_time.now = end if due is None else min(due, end)
             self._commands.wall_now = self._start_wall + log_time.seconds
             self._run_due_timers()
 
     def upgrade(self) -> None:
-        """Raise the version to that of the class, and call `liferaft_upgrade` for each step."""
+        """Activate the class's `liferaft_version`; call `liferaft_upgrade` for each new version."""
         self._run_due_timers()
         hosted = self._hosted
         method = getattr(hosted.instance, UPGRADE_METHOD, None)

@@ -25,7 +25,8 @@ def simulated_cluster() -> "Iterator[SimulatedClusterFactory]":
 
     `cluster = simulated_cluster(Bank, size=3, seed=7)` starts three nodes. Write the test as a
     plain `def` and pass coroutines to `cluster.run`. At the end of the test the cluster is stopped.
-    A violated safety property or a forgotten `liferaft.changed` fails the test.
+    The test fails if a safety property is violated, or if a command changes the result of a waiting
+    query without calling `liferaft.changed`.
     """
     from liferaft.testing.simulated import SimulatedClusterFactory  # noqa: PLC0415 - not at load
 
@@ -40,8 +41,8 @@ def local_cluster(
     """Return a function that starts clusters of real processes.
 
     `cluster = local_cluster(Bank, size=3)` starts three nodes. Their data and logs are in the
-    test's `tmp_path`. They are stopped at the end of the test. A node that finds a forgotten
-    `liferaft.changed` ends, and the test fails.
+    test's `tmp_path`. They are stopped at the end of the test. If a command changes the result of a
+    waiting query without calling `liferaft.changed`, the node exits and the test fails.
     """
     from liferaft.replicated.waiting import CHECK_VARIABLE  # noqa: PLC0415 - not at load
     from liferaft.testing.local import LocalClusterFactory  # noqa: PLC0415 - not at load

@@ -30,7 +30,7 @@ classes."""
 
 
 class RunningCluster:
-    """The running nodes n1, n2, ...; as a context manager, it stops them at the end."""
+    """A cluster of node processes named n1, n2, ... A `with` block starts and stops them."""
 
     def __init__(self, local: LocalCluster) -> None:
         self.local: Final = local
@@ -170,7 +170,7 @@ class LocalClusterFactory:
         )
 
     def check(self) -> None:
-        """Raise `InvariantViolated` if a node has reported a forgotten `liferaft.changed`."""
+        """Raise `InvariantViolated` if a node has logged a missing call of `liferaft.changed`."""
         for log in sorted(self._directory.glob("cluster-*/*.log")):
             _, found, rest = log.read_text(errors="replace").partition(FORGOTTEN_CHANGED)
             if found:

@@ -42,7 +42,7 @@ class LeakyProxy:
         return address.port
 
     def set(self, **conditions: Any) -> None:
-        """Replace all conditions by the given ones."""
+        """Set these fields of `Conditions`, and reset all other fields to their defaults."""
         self._bridge.run(self._change(Conditions(**conditions)))
 
     def reset(self) -> int:

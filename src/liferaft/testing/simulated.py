@@ -35,7 +35,7 @@ POLL_INTERVAL: Final = 0.01
 
 
 class SimulatedCluster:
-    """The running nodes n1, n2, ...; as a context manager, it stops them at the end.
+    """A cluster of simulated nodes named n1, n2, ... A `with` block starts and stops them.
 
     Methods that are not coroutines can be called from the test and also inside `run`.
     `lease_clock_error` sets the `RaftConfig` field of that name. Methods raise `ConfigurationError`
@@ -51,7 +51,7 @@ class SimulatedCluster:
         lease_clock_error: float | None = None,
         settings: Settings | None = None,
     ) -> None:
-        """Create the nodes with the given settings; by default `seed` determines them."""
+        """Create the nodes. If `settings` is None, random settings are derived from `seed`."""
         if not 1 <= size <= 15:
             raise ConfigurationError(f"a cluster of {size} nodes is not possible: use 1 to 15")
         factories = {objects.__name__: objects} if isinstance(objects, type) else dict(objects)

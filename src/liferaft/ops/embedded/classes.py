@@ -1,11 +1,13 @@
 """Finds the source of a class in the application, and loads the class in the node's process.
 
-The node's process imports the module of the class. It loads the application's script under the name
-of its file, so the block `if __name__ == "__main__":` does not run, and the class has the same
-fingerprint as with `liferaft node --object script:Class`.
+The node's process imports the module of the class. If the class is in the main script, such as
+`script.py`, the node imports that file as the module `script`, so the block
+`if __name__ == "__main__":` does not run, and the class has the same fingerprint as with
+`liferaft node --object script:Class`.
 
 If a script has no such block, the node's process executes only the definitions at the beginning.
-The rest is the application's program, which must not run twice: it might delete the data directory.
+The remaining statements must not run a second time, because they can have side effects, such as
+deleting the data directory.
 """
 
 import ast
@@ -25,7 +27,7 @@ import msgspec
 from liferaft.errors import ConfigurationError
 
 _SCRIPT_NAMES: Final = ("__main__", "__mp_main__")
-"""The module names of a script: in its own process, and in a child of `multiprocessing`."""
+"""The `__name__` of a script when it is run directly, and when `multiprocessing` imports it."""
 
 _DEFINITIONS: Final = (
     ast.Import | ast.ImportFrom | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
@@ -33,7 +35,7 @@ _DEFINITIONS: Final = (
 
 
 class ClassSource(msgspec.Struct, frozen=True):
-    """The location of a class.
+    """The module and file from which the node's process loads a class.
 
     `statement_count` is the number of top-level statements to execute, None for the whole file.
     """
@@ -83,14 +85,15 @@ def source_of(cls: object) -> ClassSource:
 
 
 def _count_definitions(body: list[ast.stmt]) -> int:
-    """Return the number of statements before the program of a script begins."""
+    """Return how many statements at the start of a script only import or define names."""
     count = 0
     for position, statement in enumerate(body):
         is_assignment = isinstance(statement, ast.Assign | ast.AnnAssign)
         has_call = any(isinstance(each, ast.Call) for each in ast.walk(statement))
         if isinstance(statement, _DEFINITIONS) or (not has_call and count == position):
             count = position + 1
-        # An assignment with a call counts only if a definition follows, which may use it.
+        # An assignment such as `x = f()` may have side effects. Include it only if a definition
+        # follows, because that definition may need `x`.
         elif not is_assignment:
             break
     return count
@@ -116,7 +119,7 @@ def _compiled(statements: list[ast.stmt], file: str) -> CodeType:
 
 
 def load_class(source: ClassSource) -> type:
-    """Return the class, in the node's process. Raises `ConfigurationError`."""
+    """Import a hosted class into the node's process; raise `ConfigurationError` if that fails."""
     problem = f"the node's process cannot load {source.qualname}"
     try:
         found: object = _load_module(source.module, source.file, source.statement_count)
@@ -140,8 +143,8 @@ def _load_module(name: str, file: str, statement_count: int | None) -> ModuleTyp
         if statement_count is None or name in sys.modules:
             return importlib.import_module(name)
     elif name in sys.modules:
-        name = f"{name}_script"  # another module has the name of the script
-    # Scripts and the test modules of pytest are not always found by their names.
+        name = f"{name}_script"  # do not replace a loaded module that has the same name
+    # Load the file by its path, because `import` cannot always find scripts and pytest modules.
     spec = importlib.util.spec_from_file_location(name, file, loader=SourceFileLoader(name, file))
     assert spec is not None
     module = sys.modules[name] = importlib.util.module_from_spec(spec)

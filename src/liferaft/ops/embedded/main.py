@@ -1,4 +1,7 @@
-"""The program of the node's process. Its argument is the descriptor of the control socket."""
+"""The entry point of the process that `liferaft.Node` starts.
+
+The only command-line argument is the file descriptor of the socket to the application.
+"""
 
 import asyncio
 import contextlib
@@ -37,16 +40,18 @@ from liferaft.storage.memory import MemoryDisk
 from liferaft.transport.descriptors import raise_limit
 
 POLL_INTERVAL: Final = 0.1
-"""Seconds between two checks of the application's process, or of the data directory's lock."""
+"""Seconds between checks of whether the application still runs, and between attempts to lock the
+data directory."""
 
 ORPHAN_STOP_TIMEOUT: Final = 1.5
 """Seconds in which a node may hand over its leadership after its application has ended."""
 
 LOCK_TIMEOUT: Final = 2 * ORPHAN_STOP_TIMEOUT
-"""Seconds to wait for the data directory, which the node of a killed application may still use."""
+"""Seconds to wait for the lock on the data directory. If the application was just killed and
+restarted, its previous node may still hold the lock."""
 
 QUEUED_RECORDS_MAX: Final = 10_000
-"""The maximum number of log records that wait for the application. Further records are dropped."""
+"""The maximum number of log records queued for the application. Further records are dropped."""
 
 
 class Reporter(logging.Handler):
@@ -94,7 +99,11 @@ class Reporter(logging.Handler):
 
 
 class _ApplicationDisk(SystemDisk):
-    """The real disk. It waits for a locked directory, and then gives advice for applications."""
+    """A `SystemDisk` that waits up to `LOCK_TIMEOUT` for the lock on the data directory.
+
+    If the directory stays locked, the error explains how to run an application with several
+    workers.
+    """
 
     @override
     def lock(self, path: str) -> Callable[[], None]:
@@ -125,7 +134,8 @@ class _Program:
 
     def run(self) -> NoReturn:
         start = self._start
-        # Watch from the beginning: importing the application's modules can take a long time.
+        # Start these threads first, so that the node notices the application's exit even during a
+        # slow import of the hosted classes.
         for watch in (self._watch_application, self._wait_for_stop):
             threading.Thread(target=watch, daemon=True).start()
         level = start.settings.log_level.upper()
@@ -139,7 +149,7 @@ class _Program:
             classes = {name: load_class(source) for name, source in start.classes.items()}
             self._options = NodeOptions.of(start.settings, make_objects(classes))
             self._node.run_until_stopped()
-        except Exception as error:  # noqa: BLE001 - the application receives it
+        except Exception as error:  # noqa: BLE001 - the error is reported to the application
             self._reporter.report(_failed(error))
             status = 1
         self._reporter.finish()
@@ -183,7 +193,8 @@ def _failed(error: Exception) -> Failed:
     if getattr(errors, kind, None) is not type(error) or isinstance(error, errors.RemoteError):
         text = f"the node's process raised {kind}: {error}"
         return Failed(NodeExited.__name__, text, "".join(traceback.format_exception(error)))
-    # The cause of a `ConfigurationError` shows the line in the application's code.
+    # For a `ConfigurationError`, send the traceback of its cause, which shows the failing line in
+    # the application's code.
     cause = error.__cause__ if isinstance(error, ConfigurationError) else None
     return Failed(
         kind, str(error), "" if cause is None else "".join(traceback.format_exception(cause))
@@ -191,13 +202,13 @@ def _failed(error: Exception) -> Failed:
 
 
 def main() -> None:
-    """Run the node that the application describes."""
+    """Read the application's `Start` message, and run a node with those settings."""
     control = socket.socket(fileno=int(sys.argv[1]))
     control.set_inheritable(False)
-    # Read without a buffer, which could consume a `STOP` that follows.
+    # Disable buffering, because a buffered read could also consume a following `STOP` message.
     with control.makefile("rb", buffering=0) as lines:
         line = lines.readline()
-    if line.endswith(b"\n"):  # otherwise the application has already ended
+    if line.endswith(b"\n"):  # an incomplete line means that the application has exited
         _Program(control, decode(line, Start)).run()
 
 

@@ -16,11 +16,11 @@ from liferaft.ops.settings import NodeSettings
 MessageT = TypeVar("MessageT")
 
 STOP: Final = b"\n"
-"""Asks the node to stop gracefully."""
+"""The message that asks the node to stop gracefully."""
 
 
 class Start(msgspec.Struct, frozen=True):
-    """Describes the node to run. The node also listens for stubs at the file `socket_path`."""
+    """Describes the node to run. Local stubs connect to the Unix socket `socket_path`."""
 
     settings: NodeSettings
     classes: dict[str, ClassSource]
@@ -35,7 +35,7 @@ class Listening(msgspec.Struct, frozen=True, tag=True):
 
 
 class LeaderChanged(msgspec.Struct, frozen=True, tag=True):
-    """The node knows a new leader, or none."""
+    """The leader has changed. `leader` is None if the node currently knows of no leader."""
 
     leader: str | None
 
@@ -56,7 +56,7 @@ class Failed(msgspec.Struct, frozen=True, tag=True):
     traceback: str
 
     def error(self) -> errors.LiferaftError:
-        """Return the exception for the application."""
+        """Rebuild the node's exception, so that it can be raised in the application."""
         error: errors.LiferaftError = getattr(errors, self.kind)(self.text)
         if self.traceback:
             error.add_note(f"In the node's process:\n{self.traceback}")
@@ -67,12 +67,13 @@ Report = Listening | LeaderChanged | Logged | Failed
 
 
 def encode(message: Start | Report) -> bytes:
-    """Return the line for a message."""
-    # Unlike msgspec, the module json accepts the surrogates of file names that are not UTF-8.
+    """Encode a message as one line of JSON."""
+    # Use `json`, because msgspec rejects surrogate characters. Python uses surrogates to represent
+    # file names that are not valid UTF-8.
     return f"{json.dumps(msgspec.to_builtins(message))}\n".encode()
 
 
 def decode(line: bytes, kind: TypeForm[MessageT]) -> MessageT:
-    """Return the message in a line."""
+    """Decode one line of JSON into a message of the type `kind`."""
     message: MessageT = msgspec.convert(json.loads(line), kind)
     return message

@@ -23,24 +23,25 @@ from liferaft.transport.address import parse_address
 InterfaceT = TypeVar("InterfaceT")
 
 STOP_TIMEOUT: Final = 120.0
-"""Seconds after which a stopping node is killed. A large state needs this time for its snapshot."""
+"""Seconds after which a stopping node is killed. The limit is high because the node writes a
+snapshot before it exits, which is slow for a large state."""
 
 _IN_MEMORY: Final = {"data": "(memory)", "segment_bytes": 1024 * 1024, "compare_interval": 0.0}
 """The default settings of a node without a data directory."""
 
 
 class Node:
-    """A node of a cluster that runs in its own process, and ends with the application.
+    """A cluster node that runs in a child process, and stops when the application exits.
 
     `with` and `async with` start the node, and stop it at the end of the block. Without `config`
-    and `peers`, the node is a cluster of one, in memory unless `data` names a directory. See
-    docs/guides/embedding.md.
+    and `peers`, the node forms a single-node cluster, which keeps its state in memory unless `data`
+    names a directory. See docs/guides/embedding.md.
 
     Raises `ConfigurationError` or `AddressError` for invalid settings, and `ConfigurationError` for
     a class that another process cannot load.
 
     Args:
-        objects: the classes to host by their names, or one class, which is hosted under its name.
+        objects: a mapping of object names to classes, or one class to host under its class name.
         config: the configuration file (TOML).
         data: the data directory.
         settings: other options of `liferaft node`, such as `id`, `peers` or `log_level`. Arguments
@@ -93,12 +94,12 @@ class Node:
 
     @property
     def pid(self) -> int:
-        """The id of the node's process. Raises `UsageError` before the start."""
+        """The id of the node's process. Raises `UsageError` if the node is not started."""
         return self._started().pid
 
     @property
     def is_running(self) -> bool:
-        """Whether the node listens. It is False in a forked copy of the application."""
+        """Whether the node accepts connections. Always False in a fork of the application."""
         process = self._process
         if process is None or process.is_inherited or process.failure is not None:
             return False
@@ -108,7 +109,8 @@ class Node:
     def is_leader(self) -> bool:
         """Whether this node last reported that it is the leader.
 
-        The report can be outdated, so two nodes can return True at once. Do not use it as a lock.
+        The value can be outdated, so two nodes can return True at the same time. Do not use
+        `is_leader` for mutual exclusion.
         """
         return self._process is not None and self.is_running and self._process.leader == self.id
 
@@ -122,9 +124,10 @@ class Node:
     def start(self) -> Self:
         """Start the node, and return when it listens. The cluster may have no leader yet.
 
-        Raises the exception of the node's process, such as `AddressError`, `DataDirectoryError`,
-        `DamagedLog`, `InterfaceError` or `ConfigurationError`; `NodeExited` if the process ended
-        for another reason; and `UsageError` if the node runs already.
+        If the start fails, raises the exception that occurred in the node's process, such as
+        `AddressError`, `DataDirectoryError`, `DamagedLog`, `InterfaceError` or
+        `ConfigurationError`; `NodeExited` if the process ended for another reason; and `UsageError`
+        if the node is already running.
         """
         with self._starting() as process:
             process.wait(lambda: process.has_listened)
@@ -138,7 +141,7 @@ class Node:
 
     @contextmanager
     def _starting(self) -> Iterator[NodeProcess]:
-        """Start the process, and kill it if the wait in the block is cancelled or interrupted."""
+        """Start the process, and kill it if the `with` block is cancelled or interrupted."""
         if (previous := self._process) is not None and not previous.has_ended:
             if previous.failure is None or previous.is_inherited:
                 raise UsageError(f"node {self.id} is running already: start it only once")
@@ -162,10 +165,10 @@ class Node:
         self._is_started = True
 
     def stop(self) -> None:
-        """Close the stubs, and stop the node gracefully. May be called again.
+        """Close the stubs, and stop the node gracefully. It is safe to call this twice.
 
-        The node is killed if this call is interrupted, or after `STOP_TIMEOUT`. No acknowledged
-        write is lost then.
+        The node is killed if this call is interrupted, or after `STOP_TIMEOUT`. Killing the node
+        loses no acknowledged write.
         """
         if (process := self._process) is None or process.is_inherited:
             return
@@ -203,7 +206,7 @@ class Node:
     async def __aexit__(self, *_: object) -> None:
         await self.astop()
 
-    # Use of the cluster.
+    # Creating stubs and waiting for a leader.
 
     def stub(
         self,
@@ -221,14 +224,15 @@ class Node:
         `InterfaceMismatch` appear only at the first call. An interface with `def` methods gives a
         blocking stub. One with `async def` methods gives a stub for the running event loop.
 
-        The parameters are those of `liferaft.connect`. The stub uses the node's certificate, and by
-        default its token. Raises `InterfaceError`, and `UsageError` before the node is started.
+        The parameters are those of `liferaft.connect`. The stub uses the node's certificate, and
+        the node's token unless you pass `token`. Raises `InterfaceError`, and `UsageError` before
+        the node is started.
         """
         self._started()
         config = self._config
         if token is None:
             token = read_token(config.token) if config.token else ""
-        # With the addresses of all peers, the stub keeps working if this node ends.
+        # Give the stub the addresses of all peers, so that it keeps working if this node fails.
         addresses = dict.fromkeys([f"unix:{self._socket_path}", *config.peers.values()])
         stub = connect_in_background(
             interface,
@@ -288,8 +292,9 @@ def _completed(given: dict[str, Any], local_address: str, *, has_file: bool) -> 
     """Add the defaults for a cluster of one; raises `ConfigurationError` for a missing setting."""
     defaults: dict[str, Any] = {"object": []}
     if has_file or given.keys() & {"id", "peers", "join"}:
-        # Defaults would be dangerous here. Without `peers`, each copy of the application would have
-        # its own cluster. Without `data`, a node would forget its votes.
+        # Require these settings instead of using the single-node defaults. Without `peers`, each
+        # copy of the application would form its own cluster. Without `data`, a node would forget
+        # its votes when it restarts.
         for name in ("id", "peers", "data"):
             if name not in given:
                 raise ConfigurationError(

@@ -1,7 +1,8 @@
-"""The node's process as the application sees it.
+"""`NodeProcess`: starts, monitors and stops the node's process from inside the application.
 
-One thread receives the reports of the process, so blocking code and any event loop can wait for
-them. The process is a new interpreter, not a fork, because the application may have threads.
+A background thread receives the node's status messages, so blocking code and any event loop can
+wait for them. The process is a new interpreter, not a fork, because the application may have
+threads.
 """
 
 import asyncio
@@ -48,14 +49,17 @@ def new_socket_path() -> str:
     """Return the path for a node's socket, in a temporary directory that does not exist yet."""
     name = f"liferaft-{secrets.token_hex(8)}/node.sock"
     path = f"{tempfile.gettempdir()}/{name}"
-    # Commas separate the addresses of a list.
+    # A path with a comma cannot be used, because it would be parsed as two addresses.
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX or "," in path:
         return f"/tmp/{name}"  # noqa: S108 - the name is random, and the directory is private
     return path
 
 
 def remove_socket(path: str) -> None:
-    """Remove the socket's directory. Both processes do this, because either may be killed."""
+    """Remove the temporary directory that contains the node's Unix socket.
+
+    Both the application and the node call this function, because either of them may be killed.
+    """
     shutil.rmtree(Path(path).parent, ignore_errors=True)
 
 
@@ -91,7 +95,8 @@ class NodeProcess:
                 stdin=subprocess.DEVNULL,
                 pass_fds=[other_end.fileno()],
                 env=os.environ | {"PYTHONPATH": search_path},
-                # Ctrl-C must reach only the application, which may need its node to shut down.
+                # Use a new process group, so that Ctrl-C does not reach the node. The application
+                # may still need to call the node during its own shutdown.
                 process_group=0,
             )
             with contextlib.suppress(ConnectionError):  # `_receive` reports the exit status
@@ -103,7 +108,7 @@ class NodeProcess:
 
     @property
     def is_inherited(self) -> bool:
-        """Whether this process is a fork of the application. A fork receives no reports."""
+        """Whether the caller runs in a fork of the application, where no node messages arrive."""
         return os.getpid() != self._start.application_pid
 
     def wait(self, condition: Callable[[], ValueT], seconds: float | None = None) -> ValueT:
@@ -150,8 +155,8 @@ class NodeProcess:
         self._thread.join()
 
     def _receive(self) -> None:
-        """Handle the reports until the process ends."""
-        # A process that ends before it has read all messages resets the connection.
+        """Handle the node's messages until its process exits, then record why it exited."""
+        # Ignore `ConnectionError`: the socket is reset if the node exits with unread messages.
         with self._control.makefile("rb") as lines, contextlib.suppress(ConnectionError):
             for line in lines:
                 if line.endswith(b"\n"):  # a killed process may leave half a line
@@ -171,7 +176,7 @@ class NodeProcess:
             self._control.close()
             self.leader, self.has_ended = None, True
         self._notify()
-        # Before the node listens, `Node.start` raises the failure.
+        # Do not log a failure during startup, because `Node.start` raises it.
         if self.failure is not None and self.has_listened:
             _log.error("this application's node has ended: %s", self.failure)
 
@@ -200,5 +205,5 @@ class NodeProcess:
 def _log_record(record: Logged) -> None:
     try:
         logging.getLogger(record.logger).log(record.level, "%s", record.text)
-    except Exception:  # noqa: BLE001 - a log filter of the application must not end the reports
+    except Exception:  # noqa: BLE001 - a failing log filter must not stop the receiving thread
         traceback.print_exc()

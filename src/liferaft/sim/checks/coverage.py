@@ -2,8 +2,8 @@
 
 A simulation in which no follower ever has a longer log than its leader proves nothing about that
 case. So each such situation has a name here, and the summary of `liferaft sim` lists those that no
-run reached. Marks are detected from outside, in the events, effects and state of each turn, so the
-code under test needs no instrumentation.
+run reached. This module detects the situations by observing the events, effects and state of each
+node, so the code under test needs no instrumentation.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -187,7 +187,7 @@ class _Writes(msgspec.Struct):
 
 
 class _Before(msgspec.Struct, frozen=True):
-    """The state before a turn, to compare with the state after it."""
+    """A node's state before it processes a batch of events, kept to detect what has changed."""
 
     role: object
     role_name: str
@@ -200,7 +200,7 @@ class _Before(msgspec.Struct, frozen=True):
 
 
 class Coverage:
-    """Counts how often each mark was hit."""
+    """Counts how often a run reaches each of the named rare situations (coverage marks)."""
 
     def __init__(self) -> None:
         self._hits = dict.fromkeys(_KNOWN, 0)
@@ -222,7 +222,7 @@ class Coverage:
         return {mark: count for mark, count in self._hits.items() if count}
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
-        """Record the state of a node before its first turn."""
+        """Record the state of a node before it processes its first event."""
         del now
         before = self._before[node_id] = _observe(core, _Writes())
         if before.last_term < before.term and before.last_index:

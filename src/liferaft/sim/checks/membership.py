@@ -1,8 +1,8 @@
 """Tracks the committed members of a cluster and their program versions, and checks upgrades.
 
 The versions differ only in the protocol level that the nodes announce (cluster/envelope.py). The
-cluster may use a level only when every member supports it. Machines are never downgraded, and new
-machines have the newest version.
+cluster may use a protocol level only when every member supports it. Machines are never downgraded,
+and new machines have the newest version.
 """
 
 from collections.abc import Callable, Sequence
@@ -149,7 +149,7 @@ class Programs:
         self._installed[node_id] = self.newest
 
     def install(self, node_id: NodeId, level: int) -> None:
-        """Install a version for the next start of a machine, unless it has a newer one."""
+        """Set the protocol level that the node supports after its next start. Never lower it."""
         self._installed[node_id] = max(level, self._installed[node_id])
 
     def started(self, node_id: NodeId) -> int:

@@ -94,9 +94,10 @@ class ReplicaChecker:
         state: Mapping[str, object],
         timers: Sequence[TimerCall] = (),
     ) -> None:
-        """Compare a node's state with that of the first node that reached this moment.
+        """Compare a node's state with the copy saved by the first node to apply the same entry.
 
-        `timers` are the timers that the entry has run.
+        `moment` says whether `state` is from before or after the entry. `timers` are the timers
+        that ran while the entry was applied.
         """
         if self._has_failed:
             return

@@ -1,8 +1,8 @@
 """Checks Raft's safety properties across all nodes, after every turn of every node.
 
-`SafetyChecker` compares what the nodes do with the rules below. The message of the
-`InvariantViolated` that it raises begins with the name of the rule. Rules that concern one node
-alone are in raft/invariants.py.
+A turn is one batch of events that a node processes. `SafetyChecker` compares what the nodes do with
+the rules below. The message of the `InvariantViolated` that it raises begins with the name of the
+rule. Rules that concern one node alone are in raft/invariants.py.
 
 Properties of Figure 3 of the paper, and what a client may rely on:
 
@@ -95,8 +95,8 @@ class LogMatching:
     """All entries that were ever written, by index and term, with the term of the entry before.
 
     `members` holds the decoded configuration entries. `_recent` is a run of consecutive known
-    entries. Followers write the same objects as their leader, so comparing with this list is much
-    cheaper than looking up each entry.
+    entries. Followers write the same runs of entries as their leader, so comparing with this list
+    is much cheaper than looking up each entry.
     """
 
     def __init__(self) -> None:
@@ -160,7 +160,7 @@ def terms_of(log: RaftLog) -> list[int]:
 
 
 def runs_of(terms: Sequence[int]) -> str:
-    """Return the terms in a short form that is easy to compare: "1 x 3, 4 x 2"."""
+    """Return the terms as run-length encoded text, such as "1 x 3, 4 x 2"."""
     parts: list[tuple[int, int]] = []
     for term in terms:
         if parts and parts[-1][0] == term:
@@ -180,7 +180,8 @@ ANY_TERM: Final = 0
 class NodeHistory:
     """The checker's record of one node.
 
-    The fields from `is_new_life` to `last_index` concern the time since the node's last start.
+    The fields from `is_new_life` to `last_index` track the node's in-memory state, which does not
+    survive a restart.
     """
 
     is_new_life: bool = True
@@ -340,8 +341,8 @@ def check_kept(
 ) -> None:
     """Check that a restarted node still has all data that it had reported as stored.
 
-    Writes that were under way when it crashed, and writes of this turn, may replace entries from
-    their first index on.
+    The check skips entries that may have been overwritten, either by a write that the crash
+    interrupted or by a write in `effects`.
     """
     node.is_new_life = False
     writes = [effect for effect in effects if isinstance(effect, Persist)]
@@ -388,7 +389,10 @@ def _check_hard_state_kept(node_id: NodeId, node: NodeHistory, now: HardState) -
 
 
 def _is_log_discarded(node: NodeHistory, log: RaftLog, kept: int) -> bool:
-    """Return whether the log was discarded: it does not continue the `kept` stored entries."""
+    """Return whether a snapshot replaced the log that the node had before its restart.
+
+    If so, the new log's base entry is not among the first `kept` entries of the old log.
+    """
     base = log.base_index
     return base > kept or (base > 0 and node.stored[base - 1] not in (ANY_TERM, log.runs[0].term))
 
@@ -396,7 +400,7 @@ def _is_log_discarded(node: NodeHistory, log: RaftLog, kept: int) -> bool:
 def _check_discarded_log(
     node_id: NodeId, log: RaftLog, covered: int, committed_terms: Sequence[int]
 ) -> None:
-    """Check that a log that was discarded begins at the end of a committed snapshot."""
+    """After a node discarded its log, check that the new log follows a committed snapshot."""
     base, term = log.base_index, log.runs[0].term
     if base != covered or committed_terms[base - 1 : base] != [term]:
         raise InvariantViolated(
@@ -539,7 +543,7 @@ def begin_contact(node: NodeHistory, core: RaftCore) -> None:
 
 
 def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) -> None:
-    """Record answers; raise `InvariantViolated` if a leader continues without a quorum.
+    """Note follower replies; raise `InvariantViolated` if a leader continues without a quorum.
 
     See section 6.2 of the dissertation. A node measures from the time at which it sent the
     heartbeat; this check measures from the arrival of the answer, which is more lenient.
@@ -603,7 +607,7 @@ class SafetyChecker:
         self._nodes.setdefault(node_id, NodeHistory()).begin_life()
 
     def has_new_commit(self, node_id: NodeId, core: RaftCore) -> bool:
-        """Return whether a node's commit index has changed since its last observed turn."""
+        """Return whether a node's commit index has changed since the last `observe` for it."""
         return core.state.commit_index != self._nodes[node_id].commit_index
 
     def write_completed(self, node_id: NodeId, mark: int) -> None:
@@ -633,7 +637,7 @@ class SafetyChecker:
     def observe(
         self, node_id: NodeId, core: RaftCore, events: Sequence[Event], effects: Sequence[Effect]
     ) -> None:
-        """Check all rules after one turn of one node."""
+        """Check all safety rules after a node has processed a batch of events."""
         self.events += len(events)
         node = self._nodes.get(node_id)
         if node is None:

@@ -16,10 +16,10 @@ from liferaft.storage.disk import Disk, File, ResultT
 
 
 class Mount(Disk):
-    """The access of one node process to a `FaultyDisk`.
+    """A view of a `FaultyDisk` that works only until the node's process crashes.
 
-    Nodes call the other methods only within functions that they pass to `run`, or after `is_fast`
-    returned True, so the other methods need not check for a crash.
+    File operations such as `open` and `rename` need not check for a crash. Nodes call them only
+    inside `run` or after `is_fast` returned True, and both of these methods check.
     """
 
     def __init__(self, disk: FaultyDisk) -> None:

@@ -10,14 +10,14 @@ seed. The disk gives only the guarantees that POSIX requires:
 
 `run` does its work at once, then lets virtual time pass on the event loop before it returns. Until
 then the work counts as being in progress, and a power failure can interrupt it between any two of
-its steps. Other work waits in a queue.
+its steps. Further calls of `run` wait in a queue meanwhile.
 
 `Volume` holds the files: their content as reads return it now (from the system's cache) and as it
 would be after a power failure (on stable storage). `FaultyDisk` adds time, open files, locks and
 errors.
 
-New directories are durable at once. Losing one would lose all files in it, which tests nothing
-about the log.
+New directories are durable at once. Losing a directory would lose all files in it, which tests
+nothing about the log.
 """
 
 import asyncio
@@ -98,7 +98,7 @@ class _Sync:
 
 
 class Volume:
-    """Files by their paths, and which of their changes survive a power failure.
+    """Stores the simulated files, and tracks which changes would survive a power failure.
 
     A journal holds the changes in order until a sync makes them durable. Changes made after
     `begin_work` belong to work in progress; its syncs take effect with `end_work`.
@@ -145,7 +145,7 @@ class Volume:
         self._work_start = len(self._journal)
 
     def end_work(self) -> None:
-        """Finish the work in progress."""
+        """Finish the disk work that `begin_work` started, so that its syncs take effect."""
         self._work_start = None
         self._settle()
 
@@ -158,7 +158,7 @@ class Volume:
             _write(change.inode.content, change)
 
     def sync(self, target: Inode | str) -> None:
-        """Make a file or directory durable, at the end of the work in progress if there is any."""
+        """Make a file or directory durable: at once, or in `end_work` if work is in progress."""
         self._journal.append(_Sync(target))
         if self._work_start is None:
             self._settle()
@@ -200,7 +200,7 @@ class Volume:
         return {path: bytes(inode.durable) for path, inode in self._durable_names.items()}
 
     def restore(self, image: dict[str, bytes]) -> None:
-        """Replace all files by those of an image."""
+        """Replace all files by a copy that the method `image` returned earlier."""
         self.names.clear()
         for path, content in image.items():
             inode = self.names[path] = Inode()
@@ -227,7 +227,7 @@ class Volume:
     # The journal.
 
     def _settle(self) -> None:
-        """Apply the syncs in the journal. Changes that no sync covers stay in it."""
+        """Make the journal's synced changes durable, and keep only the unsynced ones in it."""
         pending: list[Change] = []
         for each in self._journal:
             if not isinstance(each, _Sync):
@@ -370,10 +370,10 @@ class FaultyDisk(Disk):
     It outlives the node that uses it: to simulate a restart, call `crash` or `kill`, and open a new
     log on the same disk.
 
-    `latency` returns the seconds that a piece of work takes. `capacity_bytes` limits the sum of all
-    file sizes; None means no limit. With `has_short_reads`, single reads can return fewer bytes
-    than requested. All three can be changed at any time. `writes`, `syncs`, `short_reads` and
-    `failures` count operations; `life` counts crashes and kills.
+    `latency` returns the duration of one `run` call in seconds. `capacity_bytes` limits the sum of
+    all file sizes; None means no limit. With `has_short_reads`, single reads can return fewer bytes
+    than requested. These three attributes can be changed at any time. `writes`, `syncs`,
+    `short_reads` and `failures` count operations; `life` counts crashes and kills.
     """
 
     def __init__(
@@ -657,7 +657,7 @@ class FaultyDisk(Disk):
         return self.volume.image()
 
     def restore(self, image: dict[str, bytes]) -> None:
-        """Crash, and replace all files by those of an image."""
+        """Simulate a power failure, then replace all files by those in `image`."""
         self.crash()
         self.volume.restore(image)
 

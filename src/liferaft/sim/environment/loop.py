@@ -6,7 +6,7 @@ that no task handles ends the run.
 
 The loop runs the code of several machines. Code in the context of a machine
 (`SimulatedMachine.context`) sees the clock of that machine, and stops while the machine is paused.
-Other code sees true time.
+Code outside any machine sees the loop's own clock, which is called true time.
 
 A machine's monotonic clock starts at any value and runs at its own rate, but never goes back. The
 wall clock may jump in both directions. "True" time is that of the event loop; no node can read it.
@@ -58,7 +58,7 @@ class Clock:
         for the same time, without end.
         """
         true = self._true + (local - self._local) / self._rate
-        while self._local + (true - self._true) * self._rate < local:  # `read` without a call
+        while self._local + (true - self._true) * self._rate < local:  # inlined `self.read`
             true = math.nextafter(true, math.inf)
         return true
 
@@ -100,14 +100,14 @@ class SimulatedMachine:
     def work(self, seconds: float) -> None:
         """Simulate a computation in the running callback: the next callback runs that much later.
 
-        The end of the computation also ends a pause of the machine.
+        The machine is paused for `seconds` and then resumed, even if a fault has paused it too.
         """
         loop = running_loop()
         self.work_seconds += seconds
         if self._busy_until is None:
             self._busy_until = loop.true_time
             loop.pause(self)
-            # The empty context belongs to no machine, so the pause does not hold this callback.
+            # Use an empty context, so that `_end_work` runs although this machine is paused.
             loop.call_soon(self._end_work, context=Context())
         self._busy_until += seconds
 
@@ -310,7 +310,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
                     else:
                         handle.context.run(callback)  # faster than unpacking an empty tuple
                 except (SystemExit, KeyboardInterrupt):
-                    # The loop runs again to cancel its tasks, which need the remaining callbacks.
+                    # Requeue the callbacks that have not run yet. asyncio restarts the loop to
+                    # cancel all tasks, and the tasks cannot finish without these callbacks.
                     self._now_ready[:0] = ready[ready.index(handle) + 1 :]
                     raise
                 except BaseException as error:  # noqa: BLE001 - any exception must end the run

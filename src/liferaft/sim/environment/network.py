@@ -67,7 +67,7 @@ PROGRESS_INTERVAL: Final = 0.1
 
 
 def _described(conditions: Conditions) -> str:
-    """Return the values that differ from `FAIR`, for the record of the fault."""
+    """Return a text for the fault log that lists the conditions with non-default values."""
     values = msgspec.structs.asdict(conditions)
     fair = msgspec.structs.asdict(FAIR)
     changed = {name: value for name, value in values.items() if value != fair[name]}
@@ -114,7 +114,7 @@ class SimulatedNetwork:
     # Faults.
 
     def set_conditions(self, conditions: Conditions) -> Undo:
-        """Apply these conditions until they are undone. The latest ones have priority."""
+        """Apply `conditions`, overriding earlier ones, and return a function that undoes this."""
         # Store a copy, so that `undo` can find it by identity even if the same object is set twice.
         mine = self.conditions = msgspec.structs.replace(conditions)
         self._conditions.append(mine)
@@ -129,7 +129,7 @@ class SimulatedNetwork:
     def cut(self, *directions: tuple[str, str]) -> Undo:
         """Drop every frame from source to target, for each pair (source, target).
 
-        A direction that several callers have cut is open again when all of them have undone it.
+        If several faults cut the same direction, frames pass again only after all are undone.
         """
         self.cuts.update(directions)
         for source, target in directions:
@@ -185,7 +185,7 @@ class SimulatedNetwork:
     # Methods that the simulated hosts and connections call.
 
     async def wait_healed(self) -> None:
-        """Wait until a cut ends. Until then, new connections hang."""
+        """Wait until any `cut` is undone. A connection attempt across a partition blocks here."""
         await self._healed.wait()
 
     def is_cut(self, source: str, target: str) -> bool:
@@ -208,7 +208,7 @@ class SimulatedNetwork:
             del self._listeners[name]
 
     def keep(self, transport: "_SimulatedTransport") -> None:
-        """Keep a connection in the list of its host, and remove closed ones."""
+        """Register a connection with its host, and forget the host's closed connections."""
         transports = self._transports.setdefault(transport.local, [])
         transports[:] = [each for each in transports if not each.is_closed]
         transports.append(transport)

@@ -36,7 +36,7 @@ async def _slow_leader(world: World, draw: random_module.Random) -> None:
     """Isolate a leader with a slow clock, so that it believes for a long time that it still leads.
 
     Meanwhile the others elect a new leader, and clients reach both. The old leader may only answer
-    reads after it has asked a majority (section 6.4 of the dissertation).
+    reads after a majority has confirmed its leadership (section 6.4 of the dissertation).
     """
     leader = world.leader()
     if leader is None:

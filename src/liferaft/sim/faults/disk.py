@@ -2,10 +2,10 @@
 
 Only damage that a cluster must survive is injected. At any time, only a minority of the disks is
 damaged. Damage affects only data that is known to be synced: snapshots, the identity file, and
-closed log segments, whose end the next segment confirms. (Damage to the last record before a
-segment is closed cannot be told from a torn write; see storage/wal/recovery.py.) A node must refuse
-to start with such a disk, unless it does not need the damaged part. Then the operator repairs the
-disk.
+closed log segments (those that are followed by a newer segment). (Damage to the last record before
+a segment is closed cannot be told from a torn write; see storage/wal/recovery.py.) A node must
+refuse to start with such a disk, unless it does not need the damaged part. The simulation undoes
+the damage after a short time.
 
 A voter whose disk is lost or replaced by an old copy forgets its votes and entries. The voter
 detects the loss and stops when it gets a message from a node that remembers its acknowledgements.
@@ -157,7 +157,7 @@ async def _overwritten_write(world: World, draw: random_module.Random) -> None:
 
 
 class _Overwriting:
-    """Detects the turn in which a node writes over entries that it has written before."""
+    """A trigger condition that is true when a node overwrites entries in its log."""
 
     def __init__(self) -> None:
         self._last_index = 0

@@ -55,8 +55,8 @@ class Operator:
     async def ask(self, work: Work) -> bool:
         """Repeat a request until the leader has executed it, or `RETRY_SECONDS` have passed.
 
-        Returns the result of `work`, or False. `work` must check at each attempt what remains to be
-        done.
+        Returns the result of `work`, or False if the time runs out. An earlier attempt may already
+        have taken effect, so `work` must be safe to repeat.
         """
         loop = asyncio.get_running_loop()
         end = loop.time() + RETRY_SECONDS
@@ -263,7 +263,7 @@ async def _replace_dead(world: World, draw: Random) -> None:
 
 
 async def _remove_absent(world: World, draw: Random) -> None:
-    """Remove a node that is down or isolated, so that it is notified only later."""
+    """Remove a node that is down or isolated, so that it learns of its removal only later."""
     victim = draw.choice(world.members.names)
     if not _can_spare(world, draw, victim):
         return
@@ -379,7 +379,7 @@ KINDS: Final[Mapping[str, Action]] = {**ACTIONS, **ACTIONS_WITH_FAULTS}
 def draw_changes(seed: int, options: SimulationOptions, first_number: int) -> list[FaultStep]:
     """Return the operator actions of a run, numbered from `first_number`; often there are none.
 
-    Calm runs have only actions without a fault.
+    With the profile "calm", actions that also crash or isolate a node are left out.
     """
     draw = Random(f"{seed} changes")
     is_calm = options.profile == "calm"

@@ -152,8 +152,8 @@ async def _changed_majority(world: World, draw: random_module.Random) -> None:
     """Crash the leader when it commits, then connect it only to nodes that lack the new entries.
 
     The two majorities have only the leader in common, so entries that it did not store would be
-    lost. In half of the runs its disk is the slowest one, so that the others store entries before
-    it does.
+    lost. In half of the cases the leader's disk is the slowest one, so that the others store
+    entries before it does.
     """
     leader = world.leader()
     if leader is None:

@@ -1,9 +1,9 @@
 """The schedule of a run: which faults happen at what time, and their execution.
 
 The schedule is drawn before the run. Each step has its own random source, derived from the seed and
-the number of the step, starts at its own time and undoes itself. So a run can be repeated with only
-some of its steps, and these behave as before. `sim.seeds.shrink` uses this to find a short run with
-the same failure.
+the number of the step, starts at a fixed time, and undoes its own fault. So a run can be repeated
+with only some of its steps, and these behave as before. `sim.seeds.shrink` uses this to find a
+short run with the same failure.
 
 `KINDS` has all faults. The profile of a run selects which families (network, process, disk, clock)
 are used.

@@ -40,14 +40,14 @@ from liferaft.raft.types import NodeId
 
 
 class TurnObserver(Protocol):
-    """Observes every turn of every node.
+    """An observer that is called each time a node has processed a batch of events.
 
     A turn is one call of the node's driver: the node processes a batch of events and returns
     effects, such as messages to send.
     """
 
     def node_started(self, node_id: NodeId, core: RaftCore, now: Callable[[], float]) -> None:
-        """Observe the start of a node, before its first turn. `now` returns true time."""
+        """Observe the start of a node, before its first event. `now` reads the loop's clock."""
 
     def turn(
         self,
@@ -59,7 +59,7 @@ class TurnObserver(Protocol):
     ) -> None:
         """Observe one turn of a node; raise `InvariantViolated` to end the run.
 
-        `now` is true time, in seconds.
+        `now` is the time in seconds on the event loop's clock, not on the node's clock.
         """
 
 
@@ -119,7 +119,7 @@ class TransitionRecorder:
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
-        """Record the messages and entries that a node sent at the end of a turn."""
+        """Record the messages and entries that a node sends or persists after a batch of events."""
         del now, events
         for effect in effects:
             if isinstance(effect, Send):

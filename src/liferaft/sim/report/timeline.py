@@ -31,7 +31,7 @@ class RunSummary(msgspec.Struct, frozen=True):
 
 
 class MessageRow(msgspec.Struct, array_like=True):
-    """A message. `received` is empty if it was lost, and has several times if it was duplicated.
+    """A message; `received` is empty if it was lost, and lists the arrival time of each copy.
 
     `source`, `target` and `vote` are positions in the list of nodes; `vote` is -1 for no vote.
     """
