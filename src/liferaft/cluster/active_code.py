@@ -5,7 +5,7 @@ compares each of its own classes with the active one:
 
 - A class with the active fingerprint executes the entries.
 - A class with a higher version executes them too, and must behave like the active version.
-- A class with the same version and another fingerprint executes nothing.
+- A class with the active version but a different fingerprint executes no entries.
 - A class with a lower version makes the node exit with an error.
 
 This module has the data types and these rules, without I/O. `upgrade_coordinator` decides when the
@@ -53,7 +53,8 @@ class ClassCode(msgspec.Struct, frozen=True, array_like=True):
 class ActiveCode(msgspec.Struct, frozen=True, array_like=True):
     """The active classes by object name, and the settings that belong to them.
 
-    - `revision`: the number of changes so far. It is 0 until the first client session.
+    - `revision`: how often the active code has changed. It is 0 until the first client session is
+      opened.
     - `environment`: the versions of Python and of imported distributions at the last time when they
       were equal on all members.
     - `is_mixed`: whether the environments of the members differ now.
@@ -68,7 +69,7 @@ class ActiveCode(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CodeReport(msgspec.Struct, frozen=True, array_like=True):
-    """The code of a member, as it reports it in each envelope.
+    """Describes the code that a member runs. The member sends it with all its Raft messages.
 
     `own` are the classes that the member runs, and `environment` is a checksum of its environment.
     The other fields are from the `ActiveCode` in its state.
@@ -105,7 +106,10 @@ def check_not_lower(own: ClassIds, active: ClassIds) -> None:
 
 
 def with_classes(active: ActiveCode, own: Mapping[str, ClassCode], *, may_rise: bool) -> ActiveCode:
-    """Return `active` with the classes `own`. Higher versions are included only if `may_rise`."""
+    """Return a copy of `active` whose classes are replaced by those in `own`.
+
+    A class with a higher version replaces the active class only if `may_rise` is true.
+    """
     classes: dict[str, ClassCode] = {}
     for name, new in own.items():
         old = active.classes.get(name)

@@ -6,7 +6,8 @@ and addresses that other nodes announced recently. An address from one of these 
 together with the address that the log had at that time, and is valid until the address in the log
 changes. The leader writes announced addresses into the log (`member_table`).
 
-An unchanged `--peers` is used only for nodes that are not in the log.
+If `--peers` has not changed since the previous start, it is used only for nodes that have no
+address in the log.
 """
 
 import logging
@@ -67,8 +68,8 @@ class StoredPeers(msgspec.Struct, frozen=True):
 def read_stored_peers(disk: Disk, directory: str) -> StoredPeers:
     """Read the stored `--peers`; return an empty record if it is missing or damaged. Blocking.
 
-    With an empty record, all of `--peers` counts as changed, which is right for a first start.
-    Raises `OSError`.
+    With an empty record, all of `--peers` is treated as changed, which is correct for a first
+    start. Raises `OSError`.
     """
     path = f"{directory}/{_FILE}"
     line = read_line(disk, path) if disk.exists(path) else None

@@ -27,7 +27,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     """The settings of one node.
 
     - `node_id`: the name of the node. A cluster never uses a name twice.
-    - `peers`: the addresses of all first members, this node included, for other nodes and clients.
+    - `peers`: the addresses at which nodes and clients reach the founding members, this node
+      included.
     - `data`: the data directory, which no other node may use.
     - `listen`: the address at which the node listens; by default its address in `peers`.
     - `is_joining`: whether the node waits to be added to a running cluster. `peers` then has this

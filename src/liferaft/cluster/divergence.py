@@ -6,12 +6,13 @@ process, for example on the order of a set, violate this. So the nodes compare d
 - `Checkpoints` finds the *checkpoints*: the log indexes at which all replicas take a digest. The
   state machine calls it for each command.
 - `Comparison` takes the digest in a forked process, sends it to every member, and collects theirs.
-- `compare_with_majority` decides. A node stops if a majority of the voters agrees on a different
-  state, even if that node is the leader. If no state can get a majority, no state is known to be
-  right, and all nodes stop.
+- `compare_with_majority` decides whether this replica has diverged. A node stops if a majority of
+  the voters agrees on a different state, even if that node is the leader. If no state can get a
+  majority, no state is known to be right, and all nodes stop.
 
 The comparison ignores nodes that do not answer. During an upgrade, a part of the state may exist on
-only some nodes; it is then compared among these nodes. Raft's core and log are not involved.
+only some nodes; that part is then compared only among those nodes. Raft's core and log are not
+involved.
 
 Invariant: before a node stops, it has sent its digest to every member that it can reach, so the
 remaining nodes know as much as it did.
@@ -153,8 +154,8 @@ def divergence_message(
 
 
 ENTRIES: Final = 1 << 20
-"""The maximum number of entries between two checkpoints; about a minute on a busy cluster. It
-applies when log time hardly advances because leaders change frequently."""
+"""The maximum number of entries between two checkpoints; about a minute on a busy cluster. This
+limit matters when log time hardly advances because leaders change frequently."""
 
 MIXED_FACTOR: Final = 8
 """How much more often states are compared while the members have different versions of Python or of
@@ -168,15 +169,16 @@ The checksum is None if this replica restored a snapshot since then, and so miss
 
 
 def _ignore(_index: int, _answers: int | None) -> None:
-    """Do nothing: the states are not compared."""
+    """Do nothing. This is the checkpoint callback while replicas are not compared."""
 
 
 class Checkpoints:
     """Finds the log indexes at which the replicas are compared.
 
     A checkpoint is the first command in each interval of log time, and the first after each
-    `ENTRIES` entries of the log. Both depend on the replicated state only. So all replicas find the
-    same checkpoints without exchanging messages, including replicas that began with a snapshot.
+    `ENTRIES` entries of the log. Both conditions depend on the replicated state only. So all
+    replicas find the same checkpoints without exchanging messages, including replicas that began
+    with a snapshot.
     """
 
     def __init__(self) -> None:
@@ -236,7 +238,7 @@ COMPARE_INTERVAL: Final = 60.0
 """The default number of seconds of log time between two comparisons."""
 
 DIGEST_BYTES: Final = 16
-"""128 bits: two different states do not get the same digest by chance."""
+"""The size of a digest. With 128 bits, an accidental collision is practically impossible."""
 
 READY_AFTER: Final = 0.75
 """The fraction of the comparison interval after which `prepare_background_write` is called."""
@@ -285,9 +287,9 @@ class ComparedMachine(Protocol):
         """The present value of `Checkpoints.interval`."""
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
-        """Yield the state that all replicas must have in common, as (part, piece).
+        """Yield the state that all replicas must have in common, as (part name, bytes) pairs.
 
-        The pieces are made on demand, and nothing is changed.
+        The pieces are produced lazily, and the state is not modified.
         """
 
 
@@ -332,7 +334,7 @@ class Comparison:
             self._prepare_fork_later()
 
     async def stop(self) -> None:
-        """Cancel all work."""
+        """Stop comparing, and cancel the comparisons in progress."""
         self._next_at = float("inf")
         if self._prepare_timer is not None:
             self._prepare_timer.cancel()
@@ -361,7 +363,7 @@ class Comparison:
         self._digest_received.set()
 
     def _report(self, index: int) -> None:
-        """Log the differences between the known digests of an entry."""
+        """Log an error if the replicas have reported different digests for the entry `index`."""
         reported = self._digests(index)
         if self._node_id in reported and (differing := differences(reported)):
             _log.error(
@@ -513,5 +515,5 @@ def digested(pieces: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
         if part not in parts:
             parts[part] = hashlib.blake2b(digest_size=DIGEST_BYTES)
         parts[part].update(piece)
-        yield b""  # each chunk shows that the forked process does not hang
+        yield b""  # An empty chunk tells the parent that the forked process is making progress.
     yield msgspec.msgpack.encode({part: each.hexdigest() for part, each in parts.items()})

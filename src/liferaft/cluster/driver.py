@@ -191,8 +191,9 @@ partly applied."""
 
 BLOCKING_COMMANDS_MAX: Final = 24
 """A leader with more unanswered commands than this writes on the disk's thread, even if the disk is
-fast. It then reads and answers other commands during the sync. Measured: 6 % more throughput with
-64 commands in flight, 20 % more with 256, and 3 % less with 16."""
+fast. The event loop can then receive and answer other commands during the sync. In measurements,
+using the thread gave 6 % more throughput with 64 commands in flight, 20 % more with 256, and 3 %
+less with 16."""
 
 _FOLLOW: Final = ReadKind.FOLLOW  # Looking up a member of an enum is slow in Python 3.11.
 
@@ -209,7 +210,7 @@ class Log(Protocol):
     def start(
         self, *, on_stored: Callable[[int], None], on_failure: Callable[[StorageError], None]
     ) -> None:
-        """Start to write."""
+        """Start the task that writes queued entries to disk."""
 
     def append(
         self,
@@ -222,7 +223,11 @@ class Log(Protocol):
         """Queue a write; never blocks."""
 
     def flush(self, *, may_block: bool) -> int:
-        """Start the deferred writes. Return their last mark if this call stored them, else 0."""
+        """Start the writes that were queued with `is_deferred`.
+
+        If this call also completes them, return the sequence number (mark) of the last write.
+        Otherwise return 0.
+        """
 
     async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
         """Return the entries from `first` to `last` that fit in `bytes_max`, at least one."""
@@ -276,10 +281,10 @@ class Driver:
         observer: Observer | None = None,
         work_clock: Callable[[], float] = time.perf_counter,
     ) -> None:
-        """Connect the parts; `start` begins the work.
+        """Create a driver. Call `start` to run it.
 
-        `work_clock` measures how long applying takes. The clock of the event loop cannot, because
-        virtual time does not advance during an iteration.
+        `work_clock` measures how long applying takes. The event loop's clock is unsuitable for
+        that, because the simulator's virtual time does not advance during an iteration.
         """
         self.core: Final = core
         self._log = log
@@ -337,7 +342,7 @@ class Driver:
 
     @property
     def stored_mark(self) -> int:
-        """The mark of the last write that is on stable storage."""
+        """The sequence number (`Persist.mark`) of the last write that is on stable storage."""
         return self._executor.stored_mark
 
     def start(self) -> None:
@@ -453,8 +458,8 @@ class Driver:
     async def wait_leader(self, seconds: float) -> None:
         """Wait at most `seconds` until this node knows a leader that sends heartbeats.
 
-        A client that asks during an election waits here. Without a known leader it could only be
-        sent to another node that does not know one either.
+        A client that asks during an election waits here. Otherwise the client could only be
+        redirected to another node, which would not know a leader either.
         """
         if self._is_stopped or not self._is_leader_silent():
             return
@@ -474,7 +479,7 @@ class Driver:
     async def wait_between_entries(self) -> None:
         """Wait until no entry is partly applied, so that the state is that of `applied_index`.
 
-        Raises `ChangeRefused` if the node stops or halts inside an entry.
+        Raises `ChangeRefused` if the node stops or halts while an entry is partly applied.
         """
         while self._applying.is_inside_entry:
             self._check_running()
@@ -528,10 +533,12 @@ class Driver:
     def _take_turn(self) -> None:
         self._is_scheduled = False
         events, effects = self._executor.run_turn(self._loop.time())
-        # Send first: the followers can write while this node applies entries.
+        # Send the messages first, so that the followers can write their logs while this node
+        # applies entries.
         self._executor.flush()
         if self._has_deferred_write and (self.core.role != "leader" or not self._applying):
-            # A follower writes before it applies, because the leader waits for its acknowledgement.
+            # A follower writes its log before it applies entries, because the leader waits for its
+            # acknowledgement.
             self._write()
         self._applying.run_slice()
         if self.after_applying is not None:
@@ -542,8 +549,8 @@ class Driver:
             self._entry_ended = None
         self._executor.answer_reads()
         if self._has_deferred_write:
-            # A leader applies before it writes, because its clients wait for their replies. The
-            # replies leave at the end of this iteration of the event loop.
+            # A leader applies committed entries before it writes new ones, because its clients wait
+            # for their replies. The replies leave at the end of this iteration of the event loop.
             self._loop.call_soon(self._run, self._write)
         if self._leader_waiters and not self._is_leader_silent():
             self._wake_leader_waiters()
@@ -631,10 +638,10 @@ class Driver:
     async def take_state(self, source: NodeId, snapshot: Snapshot) -> None:
         """Replace the state by that of another member that has applied more entries.
 
-        A failed fetch does not raise. After a successful one, `halt` is None.
+        A failed fetch raises no exception. After a successful fetch, `halt` is None.
         """
-        # Wait for the task without awaiting it: if the leader offers another snapshot meanwhile,
-        # the task is cancelled, and that must not cancel the caller.
+        # Use `asyncio.wait` instead of awaiting the task directly: if the leader offers another
+        # snapshot meanwhile, the task is cancelled, and that must not cancel the caller.
         await asyncio.wait([self._snapshots.fetch(FetchSnapshot(source, snapshot))])
 
     def _read_entries(self, effect: ReadEntries) -> None:

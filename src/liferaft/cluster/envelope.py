@@ -5,8 +5,8 @@ which carries it, stays the same in all versions. The envelope and the messages 
 that may get more fields at the end: a reader ignores unknown fields, and uses the defaults of
 missing ones. Messages of an unknown kind are dropped.
 
-The data of a large entry is sent next to the envelope (`detach_large_data`), because encoding it
-would copy it several times on the event loop.
+The data of a large entry is sent as a separate argument, outside the envelope
+(`detach_large_data`), because encoding it would copy it several times on the event loop.
 """
 
 from collections.abc import Mapping, Sequence
@@ -51,7 +51,7 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Envelope(msgspec.Struct, frozen=True, array_like=True):
-    """The messages of one node for another; `target_disk` is empty if it is unknown."""
+    """The messages from one node to another. `target_disk` is the receiver's disk id, if known."""
 
     source: NodeInfo
     target_disk: str
@@ -76,7 +76,8 @@ class Delivery(msgspec.Struct, frozen=True):
     """The contents of an envelope. `unknown` is the number of messages of an unknown kind.
 
     `acknowledged` is the highest term, and the last entry in it, that the source knows to be on the
-    target's disk: see `MemberTable.acknowledged`. `stored` is the same for the source's own disk.
+    target's disk: see `MemberTable.acknowledged`. `stored` identifies the last entry that the
+    source has synced to its own disk as a leader.
 
     `moved` has addresses that other nodes announced to the source and that are not in the log yet.
     """

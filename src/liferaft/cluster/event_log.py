@@ -59,7 +59,7 @@ class _Topic:
 
 
 class EventLog:
-    """Writes the lines of one node. Use from the node's event loop."""
+    """Writes the operational log messages of one node. Use it only from the node's event loop."""
 
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
@@ -80,7 +80,7 @@ class EventLog:
         self._is_stall_logged = False
         self._is_disk_full = False
         self.unreached: Callable[[], list[str]] = list
-        """Returns the nodes that are not reached, each with its address and the reason."""
+        """Returns the nodes that this node cannot reach, each with its address and the reason."""
 
     def _line(self, topic: str, level: int, text: str, *arguments: object) -> None:
         limit = self._topic(topic)

@@ -32,7 +32,8 @@ Deliver = Callable[[NodeId, tuple[Message, ...]], None]
 class EntryUnfinished(Exception):
     """The state machine has executed one step of an entry, and needs the same entry again.
 
-    This is an exception instead of a result, so that entries with a single step need no check.
+    This signal is an exception instead of a return value, so that the common single-step entry
+    needs no extra check.
     """
 
 

@@ -1,4 +1,4 @@
-"""How nodes found a cluster together, and how a node finds out to which cluster it belongs.
+"""How new nodes create ("found") a cluster together, and how a node discovers its cluster.
 
 A node with a new data directory belongs to no cluster. It asks every node in `--peers` for its
 identity, and takes no part in Raft until it knows its cluster:
@@ -12,10 +12,10 @@ identity, and takes no part in Raft until it knows its cluster:
 
 Correctness: a node founds a cluster only after every other founder has proposed the same disk ids,
 at a time when that founder belonged to no cluster. If the disk of a founder is replaced meanwhile,
-two clusters are possible: one with the old disk id and one with the new. The other founders never
-found both, because one of them would have to see the new disk before the old one. A founder that
-was late, or crashed before it stored the result, asks the others again and joins the cluster that
-they have founded.
+two clusters are possible: one with the old disk id and one with the new. The other founders cannot
+create both clusters, because one founder would have to see the new disk before the old one. A
+founder that was late, or crashed before it stored the result, asks the others again and joins the
+cluster that they have founded.
 """
 
 import asyncio
@@ -103,15 +103,15 @@ class KnownMembers(Protocol):
 
     @property
     def disks(self) -> Mapping[NodeId, str]:
-        """The members' disks, as far as they are known."""
+        """The known disk ids of the members, by node name."""
 
 
 class ClusterDiscovery:
     """Finds the cluster of one node, and implements `IdentitySource` for it.
 
-    `founders` are the first members, this node included; none for a node that waits to be added.
-    `addresses` are those of all nodes that are asked. `on_joined` is called when the cluster's
-    identity is on stable storage, and `on_failure` if the node can never join.
+    `founders` are the first members, this node included; the tuple is empty for a node that waits
+    to be added. `addresses` has the address of each node to poll. `on_joined` is called when the
+    cluster's identity is on stable storage, and `on_failure` if the node can never join.
     """
 
     def __init__(

@@ -2,13 +2,14 @@
 
 A node that lost its vote may vote twice in a term, and one that lost its log may help to elect a
 leader that lacks acknowledged entries. So each data directory has an id (`disk_id`), and each
-envelope has the ids of the disks of its sender and its receiver. The founders' disks are known from
-the founding on. The leader writes the disk of an added member into the configuration when it gets
-the first message from it. If a node's disk id differs from the recorded one, the members ignore its
-messages and the node stops.
+envelope has the ids of the disks of its sender and its receiver. The founding members exchange
+their disk ids when they create the cluster. The leader writes the disk of an added member into the
+configuration when it gets the first message from it. If a node's disk id differs from the recorded
+one, the members ignore its messages and the node stops.
 
 A data directory can also be replaced by an older copy of itself. To detect this, each node
-remembers what every other disk has acknowledged, and sends it to that node: see `acknowledged`.
+remembers the last entry that each peer has acknowledged, and includes that entry's id in its
+messages to the peer: see `acknowledged`.
 
 The feature level says which features a program has (`envelope.LEVEL`). When all members have a
 higher level, the leader writes it into the configuration. Only then are the new features used, and
@@ -54,7 +55,8 @@ class MemberTable:
         self.stored = NOTHING
         """The last entry that this node has synced as a leader.
 
-        It is sent in envelopes, because a leader sends no replies that acknowledge entries.
+        Peers need this value to detect a rolled-back disk. A leader must send it in its envelopes,
+        because only followers acknowledge entries in replies.
         """
         self._infos: dict[NodeId, NodeInfo] = {node_id: own}
         # The last two boot ids of each node. If two processes use the same name, their messages
@@ -97,7 +99,7 @@ class MemberTable:
         return bool(known and disk_id and known != disk_id)
 
     def acknowledged(self, node_id: NodeId) -> EntryId:
-        """Return a term and an entry that must be on a member's disk.
+        """Return the latest term and log index that a member is known to have stored.
 
         The term of a node never decreases. Within a term, a node removes only entries that conflict
         with those of the leader, and it has confirmed that the returned entry matches. So if a
@@ -131,7 +133,7 @@ class MemberTable:
     def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> None:
         """Record a node's `NodeInfo`. On the leader, also update the configuration if needed.
 
-        A forwarded message has no such information; its level is 0.
+        The `NodeInfo` of a forwarded message is incomplete and is ignored. Its `level` is 0.
         """
         if not info.level:
             return
@@ -203,5 +205,5 @@ class MemberTable:
             self._writing = None
 
     async def stop(self) -> None:
-        """Cancel all work."""
+        """Cancel the configuration update in progress, if there is one."""
         await cancel_and_wait(self._writing)

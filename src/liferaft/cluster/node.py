@@ -115,7 +115,7 @@ Its parameters are the driver and the addresses of all nodes, which change with 
 
 
 class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine, Protocol):
-    """The state machine of a node, as far as this package uses it."""
+    """The parts of a node's state machine that this package uses."""
 
     @property
     def versions(self) -> HostedCode:
@@ -179,7 +179,7 @@ class ClusterNode:
         self._directory: Directory | None = None
         self._driver: Driver | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        # The parts that must be stopped; the last one is stopped first.
+        # The components that `stop` shuts down, in reverse order of their registration.
         self._parts = AsyncExitStack()
 
     # Start.
@@ -293,7 +293,7 @@ class ClusterNode:
         self._tasks = [self._loop.create_task(each) for each in work]
 
     async def _found_alone(self, directory: Directory) -> Directory:
-        """Found a cluster of this node only."""
+        """Create a new cluster whose only member is this node."""
         founding = Founding.of(
             self.config.cluster_id,
             {self.config.node_id: directory.disk_id},
@@ -475,8 +475,9 @@ class ClusterNode:
             await self._shutdown.run()
             # Take no snapshot before the first command. After an upgrade, it would restore the
             # values from the old `__init__`, while a newly added node would use the new `__init__`.
-            # A class that is not active takes none either: the node may go back to the active
-            # class, which could misread the result of an edited `snapshot()`.
+            # Also take no snapshot if this node's class is not the active one: the operator may
+            # revert the node to the active class, which could misread the result of an edited
+            # `snapshot()`.
             if not self._machine.is_initial and not self._machine.versions.is_inactive:
                 await self._shutdown.store_state()
 
@@ -574,7 +575,7 @@ class ClusterNode:
 
     @property
     def is_in_cluster(self) -> bool:
-        """Whether the node belongs to a cluster; a new node does once its cluster is founded."""
+        """Whether the node has founded or joined a cluster."""
         return self._directory is not None and self._directory.founding is not None
 
     @property
@@ -594,7 +595,7 @@ class ClusterNode:
 
     @property
     def snapshot_provider(self) -> SnapshotProvider:
-        """The node's snapshots, for reading; raises `StubClosed` if the node does not run."""
+        """Gives read access to the snapshots; raises `StubClosed` if the node is not running."""
         driver = self.driver
         return SnapshotProvider(
             self._store,
@@ -632,7 +633,7 @@ class ClusterNode:
         )
 
     async def hold_version(self, *, is_held: bool) -> None:
-        """Keep the versions of the classes from rising, or let them rise."""
+        """Block version upgrades of the hosted classes if `is_held`, or allow them again."""
         await self._upgrades.hold(is_held=is_held)
 
     def statistics(self) -> NodeStatistics:
@@ -686,10 +687,10 @@ class ClusterNode:
             self._driver.post(Received(message))
 
     def check_own_disk(self, disk_id: str) -> bool:
-        """Return whether this is the id of the node's own disk; report a failure if not.
+        """Return whether `disk_id` is the id of the node's own disk; report a failure if not.
 
-        Members send the id of the disk with which a node took part. If this node's id differs,
-        it has lost its log and its vote, and must not take part under this name.
+        Each envelope contains the disk id that the cluster has recorded for the receiver. If this
+        node's id differs, it has lost its log and its vote, and must not take part under this name.
         """
         if self.member_table.own.disk_id in ("", disk_id):
             return True

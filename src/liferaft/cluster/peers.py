@@ -6,12 +6,13 @@ itself, so a lost one is not sent again here. `envelope` has the format. Both en
 code for calls (stub, argument checks, worker job), which took about a tenth of a node's CPU time
 when one command was in flight.
 
-Each node has two connections to each other node. Entries use one and all other messages the other,
-so a heartbeat, a vote or a reply never waits behind a large value.
+Each node has two connections to each other node. One connection carries log entries, and the second
+carries all other messages, so a heartbeat, a vote or a reply never waits behind a large value.
 
-The log has the addresses of the members. A node that is far behind has not read them yet, but must
-answer a leader that its log does not contain. So each envelope has the address of its sender, and
-the node also connects to addresses that it knows only from envelopes (`reach_announced`).
+The log has the addresses of the members. A node that is far behind may not have those addresses
+yet, but must still answer a leader that is not listed in its log. So each envelope has the address
+of its sender, and the node also connects to addresses that it knows only from envelopes
+(`reach_announced`).
 """
 
 import asyncio
@@ -108,7 +109,8 @@ class PeerConnections:
         connection = self._connections.get(node_id)
         if connection is None:
             return
-        arguments: Any = (cluster, envelope, data)  # Encoded together with the frame.
+        # The arguments are encoded below, in one pass with the frame.
+        arguments: Any = (cluster, envelope, data)
         if data:
             arguments = mark_large_bytes(arguments)
         call = Notify(PEER_OBJECT, "deliver", arguments, None)
@@ -169,7 +171,7 @@ class PeerConnections:
         return True
 
     def reach_snapshots(self, node_id: NodeId) -> AbstractAsyncContextManager[SnapshotSource]:
-        """Connect to the snapshots of a node; see `_reach_other`."""
+        """Connect to the `SnapshotSource` of a node; see `_reach_other`."""
         return self._reach_other(node_id, SnapshotSource, SNAPSHOT_OBJECT)
 
     def reach_replica(self, node_id: NodeId) -> AbstractAsyncContextManager[ReplicaComparison]:
@@ -191,7 +193,7 @@ class PeerConnections:
     def _reach_other(
         self, node_id: NodeId, interface: TypeForm[StubT], name: str
     ) -> AbstractAsyncContextManager[StubT]:
-        """Connect to another object of a node; see `_connect`.
+        """Connect to one of a node's remote objects other than `RaftPeer`; see `_connect`.
 
         Raises `Unreachable` if the address of the node is unknown.
         """
@@ -252,9 +254,10 @@ class RaftPeer(Protocol):
 
     @oneway
     def deliver(self, cluster: str, envelope: bytes, data: bytes = b"") -> None:
-        """Receive an envelope from another node of the cluster with this identity.
+        """Receive an envelope of Raft messages. `cluster` identifies the sender's cluster.
 
-        `data` is the data of the only entry in the envelope, or is empty.
+        If the envelope has a single large entry, `data` is that entry's payload. Otherwise `data`
+        is empty.
         """
 
 
@@ -265,7 +268,7 @@ class Receiver(Protocol):
         """Process messages of one other node."""
 
     def check_own_disk(self, disk_id: str) -> bool:
-        """Return whether this is the id of the node's own disk; report a failure if not."""
+        """Return whether `disk_id` is the id of the node's own disk; report a failure if not."""
 
 
 class Mailbox:
@@ -458,7 +461,8 @@ class Peers:
     def deliver(self, target: NodeId, messages: tuple[Message, ...]) -> None:
         """Send the messages, or drop them if there is no connection."""
         with_entries: list[Message] = []
-        # These messages may arrive before entries that were sent earlier.
+        # The messages in `others` use a separate connection, so they may arrive before entries that
+        # were sent earlier.
         others: list[Message] = []
         for message in messages:
             is_append = type(message) is AppendEntries and not message.is_heartbeat

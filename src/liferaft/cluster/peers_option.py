@@ -51,7 +51,7 @@ class PeersOptionCheck:
         self._interval = CHECK_INTERVAL * driver.core.state.config.election_timeout
 
     async def run(self) -> None:
-        """Log one line for each difference, with the command that makes the change."""
+        """Log each difference between `--peers` and the members, with the command to resolve it."""
         if not (self._missing() or self._dropped()):
             return
         # Catch up first, because the members in this node's log may be outdated. If `--peers` has
@@ -85,7 +85,7 @@ class PeersOptionCheck:
             )
 
     async def watch_addresses(self) -> None:
-        """Log once if a member refuses this node, or its address is wrong.
+        """Warn once for each member that refuses this node's token or has a wrong address.
 
         Raft messages are one-way calls, so their sender does not learn that they were dropped.
         """

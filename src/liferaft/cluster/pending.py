@@ -131,13 +131,13 @@ class Changes:
         self._transfers: list[tuple[NodeId | None, asyncio.Future[None]]] = []
 
     def ask_change(self) -> asyncio.Future[None]:
-        """Return a future for the change that is requested next."""
+        """Return a future for the outcome of the next `ChangeAsked` event."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._asked.append(future)
         return future
 
     def ask_transfer(self, target: NodeId | None) -> asyncio.Future[None]:
-        """Return a future for the transfer that is requested next."""
+        """Return a future for the outcome of the next `TransferAsked` event."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._transfers.append((target, future))
         return future
@@ -216,7 +216,7 @@ class Read(Protocol):
     def ready(self) -> None:
         """Read the state machine now.
 
-        It contains all writes that were acknowledged before the request.
+        The state now contains all writes that were acknowledged before the request.
         """
 
     def rejected(self, leader: NodeId | None) -> None:
@@ -235,12 +235,12 @@ class Barrier:
         self._on_rejected = on_rejected
 
     def ready(self) -> None:
-        """Complete `reached`."""
+        """Resolve the future `reached`."""
         if not self.reached.done():
             self.reached.set_result(None)
 
     def rejected(self, leader: NodeId | None) -> None:
-        """Fail `reached`."""
+        """Fail the future `reached` with the exception from `on_rejected`."""
         if not self.reached.done():
             self.reached.set_exception(self._on_rejected(leader))
 
@@ -261,9 +261,9 @@ class Reads:
 
         A confirmed read has an index, and everything that was acknowledged before the request is at
         or below this index. Once the index is applied, the state is at least as new as the request.
-        Both times are measured on this node's clock. The value only grows, because the state of a
-        running node never goes back. A node that has just started knows nothing about the age of
-        its state.
+        The time of the request is measured on this node's clock. The value only grows, because the
+        state of a running node never goes back. A node that has just started knows nothing about
+        the age of its state.
         """
         self._queued: dict[ReadKind, list[Read]] = {}
         self._asked: dict[int, _Batch] = {}

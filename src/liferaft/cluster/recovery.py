@@ -1,9 +1,9 @@
 """Recovery of a cluster that lost the majority of its nodes for good.
 
-One surviving node continues alone, as a cluster with a new name. Entries that were acknowledged by
-the lost nodes only are lost, and their number is unknown. So only an operator can start this
-(`liferaft recover`). Because of the new name, the old nodes cannot join the new cluster if they
-return.
+One surviving node continues alone, as a cluster with a new name. An unknown number of committed
+entries may have existed only on the failed nodes, and these entries are lost. So only an operator
+can start a recovery (`liferaft recover`). Because of the new name, the old nodes cannot join the
+new cluster if they return.
 """
 
 from typing import Self
@@ -21,7 +21,7 @@ from liferaft.storage.wal.log import WriteAheadLog
 
 
 class Survivor(msgspec.Struct, frozen=True):
-    """The contents of a surviving disk: its log ends with `last`, in the term of `hard_state`.
+    """A summary of a surviving node's disk. `last` identifies the last entry of its log.
 
     `others` are the other members in the last configuration on the disk.
     """

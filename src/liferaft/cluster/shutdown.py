@@ -8,7 +8,8 @@ classes must have applied all its commands before it stops:
 - A follower that stops notifies the leader first. If the other nodes are not a majority, the leader
   takes no more commands: they could not be committed, and would wait in the log for the next start.
 - A node waits until another member has applied the same entries, unless no member answers. The
-  others may already run changed code, so this node could be the last that can execute them.
+  others may already run changed code, so this node could be the last one that can execute those
+  entries.
 - Each node stores its state in a snapshot, so the next start applies no entry again.
 """
 
@@ -110,7 +111,7 @@ class Shutdown:
             await cancel_and_wait(applied)
 
     async def _wait_copied(self) -> None:
-        """Wait until the state of another member includes all that this node has applied."""
+        """Wait until another member has applied every entry that this node has applied."""
         loop, driver = asyncio.get_running_loop(), self._driver
         until, index = loop.time() + APPLY_SECONDS_MAX, driver.applied_index
         others = [each for each in members(driver.core.configuration) if each != self._node_id]

@@ -89,8 +89,8 @@ between two pieces costs little, and small enough that a piece does not occupy t
 long."""
 
 ANSWER_SECONDS_MAX: Final = 1.0
-"""Seconds in which a node must answer `has_applied`, so that a stopped node does not delay the
-others."""
+"""The timeout in seconds for a `has_applied` request. It is short, so that a stopped node does not
+delay the caller."""
 
 PIECE_SECONDS_MAX: Final = 5.0
 """The timeout in seconds for fetching one piece of a snapshot, including retries."""
@@ -98,7 +98,7 @@ PIECE_SECONDS_MAX: Final = 5.0
 
 @role("peer")
 class SnapshotSource(Protocol):
-    """The snapshots of a node, for other nodes."""
+    """The remote object through which other nodes fetch this node's snapshots."""
 
     async def read(
         self, cluster: str, index: int, term: int, offset: int, length: int
@@ -111,7 +111,8 @@ class SnapshotSource(Protocol):
     async def offer(self, cluster: str, index: int) -> Snapshot | None:
         """Return a snapshot that includes the entry at `index`.
 
-        The node takes one if there is none. Returns None if this node has not applied the entry.
+        The node takes a new snapshot if no stored snapshot includes the entry. Returns None if this
+        node has not applied the entry.
         """
 
 
@@ -160,7 +161,7 @@ class SnapshotProvider:
         return await self.read_own(index, term, offset, length)
 
     async def read_own(self, index: int, term: int, offset: int, length: int) -> bytes | None:
-        """Return a piece as `read` does, without checking the cluster: for operators."""
+        """Like `read`, but without the check of the cluster id. The admin service uses this."""
         if offset < 0 or length < 1:
             return None
         return await self._store.read(index, term, offset, min(length, PIECE_BYTES))
@@ -211,7 +212,7 @@ TAKE_AGAIN_AFTER = 30.0
 """Seconds until the next attempt after a snapshot could not be taken: the disk may be full."""
 
 FETCH_AGAIN_AFTER = 0.5
-"""Seconds after a failed fetch until the leader is asked for another offer."""
+"""Seconds to wait after a failed fetch before asking the leader to offer a snapshot again."""
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -226,7 +227,7 @@ class Prepared(Protocol):
     """A state that was decoded from a snapshot."""
 
     def install(self) -> None:
-        """Replace the state of the machine by this one. Called once, by the thread that applies."""
+        """Install this state in the machine. Called once, on the thread that applies entries."""
 
 
 class SnapshotMachine(Protocol):
@@ -282,7 +283,7 @@ class Snapshots:
         self._log_bytes_at_last = 0
 
     async def stop(self) -> None:
-        """Cancel all work."""
+        """Cancel any snapshot that is being taken or fetched."""
         await cancel_and_wait(self._taking, self._fetching)
 
     # Taking a snapshot.
@@ -290,8 +291,9 @@ class Snapshots:
     def after_turn(self, applied_index: int, log_bytes: int, *, may_take: bool = True) -> None:
         """Start to take a snapshot if the policy requires one.
 
-        `log_bytes` is the number of bytes written to the log so far. This method also drops a
-        fetched state: the core knows about it by now, and has decided whether to restore it.
+        `log_bytes` is the number of bytes written to the log so far. This method also frees the
+        decoded copy of a fetched snapshot, because the core has decided by now whether to restore
+        that snapshot.
         """
         if self._is_fetch_reported:
             self._fetched, self._is_fetch_reported = None, False

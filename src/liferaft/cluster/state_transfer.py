@@ -1,8 +1,9 @@
 """Fetches the state of another member when this node cannot apply an entry of the log.
 
-That happens when the entry was written for a different version of the hosted classes, or when there
-was too little memory for its command. A member that has applied the entry has the state that
-follows from it, so this node installs a snapshot of that state and continues after it.
+A node cannot apply an entry if the entry was written for a different version of the hosted classes,
+or if there was too little memory for its command. A member that has applied the entry has the
+resulting state, so this node installs a snapshot from that member and continues with the entries
+after the snapshot.
 
 If no member has applied the entry, an operator must decide how to continue: see
 `OverridableMachine`. This node acts on the decision only after a majority, itself included, has
@@ -25,7 +26,7 @@ from liferaft.raft.types import NodeId
 from liferaft.rpc.protocol.deadline import deadline
 
 ASK_INTERVAL: Final = 1.0
-"""Seconds between two polls of all members."""
+"""The interval in seconds at which a halted node asks the members if they applied the entry."""
 
 DECIDE_AFTER: Final = 3.0
 """Seconds to wait for another member to apply the entry before an operator's override is used."""
@@ -34,7 +35,7 @@ OFFER_SECONDS_MAX: Final = 60.0
 """The timeout in seconds for `SnapshotSource.offer`, which may have to take a snapshot first."""
 
 EXPLAIN_INTERVAL: Final = 60.0
-"""Seconds between two log lines about the same entry."""
+"""Seconds between repeated log messages about an entry that cannot be applied."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -77,7 +78,7 @@ class StateTransfer:
         self._explained: tuple[int, float] = (0, 0.0)
 
     def begin(self) -> None:
-        """Start the recovery from a halt, unless it is running."""
+        """Start the task that recovers from a halt, unless that task is already running."""
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._run())
 
@@ -114,7 +115,9 @@ class StateTransfer:
             if answer and await self._take_state(source, halt):
                 return True
         if any(answers):
-            return False  # fetch again: executing the entry here could give a different state
+            # A member has applied the entry, but fetching its state failed. Retry the fetch later,
+            # because executing the entry on this node could give a different state.
+            return False
         if not may_override:
             return False  # another node may apply the entry in a moment
         lacking = {self._node_id}

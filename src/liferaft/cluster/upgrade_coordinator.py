@@ -1,4 +1,4 @@
-"""Decides when the active code changes, and keeps leadership on a node that can execute it.
+"""Decides when the active code changes, and keeps leadership on a node that can run that code.
 
 Each member reports its classes in every envelope. The leader acts on these reports:
 
@@ -92,8 +92,8 @@ class _Change:
 class UpgradeCoordinator:
     """Tracks the code of the members. On the leader, it also changes the active code.
 
-    `announce` sets the encoded `CodeReport` for this node's envelopes. `is_initial` tells whether
-    no command has run yet.
+    `announce` sets the encoded `CodeReport` for this node's envelopes. `is_initial` returns True
+    until the first command has run.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class UpgradeCoordinator:
         announce(msgspec.msgpack.encode(code.report))
 
     async def stop(self) -> None:
-        """Cancel all work."""
+        """Cancel the background tasks that change the active code or take snapshots."""
         await cancel_and_wait(self._leading, *self._storing)
 
     # Events.
@@ -151,7 +151,10 @@ class UpgradeCoordinator:
         self.check()
 
     def check(self) -> None:
-        """Decide whether this node accepts commands, and start the leader's work if it has any."""
+        """Decide whether this node accepts commands.
+
+        On the leader, also start to change the active code or to transfer leadership, if needed.
+        """
         self._driver.refuse_commands(_OTHER_CODE, is_active=not self._takes_commands())
         if self._leading is None and self._has_work():
             self._leading = self._loop.create_task(self._lead())
@@ -240,7 +243,10 @@ class UpgradeCoordinator:
         return [node for node, r in self._reports.items() if can_execute(r.own, latest.active)]
 
     def _answering(self, nodes: Collection[NodeId]) -> list[NodeId]:
-        """Return those of `nodes` that answer this leader. The others may have other code now."""
+        """Return those of `nodes` that currently answer this leader.
+
+        A silent node may have been restarted with different code since its last report.
+        """
         states = member_states(self._driver.core, self._loop.time())
         return [node for node in nodes if states.get(node) in ("up to date", "behind")]
 
@@ -254,7 +260,7 @@ class UpgradeCoordinator:
     # The work of the leader.
 
     async def hold(self, *, is_held: bool) -> None:
-        """Keep the versions from rising, or let them rise; return when the setting is committed.
+        """Block or allow version upgrades, and return when the setting is committed.
 
         Raises `ChangeRefused` and `OutcomeUnknown`.
         """
@@ -263,7 +269,8 @@ class UpgradeCoordinator:
             active = code.active
             if not active.revision:
                 active = ActiveCode(0, dict(code.own), code.environment)
-            # The entry has no effect if another change precedes it in the log. Then repeat it.
+            # The entry has no effect if another change precedes it in the log. In that case the
+            # loop proposes the entry again.
             await self._propose(replace(active, is_held=is_held))
 
     def _has_work(self) -> bool:
@@ -308,8 +315,9 @@ class UpgradeCoordinator:
                 await self._hand_over(preferred)
             return
         if self._takes_commands():
-            # Entries of earlier terms may change the active code, for example by a hold. Act when
-            # they are applied, so the first client of a restarted node gets the new version.
+            # Entries of earlier terms may change the active code, for example after
+            # `liferaft upgrade --hold`. Wait for those entries here instead of polling, so that the
+            # first client of a restarted node gets the new version.
             if driver.halt is None and not self._has_applied_own_term():
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(core.state.config.election_timeout):

@@ -15,8 +15,9 @@ HEARTBEATS_PER_ELECTION_TIMEOUT_MIN = 2
 """With fewer heartbeats per election timeout, a single lost heartbeat would cause an election."""
 
 WORK_BYTES_PER_SECOND_MIN: Final = 64 * 1024 * 1024
-"""The assumed lowest speed at which a node copies or applies a large entry. Measured: 60 MB blocked
-a node for 0.05 s on an idle machine, and for 0.4 s with four busy processes per CPU core."""
+"""The assumed lowest speed at which a node copies or applies a large entry. In measurements, a 60
+MB entry blocked a node for 0.05 s on an idle machine, and for 0.4 s with four busy processes per
+CPU core."""
 
 WORK_BYTES_MIN: Final = 1024 * 1024
 """Entries up to this size take a negligible time to copy or apply."""
@@ -35,8 +36,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     the leader.
 
     - `election_timeout`: T. A follower starts an election when it has not heard from a leader for
-      a random time in [T, 2T). It refuses to vote for others for T after each message of its
-      leader. A leader steps down when no quorum has answered it for 2T.
+      a random time in [T, 2T). After each message from its leader, a follower refuses to vote for T
+      seconds. A leader steps down when no quorum has answered it for 2T.
     - `heartbeat_interval`: the longest time between two heartbeats of a leader.
     - `append_bytes_max`: the total size of the entries in one AppendEntries. A larger single entry
       is sent alone.

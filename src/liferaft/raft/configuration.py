@@ -3,7 +3,8 @@
 Section 6: "Once a given server adds the new configuration entry to its log, it uses that
 configuration for all future decisions (a server always uses the latest configuration in its log,
 regardless of whether the entry is committed)." When the entry is deleted, the previous
-configuration is in effect again. membership.py decides when the leader appends one.
+configuration is in effect again. membership.py decides when the leader appends a configuration
+entry.
 """
 
 from collections.abc import Sequence
@@ -175,7 +176,7 @@ class ConfigurationLog:
         self._held = [(self.latest_index, first)]
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Put the configurations among newly appended entries into effect."""
+        """Activate any configurations that the newly appended `entries` contain."""
         for entry in entries:
             if entry.kind == CONFIGURATION:
                 if entry.index <= self.latest_index:

@@ -120,7 +120,8 @@ class RaftCore:
 
     - `config`: timeouts and limits.
     - `configuration`: the members that the node was started with, in effect until the log or the
-      snapshot contains a configuration. Without voters, the node waits to be added to a cluster.
+      snapshot contains a configuration. If this configuration has no voters, the node waits to be
+      added to a cluster.
     - `hard_state`, `log`, `snapshot`: the contents of the disk when the node started.
     - `now`: the time in seconds, from the same monotonic clock as that of every `step`.
 
@@ -151,7 +152,8 @@ class RaftCore:
             snapshot=snapshot,
         )
         """The whole state, for invariants, statistics and tests. Do not change it."""
-        # The simulator records a trace with this callback. It cannot wrap a compiled method.
+        # The simulator records a trace with this callback. A callback is needed because `step`
+        # cannot be patched when this module is compiled.
         self.on_step: Callable[[Event], None] | None = None
         self._outbox = Outbox(hard_state)
         self._term_limit = TermLimit(config.election_timeout)
@@ -371,8 +373,8 @@ class RaftCore:
             return True
         # AppendEntries and InstallSnapshot, step 1: reply false if term < currentTerm. A former
         # leader learns from the reply that it must step down. The reply also matters if this node
-        # raised its term in an election that it lost: it can only follow again after the cluster
-        # has reached that term.
+        # raised its term in an election that it lost: this node cannot follow any leader until the
+        # rest of the cluster has reached that term.
         if isinstance(message, AppendEntries):
             self._outbox.send(refuse_entries(state, message))
         elif isinstance(message, InstallSnapshot):
@@ -486,7 +488,7 @@ class RaftCore:
         return since is not None and state.now - since > state.config.disk_stall_max
 
     def _advance(self, leader: Leader) -> None:
-        """Commit what a quorum has stored, then continue a change of the members."""
+        """Commit the entries that a quorum has stored, then continue any membership change."""
         state = self.state
         advance_commit_index(state, leader)
         if state.configurations.latest is leader.settled:
@@ -565,8 +567,8 @@ class RaftCore:
 
 TERM_STEP_MAX: Final = 2**24
 """The largest increase of the term per election timeout. With one increase of this size every 0.3
-s, the terms last for 2,600 years. The terms of correct nodes differ by this much only if one node
-misses 194 days of elections, at one election per second."""
+s, the term numbers would run out only after 2,600 years. The terms of correct nodes differ by this
+much only if one node misses 194 days of elections, at one election per second."""
 
 assert TERM_STEP_MAX < NUMBER_MAX
 
@@ -576,9 +578,9 @@ class TermLimit:
 
     Every node adopts any higher term that it receives. So a single message with a term near the
     maximum, from a defective or hostile node, would leave no terms for further elections. The limit
-    makes the term increase in steps. That is always safe, because a term without a leader is
-    normal. If such a message has raised one node's term, the other nodes catch up in steps of the
-    same size.
+    makes the term increase in steps. Adopting an intermediate term is always safe, because a term
+    without a leader is normal. If such a message has raised one node's term, the other nodes catch
+    up in steps of the same size.
     """
 
     def __init__(self, window: float) -> None:

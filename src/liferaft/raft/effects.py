@@ -31,7 +31,7 @@ class Persist(msgspec.Struct, frozen=True):
 class Send(msgspec.Struct, frozen=True):
     """Send the message, but not before the `Persist` with mark `after` is on stable storage.
 
-    With `after` 0 the message may leave at once. The network may lose it.
+    If `after` is 0, the message may be sent at once. Delivery is not guaranteed.
     """
 
     message: Message
@@ -71,8 +71,8 @@ class Accepted(msgspec.Struct, frozen=True):
 class Rejected(msgspec.Struct, frozen=True):
     """The commands of the oldest unanswered `Proposed` were not appended.
 
-    `leader` is the node to try next, if it is known. With `is_overloaded` this node leads, and too
-    many bytes of proposals are not committed yet.
+    `leader` is the node to try next, if it is known. If `is_overloaded` is true, this node is the
+    leader, but too many bytes of proposals are not committed yet.
     """
 
     leader: NodeId | None
@@ -133,9 +133,9 @@ class FetchSnapshot(msgspec.Struct, frozen=True):
 class RestoreSnapshot(msgspec.Struct, frozen=True):
     """Replace the state of the state machine by the fetched snapshot.
 
-    Without `keeps_log`, also discard the whole log, so that it continues after the snapshot. If the
-    node crashes after storing the snapshot and before discarding the log, it must discard the log
-    at its next start.
+    If `keeps_log` is false, also discard the whole log, so that it continues after the snapshot. If
+    the node crashes after storing the snapshot and before discarding the log, it must discard the
+    log at its next start.
     """
 
     snapshot: Snapshot
@@ -195,7 +195,8 @@ class Outbox:
 
     A message may leave at once only if the term and vote of its sender are on stable storage. If it
     also acknowledges entries, these must be stored too. Otherwise a node that crashes could vote
-    twice in one term, or lose entries that the leader counted. Marks increase with each `Persist`.
+    twice in one term, or lose entries that the leader counted. Each `Persist` has an increasing
+    sequence number, called its mark.
     """
 
     def __init__(self, stored: HardState) -> None:

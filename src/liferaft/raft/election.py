@@ -36,8 +36,8 @@ def election_timeout_elapsed(state: RaftState, outbox: Outbox) -> None:
     leader or granting vote to candidate: convert to candidate." Candidates, rule 4: "If election
     timeout elapses: start new election."
 
-    A node whose removal is not committed yet can be the only one whose log is long enough
-    (dissertation, section 4.2.2), so it starts an election too.
+    A node whose removal is not committed yet may be the only node whose log is up to date enough to
+    win (dissertation, section 4.2.2), so it starts an election too.
     """
     configuration = state.configuration
     if is_voter(configuration, state.node_id) or state.node_id in configuration.retired:
@@ -80,7 +80,7 @@ def start_election(state: RaftState, outbox: Outbox, *, is_transfer: bool = Fals
 
 
 def vote_requests(state: RaftState, *, is_prevote: bool) -> list[RequestVote]:
-    """Return a request for each other voter; in joint consensus, of both configurations."""
+    """Return a `RequestVote` for every other voter, including the outgoing voters."""
     configuration = state.configuration
     voters = {*configuration.voters, *configuration.voters_outgoing} - {state.node_id}
     return [
@@ -140,7 +140,8 @@ def become_leader(state: RaftState) -> None:
     server."
 
     Entries of earlier terms are only committed together with one of the current term (section
-    5.4.2). Without the no-op entry they would wait for the next client.
+    5.4.2). Without the no-op entry, those entries would stay uncommitted until a client sends a
+    command.
     """
     now = state.now
     term_start = state.log.last_index + 1

@@ -15,7 +15,8 @@ class Received(msgspec.Struct, frozen=True):
 class Founded(msgspec.Struct, frozen=True):
     """The cluster was founded with these first members.
 
-    Only for a core that was created without members and whose log contains no configuration.
+    This event is valid only for a core that was created without members and whose log contains no
+    configuration.
     """
 
     configuration: Configuration
@@ -88,9 +89,9 @@ class EntriesRead(msgspec.Struct, frozen=True):
 class SnapshotStored(msgspec.Struct, frozen=True):
     """A snapshot of this node's own state machine is on stable storage.
 
-    Take no snapshot while `RaftCore.configuration_at` has no voters: the core cannot use it. A node
-    that was added to a cluster may apply many entries before the first entry that contains the
-    members.
+    Take no snapshot while `RaftCore.configuration_at` has no voters: the core ignores a snapshot
+    without voters. A node that was added to a cluster may apply many entries before the first entry
+    that contains the members.
     """
 
     snapshot: Snapshot

@@ -28,12 +28,12 @@ from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Entry, EntryId, TermRun
 
 ENTRY_OVERHEAD_BYTES = 32
-"""Added to the size of each entry's data, so that limits in bytes also limit empty entries."""
+"""A fixed overhead per entry, so that byte limits also bound the number of empty entries."""
 
 _TRIM_STEPS = 32
-"""A tail that is too large is trimmed to 1/`_TRIM_STEPS` below its size limit. While a forked
-process writes a snapshot, freeing an entry makes the kernel copy its memory page, so freeing many
-at once would block the node."""
+"""When the entries in memory exceed their size limit, only the excess plus 1/`_TRIM_STEPS` of the
+limit is freed. While a forked process writes a snapshot, freeing an entry makes the kernel copy its
+memory page, so freeing many at once would block the node."""
 
 
 class LogSummary(msgspec.Struct, frozen=True):
@@ -166,7 +166,7 @@ class RaftLog:
                 self._begin_run(entry.term, entry.index)
         ends, end = self._ends, self._end_bytes
         for entry in entries:
-            end += len(entry.data) + ENTRY_OVERHEAD_BYTES  # `entry_bytes` without a call per entry
+            end += len(entry.data) + ENTRY_OVERHEAD_BYTES  # `entry_bytes`, inlined for speed
             ends.append(end)
         self._tail.extend(entries)
         self.last_index = entries[-1].index
@@ -261,7 +261,7 @@ class RaftLog:
         return Piece(candidates[:count], ends[count - 1])
 
     def fill_window(self, entries: Sequence[Entry]) -> None:
-        """Cache entries that were read from disk. Stop at the first one that has left the log."""
+        """Cache entries that were read from disk. Stop at the first one no longer in the log."""
         fitting = 0
         for entry in entries:
             if not self.has(entry.index, entry.term):

@@ -9,8 +9,9 @@ Only one change is in progress at a time, and none begins before the leader has 
 of its current term. Otherwise two leaders could use majorities that do not overlap (Ongaro, "bug in
 single-server membership changes", raft-dev, 10 July 2015).
 
-A removed member receives the log up to the entry that removes it, so that it can stop. If it was
-unreachable then, it later asks for votes, and the leader sends it the entries (`inform_removed`).
+A removed member receives the log up to the entry that removes it, so that it can stop. If the
+member was unreachable during its removal, it later asks for votes, and the leader sends it the
+entries (`inform_removed`).
 """
 
 from typing import Final
@@ -76,7 +77,7 @@ def continue_change(state: RaftState, leader: Leader) -> None:
 
 
 def resign_if_removed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
-    """Step down when a committed configuration does not contain this leader as a voter.
+    """Step down if this leader is not a voter in the committed configuration.
 
     Section 6: "The leader steps down (returns to follower state) once it has committed the C_new
     log entry." As in a leadership transfer, the leader sends `TimeoutNow`, so that the cluster need

@@ -75,8 +75,8 @@ class AppendEntries(msgspec.Struct, frozen=True, array_like=True, tag=3):
     - `leader_commit`: "leader's commitIndex".
     - `round`: the number of the leader's latest round of heartbeats in this term. A reply repeats
       this number and so proves that its sender still followed this leader after the round began.
-      Check-quorum and ReadIndex (dissertation, sections 6.2 and 6.4) rely on that. Without entries
-      and with round 0 the message checks whether earlier entries were lost; see `is_heartbeat`.
+      Check-quorum and ReadIndex (dissertation, sections 6.2 and 6.4) rely on that. A message with
+      no entries and `round` 0 checks whether earlier entries were lost; see `is_heartbeat`.
     """
 
     term: int

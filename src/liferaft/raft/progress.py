@@ -120,7 +120,7 @@ class Progress:
     def is_stale_rejection(self, rejected_index: int) -> bool:
         """Return whether a rejection is outdated and must be ignored.
 
-        Otherwise each rejection in a pipeline would cause all entries to be sent again.
+        Otherwise the rejection of each pipelined message would cause all entries to be sent again.
         """
         if rejected_index <= self.match_index or self.state is SNAPSHOT:
             # The follower has acknowledged the entry by now, or is being offered a snapshot.
@@ -147,7 +147,7 @@ class Progress:
         self.snapshot = snapshot
 
     def is_fetching(self, since: float) -> bool:
-        """Return whether the follower fetches the offered snapshot and answered after `since`."""
+        """Return whether the follower is fetching a snapshot and has replied after time `since`."""
         return self.state is SNAPSHOT and self.contact > since
 
     def _probe(self, next_index: int) -> None:

@@ -1,7 +1,7 @@
 """Majorities, and the two majorities of joint consensus (section 6). Pure functions.
 
 Every decision that needs a quorum uses this module: votes, commitment, reads and check-quorum. So
-no decision can forget joint consensus, or count a learner.
+every such decision respects joint consensus and excludes learners.
 """
 
 from collections.abc import Iterable, Mapping

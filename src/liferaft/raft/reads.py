@@ -1,7 +1,7 @@
 """Linearizable reads without a log entry: ReadIndex and leader leases (dissertation, section 6.4).
 
 1. "If the leader has not yet marked an entry from its current term committed, it waits until it has
-   done so." Only then does it know all committed entries.
+   done so." Only then does the leader know which entries are committed.
 2. "The leader saves its current commit index in a local variable readIndex."
 3. The leader sends a round of heartbeats that begins after the read arrived. When a quorum has
    answered it, no other node was leader when the read arrived.
@@ -11,8 +11,8 @@
 All reads that arrive between two calls of `take_effects` share one round. A follower can answer
 reads too: it asks its leader for steps 1 to 3 (`ReadIndex`), then does step 4 itself.
 
-With a lease (section 6.4.1) the leader skips step 3 while no other node can have been elected. This
-relies on the speed of the clocks; nothing else in the core does.
+With a lease (section 6.4.1) the leader skips step 3 while no other node can have been elected.
+Leases are the only part of the core whose safety depends on bounded clock drift.
 """
 
 from liferaft.raft.effects import Outbox, ReadReady, ReadRejected
@@ -125,8 +125,8 @@ def has_lease(state: RaftState, leader: Leader) -> bool:
 def forward_reads(state: RaftState, follower: Follower, outbox: Outbox) -> None:
     """Ask the leader for the read index of new reads, and repeat requests without an answer.
 
-    The leader begins a new round for each request, also for a repeated one. So the heartbeats that
-    confirm a read are always sent after the request arrived.
+    The leader begins a new round of heartbeats for each request, even for a repeated one. So the
+    heartbeats that confirm a read are always sent after the request arrived.
     """
     assert follower.leader is not None
     again_at = state.now + state.config.heartbeat_interval

@@ -5,7 +5,7 @@ The leader appends proposals to its log (`propose`), sends entries and heartbeat
 `receive_entries`. The leader steps down when no quorum answers (`has_quorum_contact`).
 
 Handlers on the leader only change its state. `replicate` runs once for all events since the last
-call of `take_effects`, so entries of many events leave in one message.
+call of `take_effects`, so the entries from many events are sent in one message.
 """
 
 from liferaft.errors import InvariantViolated
@@ -25,7 +25,7 @@ def propose(state: RaftState, leader: Leader, commands: tuple[bytes, ...]) -> Ac
     """Append commands to the log; reject them during a leadership transfer or when overloaded.
 
     Leaders, rule 2: "If command received from client: append entry to local log, respond after
-    entry applied to state machine." The driver does the second part.
+    entry applied to state machine." The driver, not the core, responds to the client.
     """
     assert commands
     if leader.transfer is not None:
@@ -66,8 +66,8 @@ def has_quorum_contact(state: RaftState, leader: Leader) -> bool:
     Check-quorum; dissertation, section 6.2: "A leader in Raft steps down if an election timeout
     elapses without a successful round of heartbeats to a majority of its cluster." This
     implementation waits twice as long, the longest time that a follower waits before it starts an
-    election. Otherwise a leader on a busy machine would step down for late answers although no
-    other node wants to lead.
+    election. Otherwise a leader on a busy machine would step down because of late replies, although
+    no other node wants to lead.
 
     The core calls this before every event, so that a leader that was paused steps down before it
     answers anything.

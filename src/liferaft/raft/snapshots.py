@@ -45,7 +45,7 @@ def receive_snapshot_reply(state: RaftState, leader: Leader, reply: InstallSnaps
     if reply.match_index:
         progress.accepted(reply.match_index)
     elif reply.is_failed and offered is not None and reply.snapshot_index == offered.index:
-        # The offered snapshot was probably deleted. The latest one still exists.
+        # The fetch probably failed because the snapshot was deleted. Offer the latest one instead.
         assert state.snapshot is not None, "a snapshot was offered"
         progress.offer(state.snapshot)
 
@@ -76,7 +76,7 @@ def receive_offer(state: RaftState, message: InstallSnapshot, outbox: Outbox) ->
 
 
 def refuse_offer(state: RaftState, message: InstallSnapshot) -> InstallSnapshotReply:
-    """Return the reply to an `InstallSnapshot` from an earlier term; it has the current term."""
+    """Return a reply that tells the sender of a stale `InstallSnapshot` the current term."""
     return _reply(state, message.source, message.snapshot.index, 0, message.round)
 
 
@@ -147,7 +147,7 @@ def _reply(
 
 
 def snapshot_stored(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> None:
-    """Use a snapshot of this node's state machine: compact the log, and offer it to followers."""
+    """Record a snapshot that this node took, for offers to followers, and compact the log."""
     if snapshot.index > state.last_applied:
         raise InvariantViolated(
             f"the snapshot contains entries up to {snapshot.index}, but only entries up to"
@@ -164,9 +164,10 @@ def snapshot_stored(state: RaftState, snapshot: Snapshot, outbox: Outbox) -> Non
 def compact(state: RaftState, outbox: Outbox) -> None:
     """Discard log entries that the latest snapshot contains.
 
-    The last `keep_entries` of them stay, so that a follower that is only slightly behind needs no
-    snapshot. Entries after a snapshot that a follower is fetching stay too: otherwise the follower
-    would need the next snapshot as soon as it has installed this one, and never catch up.
+    The last `keep_entries` entries that the snapshot covers stay in the log, so that a follower
+    that is only slightly behind needs no snapshot. Entries after a snapshot that a follower is
+    fetching stay too: otherwise the follower would need the next snapshot as soon as it has
+    installed this one, and never catch up.
     """
     if state.snapshot is None:
         return

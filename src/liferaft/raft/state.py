@@ -1,8 +1,8 @@
 """Figure 2, State: the state of one node, and the four roles that it can have (Figure 4).
 
-Each role has its own class, and the fields that only matter in one role are in that class. So they
-cannot be used after the role has changed. Only election.py changes the role. `CoreStatistics` is
-the part of the state that operators see.
+Each role has its own class, and the fields that only matter in one role are in that class. So those
+fields cannot be used after the role has changed. Only election.py changes the role.
+`CoreStatistics` is the part of the state that operators see.
 """
 
 from collections import deque
@@ -70,7 +70,9 @@ class Candidate:
 
 
 class ReadBatch(msgspec.Struct, frozen=True):
-    """Reads with read index `index` that wait until a quorum has answered `round` or a later one.
+    """Reads that wait until a quorum has answered the heartbeat round `round` or a later round.
+
+    All reads of the batch have the read index `index`.
 
     `read_ids` are reads of this node's clients. `remote` are requests of followers, each with the
     name of the follower and its number for the request.
@@ -128,8 +130,8 @@ class Leader:
 
     - `catching_up`: for each learner to promote, the index that it must reach to complete its round
       of replication, and the time at which the round began (dissertation, section 4.2.1).
-    - `departing`: for each removed member that may not know of its removal, the index of the
-      configuration without it.
+    - `departing`: for each removed member that may not know of its removal, the log index of a
+      configuration that no longer lists the member.
     - `settled`: the latest committed configuration that is not joint and has no learners to
       promote.
     """
@@ -300,8 +302,9 @@ class RaftState:
 class FollowerStatistics(msgspec.Struct, frozen=True):
     """The leader's view of one follower; see `Progress` for the fields.
 
-    `contact` is a time of the leader's clock: when the latest round of heartbeats that the follower
-    answered began. If `has_answered` is false, it is when the leader began to send to the follower.
+    `contact` is the start time, on the leader's clock, of the latest heartbeat round that the
+    follower answered. If `has_answered` is false, it is when the leader began to send to the
+    follower.
     """
 
     node_id: NodeId

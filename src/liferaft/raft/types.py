@@ -34,7 +34,7 @@ CONFIGURATION: Final = int(EntryKind.CONFIGURATION)
 class EntryId(msgspec.Struct, frozen=True, array_like=True, order=True):
     """The term and index of an entry.
 
-    The order is that of section 5.4.1: the later term is greater, then the higher index.
+    Entry ids are ordered by term first and then by index, as in section 5.4.1.
     """
 
     term: int

@@ -5,10 +5,11 @@ the commands, and `dispatcher.ReplicatedDispatcher` answers the clients.
 
 A command passes through the package in these steps:
 
-1. `ReplicatedDispatcher.dispatch` gets the call of a client. If it is a repeat, the client gets the
-   stored reply. `admission` refuses it if the node is overloaded.
+1. `ReplicatedDispatcher.dispatch` gets the call of a client. If the call was already executed, the
+   client gets the stored reply. `admission` refuses a new call if the node is overloaded.
 2. `proposer.Proposer` puts a header before the client's frame (`command`): the session, the
-   leader's clocks and a random seed. It passes both to the driver of the `cluster` package.
+   leader's clocks and a random seed. The proposer passes header and frame to the driver of the
+   `cluster` package.
 3. When the entry is committed, `ReplicatedMachine.apply` runs the due timers and then the method on
    every node, and stores the reply in the session table (`sessions`).
 4. The leader's dispatcher sends the reply to the client.

@@ -5,8 +5,9 @@ command is executed. So a command is refused on arrival if the commands before i
 more than `wait_max`, or beyond its deadline. The limit is a number of commands: the recent
 throughput multiplied by `wait_max`.
 
-Sessions share the limit. A session with less than an equal share may exceed it, so that a client
-with thousands of open calls does not block one that makes a single call at a time.
+All client sessions share the limit. A session that uses less than an equal share may add commands
+even when the limit is reached, so that a client with thousands of open calls does not block one
+that makes a single call at a time.
 
 This module has no clock: `now` is a parameter, in seconds.
 """
@@ -19,23 +20,26 @@ COMMANDS_MAX: Final = 8_192
 """The hard limit on open commands. At 2 kB of memory per small command, that is 16 MB."""
 
 COMMANDS_SHARED: Final = COMMANDS_MAX // 2
-"""The part of `COMMANDS_MAX` that sessions share, as many commands as one connection may have open.
-The rest is for sessions with less than an equal share."""
+"""The part of `COMMANDS_MAX` for which all sessions compete. It equals the number of commands that
+one connection may have open. The rest of `COMMANDS_MAX` is reserved for sessions that use less than
+an equal share."""
 
 COMMANDS_MIN: Final = 64
 """The limit on open commands never falls below this number, however low the throughput is. If such
 a short queue is slow, the cause is the disk, and refusing commands would not help."""
 
 WAIT_MIN: Final = 0.25
-"""The lowest default for `wait_max`, in seconds. One slow disk write may take a tenth of this."""
+"""The lowest default for `wait_max`, in seconds. It is about ten times the duration of a slow disk
+write."""
 
 PAUSE_WINDOWS: Final = 3
 """If one measurement of the throughput lasts this many windows, the node was paused or idle: no
 command ended for at least `wait_max` seconds."""
 
 BYTES_SHARED_MIN: Final = 1024 * 1024
-"""The lower bound on the bytes that sessions share. With less, a share would hold only about one
-command. If the Raft core's queue is smaller than this, the core enforces its own limit."""
+"""The minimum byte budget for the open commands of all sessions. With a smaller budget, one
+session's share would hold only about one command. If the Raft core's queue is smaller than this,
+the core enforces its own limit."""
 
 
 class Ticket(msgspec.Struct, eq=False, gc=False):
@@ -57,7 +61,9 @@ class Admission:
     """Counts and limits the open commands of a node: those accepted and not yet answered."""
 
     def __init__(self, *, wait_max: float, queue_bytes_max: int) -> None:
-        """Limit queueing to `wait_max` seconds, which should be far longer than one command.
+        """Limit the time that a command waits in the queue to `wait_max` seconds.
+
+        `wait_max` should be far longer than the execution of one command.
 
         Sessions compete for half of `queue_bytes_max`. The other half is reserved for sessions that
         use less than an equal share.
@@ -121,7 +127,8 @@ class Admission:
     def _is_slow(self, now: float) -> bool:
         """Return whether the oldest command has waited for half of the permitted time.
 
-        The number of commands alone means nothing: thousands may be applied after a single write.
+        A long queue alone does not indicate overload: thousands of commands may be applied after a
+        single disk write.
         """
         since = next(iter(self._tickets)).admitted_at if self._tickets else now
         self._maybe_slow_at = since + self._wait_max / 2
@@ -130,9 +137,10 @@ class Admission:
     def _expected_wait(self, now: float, per_second: float) -> float:
         """Return how long a new command would wait behind the open commands.
 
-        Just after a pause or a stall, the measured throughput is nearly zero. An estimate from the
-        throughput alone would be minutes, and even the renewal of a lease would be refused. So the
-        estimate exceeds `wait_max` only if the oldest command has waited that long since the pause.
+        Just after a pause or a stall, the measured throughput is nearly zero. A wait estimated from
+        that throughput alone would be several minutes, and even the renewal of a lease would be
+        refused. So the estimate exceeds `wait_max` only if the oldest command has waited that long
+        since the pause.
         """
         if not per_second:
             return self._wait_max

@@ -28,7 +28,7 @@ NO_SESSION: Final = bytes(16)
 
 
 LARGE_BYTES: Final = 1024 * 1024
-"""From this size on, a command is not copied on the event loop if that can be avoided."""
+"""The node avoids copying commands of this size or larger on the event loop."""
 
 _COPIED_BYTES_MAX: Final = 2 * 1024
 """Below this size, copying a frame is faster than making a memory view of it."""
@@ -71,7 +71,7 @@ def unpack(data: bytes) -> Command:
     """Return the command in an entry.
 
     Raises `InvariantViolated` if the entry contains no command. The checksums of the log were
-    correct, so only a different version of liferaft can have written it.
+    correct, so only a different version of liferaft can have written such an entry.
     """
     try:
         kind, session, wall_now, reading, seed = _HEADER.unpack_from(data)

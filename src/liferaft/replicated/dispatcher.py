@@ -8,8 +8,9 @@ does not lead redirects the client to the leader.
 client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
 name is called a *view*.
 
-Both pass a query to `waiting.WaitingQueries` if it raises `NotYet` or is watched. A node whose
-classes are not active sends all queries to other nodes, because its results could differ.
+Both dispatchers pass a query to `waiting.WaitingQueries` if the query raises `NotYet` or is
+watched. A node that cannot execute the cluster's active code (`cluster.active_code`) redirects all
+queries to other nodes, because its results could differ.
 
 Stored replies are part of the replicated state. So if a reply is lost, the client gets it from the
 next leader, and the command is not executed twice (Raft dissertation, section 6.3).
@@ -85,9 +86,10 @@ def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:
 class ReplicatedDispatcher:
     """Answers commands and linearizable queries.
 
-    `reads` is the way in which the leader confirms queries. With `LEASE` this is the dispatcher of
-    the view for lease reads. A command that a client sends to the view is written to the log as a
-    command of the object itself, so the log does not depend on the way clients read.
+    `reads` is the way in which the leader confirms queries. If `reads` is `LEASE`, this dispatcher
+    serves the object's view for lease reads. A command that a client sends to the view is written
+    to the log as a command of the object itself, so the log does not depend on the way clients
+    read.
     """
 
     def __init__(
@@ -125,7 +127,7 @@ class ReplicatedDispatcher:
     async def admit(
         self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
     ) -> None:
-        """Open the session in the log, unless it is there already.
+        """Commit a log entry that opens the client's session, unless the session exists.
 
         Raises `Redirected` if another node must be asked, `SessionExpired` if the session was
         removed, and `Overloaded` if the log accepts no more commands at present.
@@ -229,7 +231,9 @@ class ReplicatedDispatcher:
         if core.role == "leader":
             request.refuse(versions.refusal_of(name, method))
         else:
-            request.redirect(self.address_of(core.leader))  # The version may have risen there.
+            # The leader may already have activated the new version, and would then accept the
+            # command.
+            request.redirect(self.address_of(core.leader))
         return True
 
 
@@ -305,12 +309,12 @@ class _Opening:
 class ReadOnlyDispatcher:
     """Answers queries for one of `READ_ONLY_MODES` on any node, without sessions.
 
-    A query may be repeated on any node, and nothing else is executed. So the log contains nothing
-    about these clients, and they can connect when there is no leader.
+    This dispatcher executes only queries, which are safe to repeat on any node. So the log contains
+    nothing about these clients, and they can connect when there is no leader.
 
-    Invariant: a reply of `FOLLOWER` contains all writes that were acknowledged before the call
-    arrived. With `WITHIN` the state may be out of date by at most the client's limit. With `STALE`
-    there is no limit.
+    Invariant: in `FOLLOWER` mode, a reply reflects all writes that were acknowledged before the
+    call arrived. With `WITHIN` the state may be out of date by at most the client's limit. With
+    `STALE` there is no limit.
     """
 
     def __init__(
@@ -333,7 +337,7 @@ class ReadOnlyDispatcher:
     async def admit(
         self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
     ) -> None:
-        """Accept each client; if queries need a leader, wait for the end of an election."""
+        """Accept every client. For follower reads, first wait briefly until a leader is known."""
         del session, is_resumed, send
         if self._mode is ReadMode.FOLLOWER:
             await self._driver.wait_leader(LEADER_WITHIN)

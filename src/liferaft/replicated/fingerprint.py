@@ -11,9 +11,9 @@ the code that computes it, because its value may differ between nodes (`HOST =
 os.environ["HOSTNAME"]`) or between starts (`STARTED = time.time()`). Docstrings, comments and
 formatting are ignored.
 
-If it is unclear whether a statement affects the class, the fingerprint includes it. A fingerprint
-that changes without need costs a pause during an upgrade; one that misses a change alters
-acknowledged results.
+If it is unclear whether a statement affects the class, the fingerprint includes it. A needless
+change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
+misses could alter results that clients have already received.
 
 Code of liferaft is excluded, except that a recipe's fingerprint covers `liferaft.recipes`.
 Otherwise each new release of liferaft would change the fingerprint of every class.
@@ -43,7 +43,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 FINGERPRINT_BYTES: Final = 8
-"""64 bits: a change of the code goes unnoticed once in 2^64 times."""
+"""The size of a fingerprint. With 64 bits, a code change has a 1 in 2^64 chance of being missed."""
 
 _log: Final = logging.getLogger("liferaft.replicated")
 
@@ -87,7 +87,7 @@ def class_fingerprint(cls: type) -> str:
 def environment_of(classes: Iterable[type]) -> dict[str, str]:
     """Return the versions of Python and of the installed distributions that the classes use.
 
-    The fingerprint ignores them, although they too can change the effect of a command.
+    The fingerprint ignores these versions, although they too can change the effect of a command.
     """
     found = {"python": platform.python_version()}
     libraries = {name for cls in classes for name in _summary_of(cls)[1]}
@@ -101,8 +101,8 @@ def _distributions_of(package: str) -> dict[str, str]:
     try:
         return {package: importlib.metadata.version(package)}
     except importlib.metadata.PackageNotFoundError:
-        # The distribution has a different name than the package. This search comes last, because it
-        # reads every installed distribution.
+        # The distribution has a different name than the package. `packages_distributions` is only
+        # the fallback, because it reads every installed distribution.
         names = importlib.metadata.packages_distributions().get(package, ())
         return {name: importlib.metadata.version(name) for name in sorted(names)}
 
@@ -129,7 +129,7 @@ class _Walk:
             self._describe(self._waiting.pop())
 
     def described(self) -> list[str]:
-        """Return the descriptions in an order that does not depend on the walk."""
+        """Return the descriptions sorted by name, so that the traversal order has no effect."""
         return [f"{name} {text}" for name, text in sorted(self._described.items())]
 
     def _is_covered(self, module_name: str) -> bool:
@@ -197,7 +197,10 @@ class _Walk:
                 self._describe_variable(used)
 
     def _describe_variable(self, used: "_Used") -> None:
-        """Describe a variable by the statements that bind or change it, and follow their names."""
+        """Describe a variable by the statements that assign or change it.
+
+        The classes, functions and variables that those statements use are described too.
+        """
         name = f"{used.module}.{used.name} ="
         definition = _definition_of(used.value)
         self._find(definition or type(used.value))
@@ -216,7 +219,8 @@ class _Walk:
                     for origin in scope.imported(node, used.name):
                         texts.append(f"{origin.module}.{origin.name}")
                         self._describe_variable(origin)
-            # Leave out the text of an import, so that its unrelated names do not affect the result.
+            # Leave out the text of an import statement. Otherwise, importing one more name in the
+            # same statement would change the fingerprint.
             if not isinstance(statement, ast.ImportFrom):
                 texts.append(_text_of(statement))
                 self._follow(statement, scope)
@@ -247,7 +251,7 @@ class _Scope:
         for function in functions:
             cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=False)
             for name, cell in cells:
-                with contextlib.suppress(ValueError):  # the name has no value yet
+                with contextlib.suppress(ValueError):  # the closure variable is not assigned yet
                     self._names[name] = _Used(
                         module, f"{function.__qualname__}.{name}", cell.cell_contents
                     )
@@ -291,9 +295,10 @@ class _Scope:
         ]
 
     def resolve(self, path: list[str]) -> Iterator[_Used]:
-        """Yield the first value along a dotted name that is not a module."""
+        """Resolve a name like `a.b.c` from the left, and yield the first non-module value."""
         if path[0] not in self._names:
-            return  # a local variable, a builtin, or a name for type checkers only
+            # The name is a local variable or a builtin, or is imported only for type checking.
+            return
         used = self._names[path[0]]
         for name in path[1:]:
             if isinstance(used.value, type):

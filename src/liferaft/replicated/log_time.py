@@ -15,12 +15,12 @@ MICROSECONDS: Final = 1_000_000
 class LogTime(msgspec.Struct, forbid_unknown_fields=True):
     """Log time after the last applied entry. `now` and `reading` are in microseconds.
 
-    They are integers: sums of floats depend on their order, which differs between a replica that
-    applied every entry and one that began with a snapshot.
+    Both values are integers, because a sum of floats depends on the order of the additions. That
+    order differs between a replica that applied every entry and one that began with a snapshot.
     """
 
     now: int = 0
-    # The term of the leader that took `reading`.
+    # The Raft term of the leader from whose clock `reading` was taken.
     term: int = 0
     # The latest value of the leader's monotonic clock in an applied command.
     reading: int = 0
@@ -39,9 +39,9 @@ class LogTime(msgspec.Struct, forbid_unknown_fields=True):
     def advance(self, term: int, reading: int) -> None:
         """Add the time since the previous reading, if the same leader took it in the same term.
 
-        Clocks of two nodes have no common start, and a new leader must write readings before it has
-        applied its log, so it cannot continue log time itself. So log time does not advance at the
-        first reading of a new term.
+        The monotonic clocks of two leaders cannot be compared, because they have different origins.
+        A new leader also cannot set its clock to log time, because it proposes commands before it
+        has applied its log. So log time does not advance at the first reading of a new term.
         """
         if term != self.term:
             self.term, self.reading = term, reading
@@ -57,9 +57,9 @@ class LeaderClock:
     `pause_max` seconds for that pause. Otherwise all leases would end after a pause of a minute,
     although their renewals already wait in the sockets (etcd issue 15247).
 
-    `read` must be called at least twice in `pause_max` seconds: a longer time without a call counts
-    as a pause. `read` applies the limit itself, so even the first command after a pause gets a
-    limited reading.
+    `read` must be called at least twice in `pause_max` seconds: a longer gap between calls may be
+    treated as a pause. `read` itself caps the advance of the clock, so the cap applies even to the
+    first command after a pause.
     """
 
     def __init__(self, pause_max: float, now: float) -> None:
@@ -69,7 +69,8 @@ class LeaderClock:
 
     def read(self, now: float) -> int:
         """Return the reading in microseconds; `now` is the time of the event loop in seconds."""
-        if now != self._now:  # The commands of a batch mostly have the same time.
+        # The commands of one batch usually have the same `now`, so most calls skip this block.
+        if now != self._now:
             passed = round(now * MICROSECONDS) - round(self._now * MICROSECONDS)
             self._reading += max(0, min(passed, self._pause_max))
             self._now = now

@@ -6,7 +6,8 @@ like any other, and is the same on all replicas.
 
 An entry first runs the timers that are due at its log time, one per call of `apply`. Between these
 steps the machine answers queries: the entry is committed, so every replica passes through the same
-states. Snapshots and digests wait for the end of the entry, because a log index identifies them.
+states. Snapshots and digests are taken only between entries, because each must describe the state
+at one log index.
 
 Invariant: two machines that applied the same entries have the same state, sessions and timers.
 """
@@ -118,7 +119,7 @@ class _Method(msgspec.Struct, frozen=True):
     is_query: bool
     # The `FieldCheck` of a command's arguments, if they need one.
     check: Callable[[Any], None] | None
-    # See `recursion`.
+    # Whether the method may recurse, and so must run through `recursion.call_unspecialized`.
     is_unspecialized: bool
 
 
@@ -237,7 +238,8 @@ class ReplicatedObject:
     def upgrade(self, versions: range) -> bytes:
         """Call `liferaft_upgrade` for each version; return the first failure, or `b""`.
 
-        The version rises despite an exception, because all replicas have made the same changes.
+        The version rises even if `liferaft_upgrade` raises an exception, because the method has
+        made the same partial changes on every replica.
         """
         method, failure = getattr(self.instance, UPGRADE_METHOD, None), b""
         for version in versions:
@@ -298,7 +300,10 @@ def _layers(instance: object, method: str) -> list[Any]:
 
 
 def _interface_of(cls: type) -> Interface:
-    """Return the interface for clients: without `restore`, which could replace the state."""
+    """Return the interface that clients may call, which excludes `snapshot` and `restore`.
+
+    A client that could call `restore` could replace the whole state.
+    """
     declared = Interface.of(cls)
     methods = {
         name: method
@@ -338,7 +343,7 @@ def _missing(call: Call) -> bytes:
 
 
 def _is_lack_of_memory(error: BaseException) -> bool:
-    """Return whether an exception is a `MemoryError`, or the class raised it because of one."""
+    """Return whether `error` is a `MemoryError`, was caused by one, or is a group with one."""
     waiting, seen = [error], set[int]()
     while waiting:
         error = waiting.pop()
@@ -367,7 +372,7 @@ class Prepared:
         """Return the decoded state, which then belongs to `machine`."""
         contents, self._contents = self._contents, None
         if contents is None or machine is not self._machine:
-            # Two machines would share the same mutable objects.
+            # The decoded objects are mutable, so they must not be reused or shared by two machines.
             raise InvariantViolated("a snapshot was installed twice, or in another machine")
         return contents
 
@@ -407,7 +412,8 @@ class ReplicatedMachine:
         self.applied_index = 0
         self.log_time = LogTime()
         self.timers: Final = Timers(objects)
-        # The last entry that ran a timer, and how many timers had been armed before that entry.
+        # `_timers_index` is the index of the last entry that ran a timer. `_armed_count` is the
+        # number of timers that had been armed before the current entry began.
         self._timers_index = 0
         self._armed_count = 0
         self._context: Final = CommandContext(self.log_time, self.timers)
@@ -479,8 +485,8 @@ class ReplicatedMachine:
             return False  # This entry does not advance log time; see `_change_code`.
         queue = self.timers.queue
         if self._timers_index != entry.index:
-            # Timers that this entry arms wait for a later entry. Otherwise a timer that arms itself
-            # without a delay would run for ever.
+            # A timer that is armed during this entry must not run until a later entry. Otherwise a
+            # timer that arms itself without a delay would run for ever.
             self._armed_count = queue.armed_count
         timer = queue.first_due(self.log_time.at(entry.term, command.reading), self._armed_count)
         if timer is None:
@@ -508,8 +514,9 @@ class ReplicatedMachine:
     def _change_code(self, entry: Entry, command: Command) -> bytes:
         """Apply an entry that changes the active code; return the failure of `liferaft_upgrade`.
 
-        Only a rise of the version advances log time. An entry that activates an edited class must
-        not make a timer due: the timer would need the old class, which all nodes may have replaced.
+        Such an entry advances log time only if it increases the version of a class. An entry that
+        activates an edited class must not make a timer due: the timer would need the old class,
+        which all nodes may have replaced.
         """
         versions, answer = self.versions, b""
         change = change_in(command.frame, versions.active)
@@ -581,21 +588,22 @@ class ReplicatedMachine:
         return True
 
     def accept_changed_code(self, *, until: int) -> None:
-        """Execute the entries up to the index `until`, even if other code is active for them."""
+        """Allow the entries through index `until` to run, even if written for different code."""
         self._accepted_until = until
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the whole state at `applied_index` in chunks, which are made on demand.
 
         No entry may be applied before the last chunk was made: read all of them at once, or in a
-        forked process. Raises `ConfigurationError` if a value could not be restored. The chunks are
-        then useless, and the state is unchanged.
+        forked process. Raises `ConfigurationError` if a value could not be restored. After that
+        error, the chunks must be discarded, and the state is unchanged.
         """
         if self._is_state_incomplete:
             raise Refused("the state is incomplete, because an entry was only partly applied")
         index = self.applied_index
         active = self.versions.active
-        # Leave out a newly hosted object before it is active: nodes with the old code refuse it.
+        # Leave out a newly hosted object until it is part of the active code. Nodes with the old
+        # code would refuse a snapshot that contains the object.
         states = {
             name: hosted.state
             for name, hosted in self.objects.items()
@@ -641,7 +649,8 @@ class ReplicatedMachine:
                 f"a snapshot at {contents.machine.applied_index} is to replace the state at "
                 f"{self.applied_index}"
             )
-        self._activate(contents.machine.code)  # first, because `restore` may ask for the version
+        # Set the active code first, because a `restore` method may call `liferaft.version()`.
+        self._activate(contents.machine.code)
         for name, pieces in contents.objects.items():
             self.objects[name].state.install(pieces)
         self.is_initial = False
@@ -705,7 +714,7 @@ class ReplicatedMachine:
         return self._checkpoints.interval
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
-        """Yield the state that all replicas must have in common, as (part, piece).
+        """Yield the state that all replicas must have in common, as (part name, bytes) pairs.
 
         Stored replies are left out: the text of an exception may differ between versions of Python,
         and the client gets only one of the replies. No entry may be applied before the last piece
@@ -717,7 +726,9 @@ class ReplicatedMachine:
         for piece in encoded_timers(self.timers.queue):
             yield TIMERS_PART, piece
         if self.versions.is_inactive:
-            return  # An edited `snapshot()` or `__init__` gives other bytes for the same entries.
+            # Leave out the objects, because this node's classes are not the active ones. An edited
+            # `snapshot()` or `__init__` can give different bytes after the same entries.
+            return
         for name in sorted(self.objects):
             hosted = self.objects[name]
             yield from encoded_pieces(

@@ -46,7 +46,8 @@ def replicated_node(
     Each object must be in its initial state, which must be the same on every node: the log has all
     later changes. Tests override the feature `level`, and the simulator
     passes `make_machine` to compare the replicas at each command. With `checks_changed`, or with
-    `CHECK_VARIABLE` in the environment, the node ends if it finds a forgotten `liferaft.changed`.
+    `CHECK_VARIABLE` in the environment, the node stops with an error if it finds that a command
+    forgot to call `liferaft.changed`.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
     for one whose state cannot be encoded.

@@ -3,8 +3,9 @@
 If a command reads the clock of its node or draws a random number there, the states of the replicas
 differ. So the leader writes its clock readings and a random seed into each command, and `now`,
 `monotonic`, `random` and `uuid4` use them while the command is executed. Outside of replicated
-objects they are the ordinary functions, so a class can also be served without a cluster. Only
-`after` and `cancel_timer` need a cluster. `depends_on` and `changed` wake waiting queries.
+objects, these four functions use the local clocks and random source, so a class can also be served
+without a cluster. Only `after` and `cancel_timer` need a cluster. `depends_on` and `changed` wake
+waiting queries.
 
 The functions find the running command or query in `running.context`. A state machine has one
 `CommandContext` and one `QueryContext`, and uses them for all calls.
@@ -52,7 +53,10 @@ class CommandContext:
         self._seeded_index: int | None = None
 
     def reset(self, log_time: LogTime) -> None:
-        """Continue with the log time of a snapshot. An unfinished entry may then begin again."""
+        """Switch to the log time of a restored snapshot.
+
+        The random generator will be seeded again, because a partly applied entry may be rerun.
+        """
         self.log_time = log_time
         self._seeded_index = None
 
@@ -77,7 +81,7 @@ running: Final = _Running()
 
 @contextmanager
 def running_in(context: CommandContext | QueryContext) -> Iterator[None]:
-    """Set `running.context` for a block. Code that runs for each call assigns it directly."""
+    """Set `running.context` inside a `with` block. Hot paths assign it directly, for speed."""
     outer, running.context = running.context, context
     try:
         yield
@@ -104,7 +108,8 @@ def monotonic() -> float:
     """Return the cluster's log time in seconds, for durations, leases and expiries.
 
     It is equal on all replicas, never goes back, and does not advance while there is no leader.
-    Only differences have a meaning. In an object that is not replicated, it is `time.monotonic()`.
+    Only the difference between two values is meaningful. In an object that is not replicated, it is
+    `time.monotonic()`.
 
     Raises `UsageError` in a query: log time does not advance without commands, so an expired lease
     could look valid for hours.
@@ -127,7 +132,8 @@ def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *
     `method` is an annotated method of the replicated object, such as `self._expire`, and may be
     private. The method and the arguments identify the timer: another call with the same method and
     arguments replaces its due time. The arguments are copied. The timer runs before any later
-    command whose log time has reached the due time. It also runs if no client calls.
+    command whose log time has reached the due time. The timer runs even if no client sends a
+    command.
 
     Raises `InvalidArgument` if `seconds` is negative, infinite or NaN, or if the arguments do not
     match the method; `Overloaded` if the cluster has too many timers; and `UsageError` outside of a
@@ -184,7 +190,8 @@ def changed(*keys: Hashable) -> None:
     does nothing in an object that is not replicated. Raises `UsageError` in a query, and
     `TypeError` for a key that is not hashable.
     """
-    # Raise the same error on all replicas, whether or not queries wait there.
+    # An unhashable key must raise `TypeError` on every replica, even on one that has no waiting
+    # queries.
     hash(keys)
     context = running.context
     if context is None:

@@ -20,12 +20,13 @@ RunInThread = Callable[[Callable[[], bytes]], Awaitable[bytes]]
 """Runs a function on a worker thread: see `Disk.run_concurrently`."""
 
 TIME_ENTRY_INTERVAL: Final = 5 * MICROSECONDS
-"""Microseconds between two time entries of an idle leader. When the leader fails, the time since
-its last entry is not added to log time, so this interval limits that loss."""
+"""The interval, in microseconds, at which an idle leader appends a *time entry*: an entry that only
+advances log time. When the leader fails, the time since its last entry is not added to log time, so
+this interval limits that loss."""
 
 TIMER_RESOLUTION: Final = 0.01
-"""The minimum number of seconds between two time entries for timers. Timers that become due in
-quick succession share an entry, and so a write to the disk."""
+"""The minimum interval, in seconds, between two entries that the leader appends only to run timers.
+Timers that become due in quick succession share one entry and therefore one disk write."""
 
 
 class Proposer:
@@ -102,7 +103,10 @@ class Proposer:
             proposal.rejected(self._driver.core.leader, is_overloaded=False)
 
     def _tick(self) -> None:
-        """Read the clock, so that it can detect a pause, and append a time entry if one is due."""
+        """Append a time entry if one is due.
+
+        Each tick also reads the `LeaderClock`, which would otherwise mistake idle time for a pause.
+        """
         if self._driver.is_stopped:
             return
         self._tick_at(self._loop.time() + self._tick_interval)
@@ -131,7 +135,7 @@ class Proposer:
             self._tick_at_next_timer()
 
     def _tick_at_next_timer(self) -> None:
-        """Schedule the leader's next tick earlier if a timer is due before it."""
+        """On the leader, move the next `_tick` earlier if a timer is due before that tick."""
         core, next_due = self._driver.core, self._machine.timers.queue.next_due
         if next_due is None or core.role != "leader":
             return

@@ -2,11 +2,11 @@
 
 `cluster.driver.RecursionDepth` gives each command the same free stack depth. On Python 3.11 that is
 not enough: a call of a builtin such as `sum` counts towards the limit until the interpreter has
-specialized the calling code, and not afterwards. A recursion through `sum` ended at depth 494 on a
-restarted node and at 497 on the others.
+specialized the calling code, and not afterwards. In one measurement, a function that recursed
+through `sum` raised `RecursionError` at depth 494 on a restarted node and at 497 on the others.
 
-The interpreter uses no specialized instructions while a trace function is set. That makes Python
-code several times slower, so only commands that may recurse run with one.
+The interpreter uses no specialized instructions while a trace function is set. Tracing makes Python
+code several times slower, so a trace function is set only for commands that may recurse.
 """
 
 import ast

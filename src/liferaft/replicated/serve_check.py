@@ -43,7 +43,8 @@ def check_needs_no_node(implementation: object) -> None:
 def _used(code: CodeType, variables: Mapping[str, object]) -> Iterator[tuple[str, str, object]]:
     """Yield module, name and value of the global classes and functions that the code uses.
 
-    The value is None for `module.name`, because reading the attribute could import other modules.
+    For an expression of the form `module.name`, the yielded value is None, because reading the
+    attribute could import other modules.
     """
     instructions = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
     for position, instruction in enumerate(instructions):

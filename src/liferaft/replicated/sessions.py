@@ -6,8 +6,8 @@ commands of the log and by log time, never by a wall clock, so all replicas have
 - A repeated call gets the stored reply and is not executed again.
 - A call whose reply the client has already acknowledged is an old duplicate, and is refused.
 - Calls may arrive in any order, so a lower number alone does not make a call a repeat.
-- All replies together have at most `REPLY_BYTES_MAX` bytes. Above that, replies are dropped, those
-  of the session that was idle for the longest time first. A repeat of such a call gets
+- All replies together have at most `REPLY_BYTES_MAX` bytes. Above that limit, replies are dropped,
+  starting with the least recently used session. A repeated call whose reply was dropped gets
   `OutcomeUnknown`.
 - A session that was idle for `SESSION_IDLE_MAX` of log time is removed when another one opens. If
   the table is full, the session that was idle for the longest time is removed. The calls of a
@@ -37,9 +37,9 @@ that a client may have in flight."""
 
 
 REPLY_BYTES_MAX: Final = FRAME_BYTES_MAX
-"""The maximum size of all replies of all sessions; the largest single reply fits. Stored replies
-take space on every node and in every snapshot, and a client needs a stored reply only if the
-original reply was lost."""
+"""The maximum total size of the stored replies of all sessions. The limit is large enough for any
+single reply. Stored replies take space on every node and in every snapshot, and a client needs a
+stored reply only if the original reply was lost."""
 
 DROPPED: Final = b""
 """Replaces a reply that was dropped to save space, and records that the call was executed."""
@@ -58,12 +58,12 @@ class Session(msgspec.Struct):
 
     @property
     def reply_bytes(self) -> int:
-        """The size of all replies."""
+        """The total size of this session's stored replies."""
         return sum(map(len, self.replies.values()))
 
 
 class SessionTable:
-    """All sessions, the one that was idle for the longest time first."""
+    """All client sessions, ordered from least recently used to most recently used."""
 
     def __init__(self) -> None:
         self._sessions: dict[bytes, Session] = {}

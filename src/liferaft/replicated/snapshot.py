@@ -6,10 +6,11 @@ version 1 has a head, then sections without gaps:
     head      magic "LIFESNAP", version u32, checksum u32 of that
     section   kind u8, length u64 of the body, crc u32, checksum u32 of these three; then the body
 
-Integers are little-endian, and checksums are CRC32C. `crc` is the checksum of the body. It and the
-checksum of the section are seeded with the checksum of the previous section, or of the head. So a
-missing, repeated or misplaced section is found as reliably as a changed bit. No memory is allocated
-for a length whose checksum is wrong.
+Integers are little-endian, and checksums are CRC32C. `crc` is the checksum of the body. Both `crc`
+and the `checksum` field are seeded with the `checksum` field of the previous section. The first
+section uses the checksum of the head as its seed. So a missing, repeated or misplaced section is
+found as reliably as a changed bit. The reader verifies a section's header before it allocates
+memory for the body.
 
 The kinds of sections, with bodies in MessagePack:
 
@@ -210,8 +211,8 @@ def write_snapshot(
 ) -> Iterator[bytes]:
     """Yield the snapshot in chunks, which are made on demand.
 
-    Nothing may change before the last chunk was made. Raises `ConfigurationError` if a value could
-    not be restored; the chunks are then useless.
+    The state must not change until the last chunk has been produced. Raises `ConfigurationError` if
+    a value could not be restored; the chunks are then useless.
     """
     return write_sections(_sections(machine, sessions, timers, objects))
 
@@ -234,7 +235,10 @@ def read_snapshot(
 
 
 def read_machine_head(chunks: Iterable[bytes]) -> MachineHead:
-    """Return the first section of a snapshot, which needs no class; raises `DamagedSnapshot`."""
+    """Decode only the first section of a snapshot; raises `DamagedSnapshot`.
+
+    This works without the hosted classes.
+    """
     _, body = next(read_sections(chunks), (SectionKind.END, b""))
     return _decoded(body, MachineHead)
 

@@ -2,9 +2,10 @@
 
 `Timers` is a part of the replicated state. Commands change it through `object_api.after` and
 `object_api.cancel_timer`. Each log entry first runs the timers that are due at its log time, and
-then its own command (`ReplicatedMachine.apply`). No message or entry names a timer, so a leader
-that was paused cannot end a lease that another leader has renewed. When no client calls, the leader
-appends an entry that only advances log time (`proposer`).
+then its own command (`ReplicatedMachine.apply`). Only the state machine decides that a timer is
+due; no message or entry refers to a specific timer. So a leader that was paused cannot end a lease
+that another leader has renewed. When no client calls, the leader appends an entry that only
+advances log time (`proposer`).
 
 Timers run in the order of their due times. Timers with equal due times run in the order in which
 they were last armed.
@@ -37,8 +38,8 @@ TIMER_SECONDS_MAX: Final = 10**10
 _BLOCK_TIMERS_MAX: Final = 512
 _UNCHANGED: Final = "No timer was changed, but the earlier changes of this command remain"
 
-# These are plain tuples, which the garbage collector stops tracking. Instances of a class would
-# make each full collection slower as the number of timers grows.
+# Timers are stored as plain tuples, which the garbage collector stops tracking. Instances of a
+# class would make each full collection slower as the number of timers grows.
 TimerCall = tuple[str, str, bytes]
 """The identity of a timer: the object's name, the method's name, and the encoded arguments."""
 
@@ -55,16 +56,16 @@ class TimerQueue:
     """Timers in the order in which they run.
 
     The timers are in a sorted list, which is split into blocks so that an insertion moves few
-    elements. A heap cannot remove a timer that was moved or cancelled. It would need a cleanup from
-    time to time, which blocks the event loop for longer the more timers there are.
+    elements. A heap is not used, because it cannot cheaply remove a rescheduled or cancelled timer.
+    A heap would need periodic cleanups, which would block the event loop if there are many timers.
     """
 
     def __init__(self) -> None:
         self.pending: Final[dict[TimerCall, _Timer]] = {}
         self.size_bytes = 0
         self.armed_count = 0
-        """Gives each armed timer a number. The numbers may differ between the replicas, but their
-        order is the same."""
+        """A counter that gives each armed timer a sequence number. The numbers may differ between
+        the replicas, but their order is the same."""
         self._blocks: list[list[_Timer]] = []  # no block is empty
 
     def __iter__(self) -> Iterator[StoredTimer]:
@@ -87,7 +88,7 @@ class TimerQueue:
         return call if due <= now and number < armed_count else None
 
     def put(self, due: int, call: TimerCall) -> None:
-        """Add a timer, or move it if it is pending."""
+        """Add a timer, or change its due time if it is already pending."""
         self.remove(call)
         timer = self.pending[call] = due, self.armed_count, call
         self.armed_count += 1
@@ -131,7 +132,7 @@ class Timers:
         return len(self.queue.pending)
 
     def arm(self, now: int, seconds: object, method: object, arguments: tuple[Any, ...]) -> None:
-        """Add or move a timer; see `object_api.after`."""
+        """Add or reschedule a timer; see `object_api.after`."""
         if not (isinstance(seconds, int | float) and 0 <= seconds <= TIMER_SECONDS_MAX):
             shown = seconds if isinstance(seconds, int | float) else f"a {type(seconds).__name__}"
             raise InvalidArgument(
@@ -192,7 +193,8 @@ class Timers:
             signature = self._signature(*names)
             codec = signature.arguments
             # Decoding checks the types now instead of when the timer runs. Encoding the result
-            # again gives equal values, such as 1 and 1.0 for a float, the same identity.
+            # again normalizes the arguments, so that 1 and 1.0 for a float parameter identify the
+            # same timer.
             decoded = codec.decode(codec.encode(signature.flatten(arguments, {})))
             return *names, bytes(codec.encode(decoded))
         except TypeError as error:  # includes `InterfaceError` and `InvalidArgument`
@@ -205,7 +207,8 @@ class Timers:
             if key in self._names:
                 return self._names[key]
             for name, instance in self._objects.items():
-                # `__name__` is not the name in the class for `__private` or decorated methods.
+                # Search the class for the method. For a `__private` or decorated method, `__name__`
+                # can differ from the name under which the class stores it.
                 for member in dir(type(instance)) if instance is method.__self__ else ():
                     if inspect.getattr_static(type(instance), member) is method.__func__:
                         return self._names.setdefault(key, (name, member))

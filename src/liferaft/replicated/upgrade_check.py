@@ -1,9 +1,9 @@
 """Replays the log of a node with a new class and with the active one, and compares the outcomes.
 
 The log has commands but no results, so the active class must compute the expected results again.
-It usually has the same module name as the new class. Therefore it runs in a second process, which
-executes this module. Both processes read a copy of the data directory, so the node can keep
-running.
+The active class usually has the same module name as the new class. Therefore the active class runs
+in a second process, which executes this module. Both processes read a copy of the data directory,
+so the node can keep running.
 """
 
 import contextlib
@@ -72,7 +72,8 @@ class _Outcome(msgspec.Struct, frozen=True):
 class _Recording:
     """The longest part of a node's log that the active classes have executed.
 
-    It begins after the entry `base`, with the state in the file `snapshot` unless `base` is 0.
+    The recording begins after the entry `base`. The file `snapshot` holds the state at that entry.
+    If `base` is 0, the recording begins with the initial state.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -109,7 +110,10 @@ class _Recording:
         return (entry for entry in entries if entry.kind == COMMAND)
 
     def load(self, given: Mapping[str, object]) -> ReplicatedMachine:
-        """Return a machine with the `given` objects. The others get their active class."""
+        """Return a machine that hosts the `given` objects.
+
+        The cluster's remaining objects are created from their active classes.
+        """
         specs = [f"{n}={each.path}" for n, each in self.active.classes.items() if n not in given]
         return ReplicatedMachine({**(load_objects(specs) if specs else {}), **given})
 
@@ -159,7 +163,8 @@ def _without_logging() -> Iterator[None]:
 
 
 def _copy(data: Path, copy: Path) -> _Recording:
-    # Inspect the original first, so that errors name its path, and no other directory is copied.
+    # Inspect the original first, so that errors name its path, and so that nothing is copied if
+    # `data` is not a data directory.
     error = inspect_running(SystemDisk(is_read_only=True), str(data)).error
     if error is not None:
         raise error

@@ -40,7 +40,8 @@ from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.frames import Call
 
 VERSION_MAX: Final = 10_000
-"""The highest `liferaft_version`. One entry calls `liferaft_upgrade` for each version it passes."""
+"""The highest `liferaft_version`. The limit is needed because a single log entry calls
+`liferaft_upgrade` once for every version up to the new one."""
 
 _VERSION_ATTRIBUTE: Final = "liferaft_version"
 
@@ -56,7 +57,7 @@ class HostedObject(Protocol):
 
     @property
     def state(self) -> ObjectState:
-        """The codec of its state."""
+        """The codec that encodes and restores the object's state."""
 
     @property
     def interface(self) -> Interface:
@@ -145,8 +146,8 @@ def _code_of(name: str, hosted: HostedObject) -> ClassCode:
 def change_in(frame: bytes | memoryview, active: ActiveCode) -> ActiveCode | None:
     """Return the active code after an entry with this frame, None if the entry has no effect.
 
-    An entry has no effect if its leader wrote it without knowing the previous change. So a rise of
-    the version cannot undo a hold that precedes it in the log.
+    An entry has no effect if its leader wrote it without knowing the previous change. So an entry
+    that raises the version cannot override an earlier entry from `liferaft upgrade --hold`.
     """
     try:
         change = msgspec.msgpack.decode(frame, type=ActiveCode)
@@ -165,17 +166,18 @@ class VersionGate:
     active: ActiveCode
 
     report: CodeReport
-    """This node's report for the other members."""
+    """The description of this node's code that is sent to the other members."""
 
     propose: Callable[[ActiveCode, Proposal], None]
     """Appends a change of the active code to the log. The node's `Proposer` sets it."""
 
     differs: bool
-    """Whether any class differs from the active one. If not, no entry needs a check."""
+    """Whether any class of this node differs from the cluster's active class. If none differs,
+    entries are applied without a compatibility check."""
 
     is_inactive: bool
-    """Whether other code is active, which this node's classes do not imitate. The node then answers
-    no queries, and its objects are not compared with those of other nodes."""
+    """Whether this node's classes are incompatible with the cluster's active code. The node then
+    answers no queries, and its objects are not compared with those of other nodes."""
 
     def __init__(
         self, objects: Mapping[str, HostedObject], environment: dict[str, str] | None = None
@@ -227,7 +229,10 @@ class VersionGate:
     # Entries that change the active code.
 
     def first_code(self) -> bytes:
-        """Return the frame for the entry that opens a session: this node's code, if none is active.
+        """Return the payload for a log entry that opens a session.
+
+        If the cluster has no active code yet, the payload describes this node's code. Otherwise the
+        payload is empty.
 
         Every command needs a session, so the log names the code before the first command.
         """
@@ -253,9 +258,10 @@ class VersionGate:
             return False
         if latest.revision <= active.revision:
             return True
-        # A higher version imitates only the class that it replaces. The log may still have entries
-        # for earlier classes. For example, version 2 cannot execute entries from before an edit of
-        # version 1. And an edited version 2 may have lost its branches for version 1.
+        # A class with a higher version is compatible only with the class that it directly replaces.
+        # The log may still have entries for earlier classes. For example, version 2 cannot execute
+        # entries from before an edit of version 1. And an edited version 2 may have lost its
+        # branches for version 1.
         return all(
             each in (own[name], latest.active.get(name))
             or (latest.active.get(name), latest.replaced.get(name)) == (own[name], each.fingerprint)

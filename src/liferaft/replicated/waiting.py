@@ -44,10 +44,11 @@ KEY_BYTES: Final = 400
 """The estimated memory for one key of a query, which counts towards `STORED_BYTES_MAX`."""
 
 CHECK_VARIABLE: Final = "LIFERAFT_CHECK_CHANGED"
-"""If this environment variable is 1, a node process looks for a forgotten `changed`."""
+"""If this environment variable is 1, a node process checks for commands that forgot to call
+`liferaft.changed`."""
 
 FORGOTTEN_CHANGED: Final = "forgotten liferaft.changed"
-"""The first words of the report of that check."""
+"""The start of the error message about a missing call of `liferaft.changed`."""
 
 _answer_decoder: Final = msgspec.msgpack.Decoder(Reply | Failure)
 
@@ -68,7 +69,10 @@ class _Evaluation(NamedTuple):
     keys: tuple[Hashable, ...]
 
     def answer(self, seen: str) -> CallFrame | None:
-        """Return the reply for a client that has the result with the digest `seen`, or None."""
+        """Return the reply, or None if the client must keep waiting.
+
+        `seen` is the digest of the last result that the client received.
+        """
         return None if self.digest == seen else self.reply
 
 
@@ -82,7 +86,7 @@ class _Group(msgspec.Struct, eq=False):
 
 
 class _Waiter(msgspec.Struct, eq=False):
-    """One call that waits. It has no group while its answer is queued."""
+    """One waiting call of a client. `group` is None once its reply is queued for sending."""
 
     request: Request
     group: _Group | None = None
@@ -123,9 +127,11 @@ class WaitingQueries:
         self._keyless: dict[_Group, None] = {}
         self._stored_bytes = 0
         self._woken: OrderedDict[_Group, None] = OrderedDict()
-        # Answers that wait for a time slice. None stands for a redirect.
+        # The replies that `_run_slice` has yet to send. A reply of None means that the client is
+        # redirected.
         self._answers: deque[tuple[_Waiter, CallFrame | None]] = deque()
-        # The evaluations since the driver last applied entries, so that equal calls share them.
+        # A cache of query results, so that equal calls are evaluated only once. It is cleared
+        # whenever the state may have changed.
         self._evaluations: dict[_Query, _Evaluation] = {}
         self._applied_index = 0
         self._is_slice_scheduled = False
@@ -142,7 +148,8 @@ class WaitingQueries:
         call, waiter = request.call, _Waiter(request)
         earlier = self._waiters.get(waiter.key)
         if earlier is not None:
-            self._remove(earlier)  # The call was resent: answer on the connection of this copy.
+            # The client has resent the call. Answer on the connection that it used last.
+            self._remove(earlier)
         if len(request.frame) > CALL_BYTES_MAX:
             text = (
                 f"{call.method}: the call has {len(request.frame)} bytes, but a query that waits or"
@@ -174,7 +181,8 @@ class WaitingQueries:
         if needs_leader:
             self._needing_leader[waiter] = None
         if request.deadline is not None:
-            # The client raises `DeadlineExceeded` itself, so the node sends nothing.
+            # The client raises `DeadlineExceeded` itself, so at the deadline the node drops the
+            # call without a reply.
             waiter.expiry = self._loop.call_at(request.deadline, self._remove, waiter)
 
     def _remove(self, waiter: _Waiter) -> None:
@@ -212,7 +220,7 @@ class WaitingQueries:
         if not keys:
             self._keyless[group] = None
 
-    # Waking.
+    # Waking the queries whose result may have changed.
 
     def _activate(self) -> None:
         """Start to look for changes in each turn of the driver, as long as queries wait."""
@@ -224,7 +232,10 @@ class WaitingQueries:
             self._loop.call_later(self._election_timeout / 2, self._tick)
 
     def _tick(self) -> None:
-        """Notice a silent leader even if the driver takes no turn, and deactivate when idle."""
+        """Call `_wake` periodically, until no query waits any more.
+
+        This detects a leader that has gone silent, even while the driver is idle.
+        """
         self._wake()
         if self._waiters:
             self._loop.call_later(self._election_timeout / 2, self._tick)
@@ -354,7 +365,7 @@ class WaitingQueries:
 
 
 def _digest(reply: CallFrame) -> str | None:
-    """Return the digest of a result, or None for a failure, which is always an answer."""
+    """Return the digest of a result. Return None for a failure, so that it is always sent."""
     try:
         answer = _answer_decoder.decode(joined(reply))
     except RecursionError:

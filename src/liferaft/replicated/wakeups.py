@@ -29,4 +29,5 @@ class Wakeups:
         self.wakes_all = False
         """Whether any result may have changed, for example because a snapshot was installed."""
         self.check: Callable[[str], None] | None = None
-        """Set in tests: looks for a forgotten `changed` after the named command or timer."""
+        """A hook for tests, called after each command or timer with the method's name. It checks
+        that the method did not forget to call `liferaft.changed`."""

@@ -11,9 +11,10 @@
 node, and a voter that lost its log must not start with an empty one under its old name: it could
 vote a second time in the same term.
 
-The `identity` file is written with the node's name when the directory is created. The cluster is
-added when all first members of the cluster have met (`liferaft.cluster.founding`). After that it
-changes only when `liferaft recover` makes a new cluster from a surviving node.
+The `identity` file is written with the node's name when the directory is created. The cluster's id
+is added to the file when all founding members have contacted each other
+(`liferaft.cluster.founding`). After that it changes only when `liferaft recover` makes a new
+cluster from a surviving node.
 """
 
 import hashlib
@@ -44,7 +45,7 @@ _NEWEST_PREFIX: Final = "newest-"
 class Identity(msgspec.Struct, frozen=True):
     """The node and the cluster that a directory belongs to, by the names that the operator chose.
 
-    Neither name may be used again for other data.
+    The operator must not reuse either name for a different node or cluster.
     """
 
     cluster_id: str
@@ -54,9 +55,10 @@ class Identity(msgspec.Struct, frozen=True):
 class Founding(msgspec.Struct, frozen=True):
     """The unique id and the first members of the cluster that a directory belongs to.
 
-    `cluster` identifies the cluster: its name and a digest of its first members' disks, so that two
-    clusters with the same name differ. `disks` has the `disk_id` of each first member. It is empty
-    for a node that was added to a running cluster, which learns the members from the log.
+    `cluster` is the unique id. It consists of the cluster's name and a digest of its first members'
+    disks, so that two clusters with the same name differ. `disks` has the `disk_id` of each first
+    member. It is empty for a node that was added to a running cluster, which learns the members
+    from the log.
     """
 
     cluster: str
@@ -144,8 +146,8 @@ def marked_segment(names: Sequence[str]) -> int:
 def mark_newest_segment(disk: Disk, directory: str, number: int) -> None:
     """Record that a segment exists durably; blocking. Raises `OSError`, and can be repeated.
 
-    A log whose newest files were deleted, for example by a job that cleans up `*.log`, would
-    otherwise look complete.
+    A log whose newest files were deleted, for example by a job that cleans up `*.log`, would look
+    complete without this marker file.
     """
     mark = f"{_NEWEST_PREFIX}{number:0{_SEGMENT_DIGITS}d}"
     disk.open(f"{directory}/{mark}", create=True).close()
@@ -246,7 +248,7 @@ def _file_ids(disk: Disk, path: str) -> tuple[object, ...]:
 
 
 async def join_cluster(disk: Disk, directory: Directory, founding: Founding) -> Directory:
-    """Store the founding of the node's cluster in a directory that has none yet.
+    """Record the cluster's `Founding` in a data directory that belongs to no cluster yet.
 
     Returns the changed directory once the founding is on stable storage. Raises `DiskFailed`.
     """
@@ -261,7 +263,7 @@ async def join_cluster(disk: Disk, directory: Directory, founding: Founding) -> 
 
 
 def found_alone(disk: Disk, path: str, cluster_id: str) -> None:
-    """Move a directory to a new cluster whose only member is its node; blocking.
+    """Reassign a data directory to a new cluster with this node as its only member; blocking.
 
     Use this only to recover a cluster that lost its majority. The caller holds the lock. Raises the
     same errors as `read_identity`.

@@ -40,7 +40,8 @@ ResultT = TypeVar("ResultT")
 NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
 """Error numbers of `open` when this process or the system has too many open files.
 
-Connections can take all descriptors for a while. Nothing was written, so opening can be repeated.
+Network connections can temporarily use up all file descriptors. An `open` that fails for this
+reason has written nothing, so it can be retried.
 """
 
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -55,7 +56,8 @@ FAST_WRITE: Final = 0.002
 """A disk is fast if a small write and its sync take at most this many seconds on average."""
 
 EXCESS_TOLERATED: Final = 0.02
-"""Seconds by which recent writes together may exceed `FAST_WRITE` before the disk is slow."""
+"""The disk is considered slow once recent writes have exceeded `FAST_WRITE` by more than this many
+seconds in total."""
 
 STALL: Final = 0.1
 """A write that takes this many seconds is a stall. The value is the shortest election timeout of
@@ -75,7 +77,8 @@ class DiskSpeed:
 
     def __init__(self) -> None:
         self.is_fast = False
-        # The time by which writes exceeded `FAST_WRITE`, less the time that faster writes saved.
+        # A running total of (write duration - `FAST_WRITE`), kept between 0 and `STALL`. It starts
+        # above `EXCESS_TOLERATED`, so that the disk must first prove to be fast.
         self._excess = 2 * EXCESS_TOLERATED
         self._has_stalled = False
 
@@ -190,7 +193,8 @@ def sync(file: File, path: str) -> None:
 
     A failed sync is never repeated. After a failure Linux marks the unwritten pages as clean, so
     the next fsync succeeds although the data never reached the disk (Rebello et al., "Can
-    Applications Recover from fsync Failures?", USENIX ATC 2020). This is also true of ENOSPC.
+    Applications Recover from fsync Failures?", USENIX ATC 2020). A sync that fails with ENOSPC must
+    not be repeated either.
     """
     try:
         file.sync()
@@ -311,8 +315,8 @@ class SystemDisk(Disk):
         if self._is_closed:
             raise RuntimeError("the disk was closed")
         if self._thread is None:
-            # A daemon thread does not keep a process alive that ends without `close`. The log
-            # recovers from such an exit as it does from any crash.
+            # Use a daemon thread, so that the process can exit even if `close` is never called. The
+            # log recovers from such an exit as it does from any crash.
             self._thread = threading.Thread(target=self._work, name="liferaft-disk", daemon=True)
             self._thread.start()
         # A queue and call_soon_threadsafe cost half as much as run_in_executor.
@@ -356,8 +360,9 @@ class SystemDisk(Disk):
         return self.run_concurrently(partial(write, list(chunks)))
 
     def _extend_stall_timeout(self) -> None:
-        # The child may have been slow in one step, such as the `snapshot()` of a large object. With
-        # a fixed timeout, no snapshot of that object would ever succeed.
+        # The killed child process may not have hung, but only been slow in one step, such as the
+        # `snapshot()` of a large object. With a fixed timeout, no snapshot of that object would
+        # ever succeed.
         self._stall_timeout = min(2 * self._stall_timeout, STALL_TIMEOUT_MAX)
 
     async def close(self) -> None:
@@ -447,7 +452,7 @@ def _unlock(descriptor: int) -> None:
     """Release a lock.
 
     Closing the file is not enough: a forked copy of this process may still have it open, and a lock
-    made by flock(2) belongs to the open file, which the two share.
+    made by flock(2) belongs to the open file, which parent and child share.
     """
     try:
         fcntl.flock(descriptor, fcntl.LOCK_UN)

@@ -46,13 +46,13 @@ FROZEN_BY_PYTHON_MAX: Final = 2_000
 Python 3.12 itself freezes only a few hundred objects."""
 
 STALL_TIMEOUT: Final = 30.0
-"""Seconds without progress after which a child is killed; the initial timeout."""
+"""The initial timeout, in seconds, after which a child that makes no progress is killed."""
 
 STALL_TIMEOUT_MAX: Final = 1_920.0
-"""The limit for the timeout, which doubles with each killed child."""
+"""The upper limit of the stall timeout. The timeout doubles each time a child is killed."""
 
 _CHECKS: Final = 10
-"""The number of checks of a child's progress in one timeout."""
+"""How many times the parent checks a child's progress during one stall timeout."""
 
 _READ_BYTES = 65_536
 _NICENESS = 10
@@ -289,7 +289,8 @@ class _Child:
 _MADV_COLLAPSE: Final = 25
 _HUGE_BYTES: Final = 2 * 1024 * 1024
 _COLLAPSE_BYTES_MIN: Final = 128 * 1024 * 1024
-"""Smaller processes are not moved to huge pages: their fork(2) takes only a few milliseconds."""
+"""A process with less memory than this is not moved to huge pages, because its fork(2) takes only a
+few milliseconds."""
 
 _USED_MIN: Final = 0.75
 """The fraction of a huge page that must be in use for it to be collapsed.
@@ -310,9 +311,9 @@ _IS_PRESENT: Final = 0x80
 async def collapse_memory() -> int:
     """Move the memory of the process to huge pages; return the number of bytes moved.
 
-    Takes up to ten seconds per GiB, a third of it on a thread that does not hold the interpreter's
-    lock. While the system collapses a page, threads that need new memory wait. So one page is
-    collapsed at a time, with pauses.
+    This takes up to ten seconds per GiB. A third of that time is work on a thread that does not
+    hold the GIL, and the rest is pauses. While the system collapses a page, threads that need new
+    memory wait. So one page is collapsed at a time, with pauses.
     """
     collapsed = 0
     # If the system lacks or forbids MADV_COLLAPSE, the memory stays in small pages.

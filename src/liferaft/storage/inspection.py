@@ -60,7 +60,7 @@ class RunSummary(msgspec.Struct, frozen=True):
 
 
 class RecordSummary(msgspec.Struct, frozen=True):
-    """A record: its place, its length with the header, and its content.
+    """Describes a log record: its location, its length including the header, and its content.
 
     If `is_valid` is False, only the header is valid, and the content is unknown.
     """
@@ -94,7 +94,7 @@ class SegmentSummary(msgspec.Struct):
     last: int = 0
 
     def add(self, record: RecordSummary) -> None:
-        """Count a record."""
+        """Add a record to the counts and the index range of this segment."""
         self.end = record.offset + record.length
         self.records += 1
         self.seals += record.is_seal
@@ -221,7 +221,8 @@ def inspect_running(
 
     The node may create, cut or remove files while they are read, and the result would be wrong. So
     the directory is read again, up to `ATTEMPTS_MAX` times, while its file names change or it seems
-    to be damaged. Real damage does not go away. Raises the same errors as `inspect`.
+    to be damaged. Real damage is still reported, because it appears in every attempt. Raises the
+    same errors as `inspect`.
     """
     seconds = _PAUSE_FIRST
     for _ in range(ATTEMPTS_MAX - 1):

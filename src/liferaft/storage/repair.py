@@ -19,7 +19,7 @@ _COPY_BYTES = 1024 * 1024
 
 
 def next_backup_directory(disk: Disk, directory: str) -> str:
-    """Return the directory to which the next repair moves what it cuts off."""
+    """Return the directory in which the next repair saves the data that it removes."""
     number = 1
     while disk.exists(f"{directory}/{_PREFIX}{number}"):
         number += 1
@@ -77,7 +77,7 @@ def _cut(disk: Disk, inspection: Inspection, backup: str) -> None:
 
 
 def _shorten(disk: Disk, directory: str, backup: str, *, number: int, size: int) -> None:
-    """Copy and cut a segment, unless only zeros follow `size`."""
+    """Back up a segment and truncate it to `size` bytes, unless the rest is only zeros."""
     path = segment_path(directory, number)
     file = disk.open(path)
     try:

@@ -113,9 +113,9 @@ class Member(msgspec.Struct, frozen=True):
 
     `state` is one of:
 
-    - "up to date": its log is at most a moment behind;
+    - "up to date": the member's log lags only slightly behind the leader's, if at all;
     - "behind": it answers, and `match_index` is well below the leader's `commit_index`, or its
-      disk is full or slow, which `problem` then says;
+      disk is full or slow, in which case `problem` says so;
     - "stopped applying": its log is complete, and it cannot apply an entry; `problem` says why;
     - "unreachable": it has not answered for `silence` seconds;
     - "never answered": it was added and has never taken part;
@@ -139,8 +139,8 @@ class Membership(msgspec.Struct, frozen=True):
     """The members of a cluster.
 
     `spare` is the number of voters that may fail while the cluster can still write. Only voters
-    that are up to date count; the number is negative if they are not a majority. It is None if the
-    node that was asked does not lead, because only the leader knows it.
+    that are up to date are counted; the number is negative if they are not a majority. It is None
+    if the node that was asked does not lead, because only the leader knows it.
     """
 
     members: tuple[Member, ...]
@@ -187,7 +187,7 @@ class NodeAdmin(Protocol):
 
     @raises(ChangeRefused)
     async def promote(self, node_id: NodeId) -> None:
-        """Make a learner a voter as soon as it has caught up; return when this is in the log."""
+        """Make a learner a voter as soon as it has caught up; return when the request commits."""
 
     @raises(ChangeRefused)
     async def prioritize(self, node_id: NodeId, priority: int) -> None:
@@ -199,14 +199,14 @@ class NodeAdmin(Protocol):
 
     @raises(ChangeRefused)
     async def hold_version(self, *, is_held: bool) -> None:
-        """Keep the versions of the classes from rising, or let them rise; the log stores this."""
+        """Block version upgrades if `is_held`, or allow them again. The setting is replicated."""
 
     @raises(ChangeRefused)
     async def take_snapshot(self) -> TakenSnapshot:
         """Store a snapshot of the state with all acknowledged writes; only on the leader.
 
-        The file can be read from this node until two newer snapshots exist, and while a client
-        reads it.
+        The file can be read from this node until two newer snapshots exist. The node keeps it
+        longer if a client is still reading it.
         """
 
     async def read_snapshot(self, index: int, term: int, offset: int, length: int) -> bytes | None:

@@ -63,13 +63,13 @@ class AdministeredNode(Protocol):
 
     @property
     def snapshot_provider(self) -> SnapshotProvider:
-        """The node's snapshots, for reading."""
+        """Gives read access to the node's snapshot files."""
 
     def status(self) -> NodeStatus:
         """Return the node's own view of itself and the cluster."""
 
     async def hold_version(self, *, is_held: bool) -> None:
-        """Keep the versions of the classes from rising, or let them rise."""
+        """Block version upgrades of the hosted classes if `is_held`, or allow them again."""
 
     def statistics(self) -> NodeStatistics:
         """Return the node's counters."""
@@ -107,7 +107,7 @@ class Admin:
         return self._node.encoded_state(name)
 
     async def hold_version(self, *, is_held: bool) -> None:
-        """Keep the versions of the classes from rising, or let them rise."""
+        """Block version upgrades of the hosted classes if `is_held`, or allow them again."""
         # Without the barrier, a node could read an outdated `is_held`, and wrongly conclude that it
         # has nothing to change.
         barrier = Barrier(_does_not_lead)

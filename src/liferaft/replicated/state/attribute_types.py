@@ -1,8 +1,8 @@
 """The types of a class's attributes, and whether their values can be restored from a snapshot.
 
 The type of an attribute is declared in the class, in a base class, or by an annotated assignment in
-`__init__`, such as `self._items: dict[int, Item] = {}`. Python does not store annotations of the
-last kind, so they are read from the source. Only the annotation itself is evaluated.
+`__init__`, such as `self._items: dict[int, Item] = {}`. Python does not store annotations inside
+`__init__`, so they are read from the source. Only the annotation itself is evaluated.
 
 Types whose values cannot be restored are refused when the node starts, not when the first snapshot
 is needed.
@@ -39,7 +39,7 @@ def declared_types(cls: type) -> dict[str, object]:
 
 
 def mutable_class_attributes(cls: type) -> set[str]:
-    """Return the attributes whose mutable value is in the class, so all objects share it."""
+    """Return the names of the mutable class attributes, which all instances share."""
     hints = _evaluated(cls, cls.__qualname__, None)
     return {
         name
@@ -102,7 +102,8 @@ def _annotated_assignments(init: Callable[..., object]) -> tuple[tuple[str, str]
     """Return the attribute and annotation of each `self.attribute: annotation` in the source."""
     try:
         source = inspect.getsource(init)
-        # The source of a method is indented. `textwrap.dedent` would change long strings in it.
+        # The source of a method is indented. `textwrap.dedent` would change its multi-line strings,
+        # so wrap the source in an `if` block instead.
         tree = ast.parse(f"if True:\n{source}" if source[:1].isspace() else source)
     except (OSError, SyntaxError):
         # An `__init__` that a decorator or `exec` generated has no source to read.

@@ -2,7 +2,7 @@
 
 The state of an object is the result of its `snapshot()`, or its attributes if it has no such
 method. The order of a dictionary is part of the state, because methods can depend on it. The order
-of a set is not, and differs between processes, so sets are sorted here.
+of a set is not part of the state, and differs between processes, so sets are sorted here.
 
 These bytes are never decoded. The module `encoding` encodes the state for snapshots.
 """
@@ -56,11 +56,11 @@ memory is needed for a state of any size."""
 def encoded_pieces(
     name: str, instance: object, shapes: Mapping[str, str], left_out: Collection[str] = ()
 ) -> Iterator[tuple[str, bytes]]:
-    """Yield the state of the object `name` as (part, piece).
+    """Yield the state of the object `name` as (part name, bytes) pairs.
 
-    Equal states give equal pieces. A part is an attribute with its type from `shapes`, so two
-    versions of a class are compared only in their common attributes. The attributes `left_out`
-    are ignored. Raises `ConfigurationError` if the state cannot be encoded.
+    Equal states give equal pieces. A part name contains an attribute's name and the hash of its
+    type from `shapes`, so two versions of a class are compared only in their common attributes. The
+    attributes `left_out` are ignored. Raises `ConfigurationError` if the state cannot be encoded.
     """
     owner: Any = instance
     try:
@@ -82,7 +82,7 @@ def _attributes(instance: object, left_out: Collection[str]) -> dict[str, object
 
 
 def encoded_sessions(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:
-    """Yield the sessions in pieces, with the numbers of their replies but not the replies."""
+    """Yield the encoded sessions in pieces. Of each stored reply, include only the call number."""
     for batch in _batches(sessions.items()):
         yield _encode(
             [
@@ -93,7 +93,10 @@ def encoded_sessions(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:
 
 
 def encoded_timers(timers: TimerQueue) -> Iterator[bytes]:
-    """Yield the timers in at least one piece, because a part without pieces is not compared."""
+    """Yield the encoded timers in pieces.
+
+    An empty queue yields one piece too. Otherwise it would not be compared with other replicas.
+    """
     yield _encode(len(timers.pending))
     yield from map(_encode, _batches(timers))
 
@@ -152,7 +155,7 @@ def digest_of(
 
 
 def _ordered(value: Any) -> Any:
-    """Return the value with each set in it as a list, sorted by the encoded elements."""
+    """Return `value` with every nested set replaced by a sorted list of its encoded elements."""
     if type(value) in _SCALARS:
         return value
     if (CODECS and codec_of(type(value))) or is_model(type(value)):

@@ -2,8 +2,8 @@
 
 The state consists of pieces. For a plain object these are its attributes, each with its declared
 type (`PlainState`). A class with `snapshot()` and `restore(state)` has one piece, with the type of
-the parameter of `restore` (`CustomState`). Both are tested on the initial state of the object. So a
-state that could not be restored is refused before the node starts.
+the parameter of `restore` (`CustomState`). Both classes encode and decode the object's initial
+state as a test. So a state that could not be restored is refused before the node starts.
 
 Invariant: a restored object has the same pieces in the same order as the original.
 """
@@ -72,7 +72,8 @@ class PlainState:
         """Maps each attribute name to a short hash of its type."""
         self.hints: Final = tuple(self._hints.values())
         self.old_layout: OldLayout | None = None
-        """Set while a different class is active, which must be able to read the snapshots."""
+        """Set while the cluster's active class differs from this node's class. It keeps this node's
+        snapshots readable for nodes that run the active class."""
         self.first: Final = _encode_initial_state(self)
 
     def names(self) -> tuple[str, ...]:
@@ -93,7 +94,8 @@ class PlainState:
     def reset_new_attributes(self) -> list[str]:
         """Give the new attributes their initial values, and return the names of those reset.
 
-        The nodes were restarted at different entries, so such values may differ between them.
+        The nodes were restarted at different entries, so a new attribute that was changed before
+        the upgrade may have a different value on each node.
         """
         attributes, changed = vars(self._instance), self._changed_new_attributes()
         for name in changed:
@@ -186,7 +188,7 @@ class CustomState:
         return (CUSTOM_STATE,)
 
     def reset_new_attributes(self) -> list[str]:
-        """Return no attributes, because only the class knows which of them are its state."""
+        """Reset nothing, because only the user's class knows which attributes form its state."""
         return []
 
     def absent(self) -> tuple[str, ...]:
@@ -259,14 +261,15 @@ def _encode_initial_state(state: ObjectState) -> dict[str, bytes]:
 def _codec_for(where: str, hint: Any) -> ValueCodec:
     """Return the codec of a piece.
 
-    A piece is stored as a pair: its value, and the ints in it that decoding would turn into floats,
-    by position. See `round_trip`.
+    A piece is stored as a pair: its value, and a map from position to int. The map has the ints
+    that decoding would turn into floats. See `round_trip`.
     """
-    # `int | float` equals `float | int`, so the text of the type is part of the key.
+    # `int | float` equals `float | int`, so the cache key includes the `repr` of the type to tell
+    # them apart.
     key = (repr(hint), *CODECS.values())
     try:
         hash((hint, key))
-    except TypeError:  # `Annotated` can contain any object
+    except TypeError:  # `Annotated` can contain unhashable objects; bypass the cache
         return _make_codec.__wrapped__(where, hint, key)
     return _make_codec(where, hint, key)
 
@@ -280,7 +283,7 @@ def _make_codec(where: str, hint: Any, _key: object) -> ValueCodec:
 def _shape(hint: object) -> str:
     """Return a short hash of a type and its fields. The hash is the same in every process.
 
-    Returns an empty text for a type that has no description as text.
+    Returns an empty string if `TypeWriter` does not support the type.
     """
     writer = TypeWriter(_no_reference)
     try:

@@ -2,7 +2,8 @@
 
 A decoder skips unknown fields, so a snapshot would lose the data of a renamed field. It also calls
 the default factory of a missing field, so `uuid4` would give each node a different value.
-`FieldCheck` finds both: it decodes the data into stricter subclasses of the records' wire types.
+`FieldCheck` detects both problems: it decodes the data into stricter subclasses of the records'
+wire types.
 """
 
 import re
@@ -34,11 +35,11 @@ class FieldCheck:
         self._is_snapshot = is_snapshot
         self._allowed = (None, *_CONSTANT_FACTORIES, *deterministic)
         self.is_needed = False
-        """Whether the annotation has a record that can fail the check."""
+        """Whether the checked type contains a record class that can fail the check."""
         self._decoder = self._make_decoder(())
 
     def check(self, data: Raw | bytes) -> None:
-        """Raise `msgspec.ValidationError` with the names of the class and the field."""
+        """Raise `msgspec.ValidationError` if a record in `data` does not fit its class."""
         decoder, removed = self._decoder, list[str]()
         while self.is_needed:
             try:

@@ -70,10 +70,10 @@ class _Kinds:
 class RoundTrip:
     """Compares the values of one snapshot with the decoded ones.
 
-    One object compares all parts of a snapshot, to find values that two parts share: they would be
-    two values after decoding. The compared values must exist as long as this object. With
-    `may_share`, shared values are permitted, because the class's `restore` method recreates the
-    sharing.
+    Use one `RoundTrip` for the whole snapshot, so that it finds values that are referenced twice.
+    Decoding would turn such a value into two separate copies. The caller must keep the compared
+    values alive, because they are remembered by `id`. With `may_share`, shared values are
+    permitted, because the class's `restore` method recreates the sharing.
     """
 
     def __init__(self, *, may_share: bool = False) -> None:
@@ -216,7 +216,7 @@ class RoundTrip:
 
 
 def restore_ints(value: object, ints: Mapping[int, int]) -> object:
-    """Return a decoded state in which the floats that were ints are ints again."""
+    """Return the decoded `value` with the floats at the positions in `ints` turned back to ints."""
     return _Restorer(ints).restored(value) if ints else value
 
 

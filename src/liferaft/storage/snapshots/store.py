@@ -2,8 +2,8 @@
 
 `SnapshotStore` keeps the newest two snapshots, and the log keeps the entries after the older one.
 So if the newest is damaged, the node starts from the older one and the log, and nothing is lost. If
-the log lacks entries that the damaged snapshot covered, the node does not start. That can happen
-after the snapshot was fetched from another node.
+the log lacks entries that the damaged snapshot covered, the node does not start. The log can lack
+those entries if the snapshot was fetched from another node.
 
 A snapshot is written under a temporary name, synced and renamed, and its directory is synced,
 before the Raft core learns of it. After that the core drops log entries that the snapshot covers.
@@ -246,8 +246,8 @@ class SnapshotStore:
     async def read(self, index: int, term: int, offset: int, length: int) -> bytes | None:
         """Return a part of a snapshot's file, None if the snapshot is not kept any more.
 
-        The file is verified again when its beginning is read, because it may have been stored for a
-        long time. Raises `OSError`.
+        A read at offset 0 verifies the whole file again, because the file may have been damaged
+        since it was written. Raises `OSError`.
         """
         kept = {EntryId(each.term, each.index): each for each in self._kept}
         found = kept.get(EntryId(term, index))
@@ -330,7 +330,7 @@ class SnapshotStore:
     # Keeping new snapshots and deleting old ones.
 
     async def _keep(self, path: str, snapshot: Snapshot) -> None:
-        """Give a file its final name, and remove old snapshots, but never this one.
+        """Rename the file of `snapshot` to its final name, and delete other, outdated snapshots.
 
         `snapshot` need not be the newest. The store can hold newer snapshots that the core does not
         know of, if the task that stored them was cancelled just before it finished.

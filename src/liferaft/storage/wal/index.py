@@ -200,8 +200,8 @@ class Segments:
     """The segments of a log, the oldest first, and which of them can be dropped.
 
     A segment can become the first of the log unless it, or a later segment, overwrites entries of
-    an earlier segment. In that case the terms of the overwritten entries would be unknown. All
-    segments before the new first segment are dropped together.
+    an earlier segment. If the log began with such a segment, the terms of the overwritten entries
+    would be unknown. All segments before the new first segment are dropped together.
     """
 
     def __init__(self, headers: Sequence[SegmentHeader], strays: Sequence[int] = ()) -> None:

@@ -66,8 +66,8 @@ TAIL_BYTES = 4 * 1024 * 1024
 BATCH_BYTES_MAX = 1024 * 1024
 """A batch with this much data is full, and the next append starts another one.
 
-Writing a megabyte takes about as long as a sync, so larger batches are hardly faster. And a reader
-must read a record completely to check it.
+Writing a megabyte takes about as long as a sync, so larger batches are hardly faster. Large batches
+also slow down reads, because a whole record must be read to verify its checksum.
 """
 
 SMALL_BYTES_MAX = 256 * 1024
@@ -77,11 +77,11 @@ RETRY_INTERVAL = 0.25
 """Seconds between two attempts to write to a full disk."""
 
 SEAL_AFTER = 0.25
-"""Seconds without a write after which the last record is sealed. After a write on the event
-loop, the seal may take up to twice as long.
+"""Idle seconds after which the log writes a seal: an empty record that proves that the previous
+record was synced. After a write on the event loop, the delay may be up to twice as long.
 
 Until the seal is written, damage to the last record looks like an interrupted write (see
-recovery.py). With a much shorter time, a node under light load would write twice as often.
+recovery.py). With a much shorter delay, a node under light load would write twice as often.
 """
 
 
@@ -107,8 +107,8 @@ class LogStatistics(msgspec.Struct):
 class Batch:
     """Appends that are written as one record. Their entries are consecutive.
 
-    With `base`, the log is first reset, to continue after that entry. A batch without appends is a
-    seal.
+    If `base` is given, all entries of the log are discarded first, and the log continues after the
+    entry `base`. A batch without appends is a seal.
     """
 
     def __init__(self, base: EntryId | None = None) -> None:
@@ -165,7 +165,7 @@ class WriteAheadLog:
         self._terms = recovery.terms
         self._queue: deque[Batch] = deque()
         self._resets = 0
-        # The log on the disk.
+        # The part of the log that is already on disk.
         self._stored = StoredLog(
             disk, directory, recovery, segment_bytes=segment_bytes, retry=self._retry
         )
@@ -263,8 +263,8 @@ class WriteAheadLog:
         is_writer_idle = self._wake is not None and not self._wake.done() and self._blocked is None
         if not queue or not is_writer_idle:
             return 0
-        # The writer does the first write after a seal, because it must start its timer for the next
-        # seal.
+        # If the last record is a seal, leave this write to the writer task. That task must wake up
+        # to start the `SEAL_AFTER` timer for the next seal.
         if may_block and len(queue) == 1 and not stored.is_sealed and self._disk.is_fast():
             try:
                 if stored.write_now(queue[0]):
@@ -459,7 +459,7 @@ class WriteAheadLog:
         return self._queue.popleft()
 
     async def _is_idle(self, seconds: float | None) -> bool:
-        """Wait until the writer is woken, or return True after `seconds`."""
+        """Sleep until the writer is woken or `seconds` have passed; return True on a timeout."""
         loop = asyncio.get_running_loop()
         wake = self._wake = loop.create_future()
         timer = None if seconds is None else loop.call_later(seconds, _time_out, wake)
@@ -699,7 +699,7 @@ class StoredLog:
     def _is_full_with(self, body_bytes: int) -> bool:
         """Return whether the segment is too full for a record of this size.
 
-        A record that is larger than a segment is the only one in its segment.
+        A record that exceeds the segment size gets a segment of its own.
         """
         offset = self.position.offset
         end = offset + RECORD_HEADER_BYTES + body_bytes

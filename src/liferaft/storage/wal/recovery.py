@@ -7,17 +7,17 @@ chain ends, there are three cases:
 - Only zeros follow. The log was closed, or the node stopped between two writes.
 - Other bytes follow, but no valid record header. The last write was interrupted. It was never
   reported as stored, so it is cut off (`TornTail`).
-- A valid record follows, or a later segment says that this one was longer. Each write begins only
-  after the sync of the write before it, so the missing part was synced, and perhaps acknowledged.
-  This is damage. The log is refused, because a node that forgets acknowledged entries can help to
-  elect a leader that lacks them (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
-  Storage", FAST 2018).
+- A valid record follows, or the header of the next segment shows that the current segment was
+  longer. Each write begins only after the sync of the write before it, so the missing part was
+  synced, and perhaps acknowledged. Such a log is damaged. The log is refused, because a node that
+  forgets acknowledged entries can help to elect a leader that lacks them (Alagappan et al.,
+  "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
 
 So each record proves that everything before it was synced. To prove that the last record was synced
-too, the log writes a seal, an empty record, when it starts, when it closes, and after a short
-pause. One case remains undetected: if the last record is damaged after its sync, and the node stops
-before the seal is written, the record looks like an interrupted write and is cut off. To detect
-this, every acknowledgement would have to wait for a second sync.
+too, the log writes a seal, an empty record, when it starts, when it closes, and when it has been
+idle for a short time. One case remains undetected: if the last record is damaged after its sync,
+and the node stops before the seal is written, the record looks like an interrupted write and is cut
+off. To detect this, every acknowledgement would have to wait for a second sync.
 
 If the log lacks the last entry of the newest snapshot, all entries of the log are discarded, and
 the next segment resets the log. This happens in two cases. Either the node fetched a snapshot and
@@ -92,7 +92,8 @@ class Recovered(msgspec.Struct, frozen=True):
 class Recovery(msgspec.Struct):
     """The result of recovery: the log's content, and the state needed to append to the log.
 
-    With `void_before`, the next segment resets the log to continue after that entry.
+    If `void_before` is set, the next segment discards all entries, and the log continues after the
+    entry `void_before`.
     """
 
     recovered: Recovered
@@ -158,8 +159,8 @@ def recover(
 ) -> Recovery:
     """Read the log in a directory; blocking. See the module's docstring.
 
-    `base` is the last entry that the newest snapshot covers; the log must not begin later than the
-    entry after it. Raises `DamagedLog`, `DataDirectoryError` for an unknown format version, and
+    `base` is the last entry that the newest snapshot covers; the log's first index must be at most
+    `base.index + 1`. Raises `DamagedLog`, `DataDirectoryError` for an unknown format version, and
     `DiskFailed`.
     """
     try:

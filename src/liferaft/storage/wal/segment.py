@@ -1,6 +1,6 @@
 """Segments as files: creating them, and writing, reading and checking their records.
 
-All functions block; see `storage.disk`. Each start of the log begins a new segment, so a
+All functions block; see `storage.disk`. The log begins a new segment each time it is opened, so a
 process only writes to files that it has created. A file of an earlier process may end with bytes of
 an interrupted write.
 """
@@ -142,8 +142,8 @@ def read_places(disk: Disk, directory: str, places: Sequence[Place]) -> list[Ent
 
 def _read_record(file: File, directory: str, place: Place) -> list[Entry]:
     header = decode_record_header(file.read(place.offset, RECORD_HEADER_BYTES))
-    # The body is read separately. Slicing it from one read would copy it while holding the
-    # interpreter's lock, and delay the event loop.
+    # Read the body separately from the header. Slicing the body out of a combined read would copy
+    # it while holding the GIL, and delay the event loop.
     body = file.read(place.offset + RECORD_HEADER_BYTES, max(place.length - RECORD_HEADER_BYTES, 0))
     if (
         header is None
