@@ -63,7 +63,7 @@ def compare(
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    All sections together take about 10 minutes, or about 6 with `--rounds 3 --seconds 0.7`. The
+    All sections together take about 15 minutes, and less with `--rounds 3 --seconds 0.7`. The
     clusters store their data below TMPDIR, which must be on a real disk.
 
     Parameters
