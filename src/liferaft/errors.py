@@ -145,6 +145,8 @@ class OutcomeUnknown(LiferaftError):
     - An operator skipped the command with `liferaft node --skip-entry` (`replicated.machine`).
     - The node lost its leadership during a membership change (`cluster.pending`).
     - The node stopped during a membership change or a leadership transfer (`cluster.pending`).
+    - The node lost its leadership before a change from `liferaft upgrade` was committed
+      (`cluster.upgrade_coordinator`).
     """
 
 

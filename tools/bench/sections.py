@@ -135,7 +135,8 @@ SECTIONS: Final = {
         - gRPC also encodes its messages with msgspec.
         - Pyro5 converts the dataclass to a dictionary and back.
         - RPyC returns the dataclass by reference. Reading a field is another blocking call, so each
-          call in flight has a thread. In "tuples", it returns a tuple, which the client converts.
+          call in flight has a thread. In the rows "RPyC (tuples)", the server returns a tuple
+          instead, which the client converts to the dataclass.
         """,
     ),
     "idle": Section(

@@ -161,7 +161,7 @@ def _is_too_deep(value: object) -> bool:
 
 
 def edn_events(lines: Lines) -> Iterator[Event]:
-    """Yield the events of lines in EDN; raises `HistoryError`."""
+    """Parse lines of EDN, Jepsen's format, and yield their events. Raises `HistoryError`."""
     for line, encoded in lines:
         text = decode_line(encoded, line).strip()
         if not text or text.startswith(";"):

@@ -3,7 +3,8 @@
 Each subcommand is imported only when it is used. It returns its exit status, and raises
 `LiferaftError` on failure. It neither prints errors nor calls `sys.exit`.
 
-To add a subcommand, write a function in a module of this package and add a row to `COMMANDS`.
+To add a subcommand, write a function in a module of this package and add a row to `COMMANDS`. The
+module and the function must have the name of the subcommand.
 """
 
 import difflib

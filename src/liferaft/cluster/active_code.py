@@ -72,7 +72,7 @@ class CodeReport(msgspec.Struct, frozen=True, array_like=True):
     """Describes the code that a member runs. The member sends it with all its Raft messages.
 
     `own` are the classes that the member runs, and `environment` is a checksum of its environment.
-    The other fields are from the `ActiveCode` in its state.
+    The other fields describe the `ActiveCode` in the member's replicated state.
     """
 
     own: dict[str, ClassId] = {}

@@ -505,7 +505,7 @@ class ProxyControl(Protocol):
         """Close all connections, and return their number."""
 
     async def refuse(self, *, is_refusing: bool = True) -> None:
-        """Reset new connections from now on, or accept them again."""
+        """Reset each new connection from now on; `is_refusing=False` accepts them again."""
 
     async def status(self) -> str:
         """Return the status as JSON."""

@@ -321,7 +321,7 @@ def _is_library(file: str) -> bool:
 
 
 def _registered(value: object) -> Iterator[type | types.FunctionType]:
-    """Yield the classes and functions in a container; a decorator may have put them there."""
+    """Yield the classes and functions in a container, such as a registry that decorators fill."""
     waiting, seen = [value], set[int]()
     while waiting:
         value = waiting.pop()

@@ -144,7 +144,9 @@ def marked_segment(names: Sequence[str]) -> int:
 
 
 def mark_newest_segment(disk: Disk, directory: str, number: int) -> None:
-    """Record that a segment exists durably; blocking. Raises `OSError`, and can be repeated.
+    """Record the number of the newest durable segment in a marker file.
+
+    The call blocks, and can be repeated after an `OSError`.
 
     A log whose newest files were deleted, for example by a job that cleans up `*.log`, would look
     complete without this marker file.

@@ -188,7 +188,7 @@ class _SharedObjects:
         self._is_ours = False
 
     def share(self) -> None:
-        """Freeze all present objects before a child is forked."""
+        """Hide all existing objects from the garbage collector. Call this before a fork."""
         if self._copies == 0:
             self._is_ours = gc.get_freeze_count() < FROZEN_BY_PYTHON_MAX
         self._copies += 1

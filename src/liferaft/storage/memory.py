@@ -53,7 +53,8 @@ class MemoryFile(File):
 class MemoryDisk(Disk):
     """A disk for one node, whose content is lost when the process ends.
 
-    All work runs on the event loop, because a forked process could not write to these files.
+    All work runs on the event loop. This includes writing snapshots, because a forked process would
+    change only its own copy of the files.
     """
 
     def __init__(self) -> None:

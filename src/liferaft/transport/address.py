@@ -80,7 +80,7 @@ def _checked_rest(text: str, rest: str, example: str) -> str:
 
 
 def _split_host(text: str) -> tuple[str, str]:
-    """Return the host without the brackets of IPv6, and the port."""
+    """Return the host and the port. The brackets around an IPv6 host are removed."""
     if text.startswith("["):
         host, bracket, port = text[1:].partition("]:")
         if not bracket or ":" not in host:

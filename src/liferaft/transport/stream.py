@@ -415,7 +415,10 @@ class StreamTransport(asyncio.Protocol):
             self._pause_reading()
 
     def deliver_next(self, count: int) -> bool:
-        """Deliver frames in a turn; see `fairness.Waiting`."""
+        """Deliver up to `count` frames to the receiver; return whether more are waiting.
+
+        `fairness.Turns` calls this when it is this connection's turn.
+        """
         if self._is_closed or self._receiver is None:
             # If the peer closed the connection, `_report_end` delivers the remaining frames.
             return False

@@ -87,7 +87,7 @@ class Request(Protocol):
 
     @property
     def deadline(self) -> float | None:
-        """When the client stops waiting, in the loop's time."""
+        """The time at which the client stops waiting, on the event loop's clock."""
 
     def answer(self, frame: CallFrame) -> None:
         """Send an encoded `Reply` or `Failure` with this call's number."""

@@ -269,7 +269,7 @@ LARGE_REPLY_GAP_MAX: Final = 1.0
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """When a silent server is pinged, and when it is considered gone; in seconds.
+    """Seconds of silence after which the client pings a server or considers it gone.
 
     Idle connections are pinged rarely. While a call is unanswered, a dead server must be detected
     quickly. With 30 % loss in both directions, half of the pings are answered, and the chance that
@@ -784,8 +784,8 @@ class OutgoingCalls(Generic[WaiterT]):
             call.has_arrived = True
             if call.interval < WORKING_INTERVAL:
                 # The call was resent while the server was still executing it, so lengthen the
-                # resend interval. Otherwise every call would be resent, and resent calls give no
-                # round-trip samples.
+                # resend interval. A resent call gives no round-trip sample, so an interval that is
+                # too short for every call would otherwise never grow.
                 self.round_trip.was_too_short()
             call.interval = WORKING_INTERVAL
             call.resend_at = now + WORKING_INTERVAL

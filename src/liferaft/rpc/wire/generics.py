@@ -31,7 +31,7 @@ def substitute(hint: Any, bindings: Bindings) -> Any:
 
 
 def class_name(cls: Any) -> str:
-    """Return the name of a class without its module; for a generic one with its arguments."""
+    """Return the name of a class without its module, followed by any type arguments."""
     origin = getattr(cls, "__origin__", None)
     if origin is None:
         return str(cls.__name__)
