@@ -121,6 +121,8 @@ class StreamTransport(asyncio.Protocol):
         accept: Callable[[Transport], None] | None = None,
         shares: StreamShares | None = None,
     ) -> None:
+        # Keep fewer than 30 attributes. With 30, CPython 3.11 gives each instance its own
+        # dictionary, which costs 1.3 KB more per connection.
         self._loop = asyncio.get_running_loop()
         self._frame_bytes_max = frame_bytes_max
         self._frame_timeout = frame_timeout
@@ -149,7 +151,6 @@ class StreamTransport(asyncio.Protocol):
         # Headers and frames that were not written yet. A flush is scheduled if there are any.
         self._outgoing: list[bytes | memoryview] = []
         self._buffers_max = 2 * FRAMES_PER_WRITE_MAX
-        self._has_large_batches = False
         # The number of frames sent since the last socket read.
         self._sent_count = 0
         # Whether exactly one frame was sent between the last two socket reads.
@@ -231,7 +232,6 @@ class StreamTransport(asyncio.Protocol):
 
     def use_large_batches(self) -> None:
         """See `Transport`."""
-        self._has_large_batches = True
         self._buffers_max = 2 * LARGE_BATCH_FRAMES
 
     def flush(self) -> None:
@@ -406,7 +406,8 @@ class StreamTransport(asyncio.Protocol):
     def _queue_for_turns(self, frames: list[bytes]) -> None:
         """Queue the frames after those that already wait for a turn."""
         self._backlog = frames[::-1] + self._backlog
-        if self._has_large_batches and len(self._backlog) <= FRAMES_OF_ALL_MAX:
+        has_large_batches = self._buffers_max == 2 * LARGE_BATCH_FRAMES
+        if has_large_batches and len(self._backlog) <= FRAMES_OF_ALL_MAX:
             self._shares.turns.wait(self, batch=len(self._backlog))
             return
         self._shares.turns.wait(self)
