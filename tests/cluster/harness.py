@@ -190,7 +190,7 @@ class NodeCluster:
         for _ in range(count):
             while True:
                 waiting = AwaitedProposal()
-                (await self.leader()).driver.propose(data, waiting)
+                (await self.leader()).driver.propose([data], [waiting])
                 if await waiting.outcome is not None:
                     break
                 await asyncio.sleep(0.01)

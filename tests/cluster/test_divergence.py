@@ -247,7 +247,7 @@ def test_a_diverged_node_stops_answering_at_once() -> None:
         driver, reason = node.driver, ReplicaDiverged("its state is another one")
         waiting = AwaitedProposal()
         driver.fail(reason)
-        driver.propose(b"x", waiting)
+        driver.propose([b"x"], [waiting])
         assert None is await waiting.outcome
         assert driver.is_stopped
         assert reason is node.failure

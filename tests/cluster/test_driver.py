@@ -192,7 +192,7 @@ async def test_trap_40_waiting_clients_learn_at_once_that_the_node_lost_its_lead
     async with driven("a", "b", "c") as world:
         await asyncio.sleep(10 * DISK_SECONDS)
         await become_leader(world)
-        world.driver.propose(b"x", client)
+        world.driver.propose([b"x"], [client])
         await asyncio.sleep(DISK_SECONDS)
         world.driver.post(Received(AppendEntries(9, "b", "a", 0, 0, (), 0, 1)))
         await asyncio.sleep(DISK_SECONDS)

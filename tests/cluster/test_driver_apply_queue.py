@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from liferaft.cluster.driver import SLICE, ApplyQueue
 from liferaft.cluster.executor import EntryUnfinished
+from liferaft.errors import CannotApply
 from liferaft.raft.types import Entry, EntryKind
 
 
@@ -17,12 +18,11 @@ class Machine:
         self.applying = ApplyQueue(self._apply, lambda: self.now)
         self._impossible = impossible
 
-    def _apply(self, entry: Entry) -> bool:
+    def _apply(self, entry: Entry) -> None:
         if entry.index == self._impossible:
-            return False
+            raise CannotApply("impossible")
         self.now += SLICE / 2
         self.applied.append(entry.index)
-        return True
 
 
 def entries(first: int, last: int) -> tuple[Entry, ...]:
@@ -55,11 +55,10 @@ def test_a_slice_applies_an_entry_however_long_it_takes() -> None:
     applied: list[int] = []
     now = 0.0
 
-    def apply(entry: Entry) -> bool:
+    def apply(entry: Entry) -> None:
         nonlocal now
         now += 10 * SLICE
         applied.append(entry.index)
-        return True
 
     applying = ApplyQueue(apply, lambda: now)
     applying.take(entries(1, 2))
@@ -72,11 +71,10 @@ def test_a_slice_ends_with_the_entry_that_an_earlier_slice_began() -> None:
     """Otherwise each slice would end inside an entry, and a snapshot would wait for ever."""
     begun: set[int] = set()
 
-    def apply(entry: Entry) -> bool:
+    def apply(entry: Entry) -> None:
         if entry.index not in begun:
             begun.add(entry.index)
             raise EntryUnfinished
-        return True
 
     applying = ApplyQueue(apply, lambda: len(begun))
     applying.take(entries(1, 3))
@@ -108,14 +106,13 @@ def depth_of_commands(*, below: int) -> int:
         except RecursionError:
             return depth
 
-    def apply(_: Entry) -> bool:
+    def apply(_: Entry) -> None:
         found.append(deeper(0))
-        return True
 
     applying = ApplyQueue(apply, lambda: 0.0)
     applying.take(entries(1, 3))
 
-    def run(frames: int, then: Callable[[], None]) -> None:
+    def run(frames: int, then: Callable[[], object]) -> None:
         if frames:
             run(frames - 1, then)
         else:
@@ -141,9 +138,8 @@ def test_a_huge_recursion_limit_is_not_used_for_measuring() -> None:
     """Measuring the stack with it would need all memory."""
     applied: list[Entry] = []
 
-    def apply(entry: Entry) -> bool:
+    def apply(entry: Entry) -> None:
         applied.append(entry)
-        return True
 
     applying = ApplyQueue(apply, lambda: 0.0)
     applying.take(entries(1, 1))
@@ -169,10 +165,9 @@ def test_commands_can_recurse_equally_deep_in_every_process() -> None:
 def test_a_limit_that_a_command_sets_does_not_hold_for_the_next_one() -> None:
     limits: list[int] = []
 
-    def apply(_: Entry) -> bool:
+    def apply(_: Entry) -> None:
         limits.append(sys.getrecursionlimit())
         sys.setrecursionlimit(limits[-1] + 100)
-        return True
 
     applying = ApplyQueue(apply, lambda: 0.0)
     applying.take(entries(1, 2))

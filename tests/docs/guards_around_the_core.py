@@ -165,26 +165,24 @@ CLIENTS = (
     ),
     Guard(
         41,
-        "replicated.machine:ReplicatedMachine._call",
+        "replicated.machine:ReplicatedMachine._execute_once",
         "        if call.number in session.replies:\n",
         "        if False:\n",
         "tests/replicated/test_machine.py::test_a_repeated_command_gets_the_stored_reply_and_does_not_run_again",
     ),
     Guard(
         41,
-        "replicated.machine:ReplicatedMachine._call",
+        "replicated.machine:ReplicatedMachine._execute_once",
         "        if call.number < session.acked_below:\n",
         "        if False:\n",
         "tests/replicated/test_machine.py::test_an_old_copy_of_an_acknowledged_call_does_not_run_again",
     ),
     Guard(
         42,
-        "replicated.machine:ReplicatedMachine._call",
+        "replicated.machine:ReplicatedMachine._execute_once",
         "        if session is None:\n            return encode_expired(",
-        "        if session is None:\n"
-        "            self.sessions.open(command.session, self.log_time.seconds)\n"
-        "            return self._call(command)\n"
-        "            return encode_expired(",
+        "        session = session or Session(0.0)\n"
+        "        if False:\n            return encode_expired(",
         "tests/replicated/test_machine.py::test_a_forgotten_session_gets_an_error_and_never_a_second_execution",
     ),
     Guard(
@@ -196,9 +194,9 @@ CLIENTS = (
     ),
     Guard(
         43,
-        "replicated.machine:ReplicatedMachine._call",
-        "        self.sessions.acknowledge(session, call.acked_below)\n",
-        "        self.sessions.acknowledge(session, call.number)\n",
+        "replicated.machine:ReplicatedMachine._execute_once",
+        "        if call.acked_below > session.acked_below:\n",
+        "        self.sessions.acknowledge(session, call.number)\n        if False:\n",
         "tests/replicated/test_machine.py::test_a_delayed_call_is_not_treated_as_a_repeat",
     ),
     Guard(
@@ -210,9 +208,9 @@ CLIENTS = (
     ),
     Guard(
         46,
-        "replicated.machine:ReplicatedMachine._execute",
-        "context.seed = command.seed",
-        "context.seed = id(self)",
+        "replicated.machine:ReplicatedMachine._execute_once",
+        "context.entry = entry",
+        "context.generator.seed(id(self))",
         "tests/replicated/test_machine.py::test_time_and_random_numbers_come_from_the_entry",
     ),
     Guard(

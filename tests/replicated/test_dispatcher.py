@@ -228,3 +228,58 @@ async def test_a_duplicate_of_an_answered_command_gets_its_reply_even_at_the_cal
     assert [wire.Reply] == [type(frame) for frame in answer]
     assert answer == copy
     assert ["Overloaded"] * 2 == [getattr(frame, "type_name", "") for frame in refused]
+
+
+def adding(number: int, text: str = "milk", time_left: float | None = None) -> wire.Call:
+    return wire.Call(number, 1, "TodoList", "add", time_left, msgspec.Raw(encode((text, "me"))))
+
+
+@pytest.mark.parametrize(
+    ("reads", "answers", "entries"),
+    [
+        pytest.param([list(map(adding, range(2, 72)))], ["Reply"] * 70, 70, id="several batches"),
+        pytest.param([[adding(2), adding(2)]], ["Working", "Reply"], 1, id="twice in one read"),
+        pytest.param([[adding(1), adding(2)]], ["Reply"] * 2, 1, id="answered before"),
+        pytest.param(
+            [[adding(2), adding(3)], [adding(3), adding(4)]],
+            ["Working", *["Reply"] * 3],
+            3,
+            id="still open",
+        ),
+        pytest.param([[adding(2), adding(3, time_left=0)]], ["Overloaded", "Reply"], 1, id="late"),
+        pytest.param(
+            [[adding(2), adding(3, "x" * 2000)]], ["InvalidArgument", "Reply"], 1, id="too large"
+        ),
+        pytest.param(
+            [list(map(adding, range(2, 73)))], ["Overloaded", *["Reply"] * 70], 70, id="too many"
+        ),
+    ],
+)
+def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
+    reads: list[list[wire.Call]], answers: list[str], entries: int
+) -> None:
+    async def run() -> None:
+        world = await running(1)
+        stranger = Stranger()
+        await stranger.bind(world, "n1")
+        await stranger.say(adding(1))
+        stranger.heard.clear()
+        node: Any = world.nodes["n1"]
+        (connection,) = node._server._transports
+        connection._protocol._in_flight_max = 70
+        dispatcher = connection._protocol.bound["TodoList"]
+        dispatcher._command_bytes_max = 2000
+        before = node.driver.core.last_index
+
+        for calls in reads:
+            connection.frames_received(list(map(encode, calls)))
+        await asyncio.sleep(1.0)
+
+        assert answers == [
+            getattr(each, "type_name", type(each).__name__) for each in stranger.heard
+        ]
+        assert entries == node.driver.core.last_index - before
+        assert (0, {}) == (len(dispatcher._admission), dispatcher._pending)
+        await world.stop()
+
+    run_simulated(run)

@@ -413,3 +413,32 @@ def apply_deeper(machine: ReplicatedMachine, entry: Entry, *, calls: int) -> byt
     if calls:
         return apply_deeper(machine, entry, calls=calls - 1)
     return machine.apply(entry)
+
+
+def test_calls_with_the_same_prefix_have_their_own_random_numbers() -> None:
+    machine, log = ReplicatedMachine({"Book": Book()}), Log()
+    machine.apply(log.opening(ALICE))
+
+    first, second = (result_of(machine.apply(log.call(ALICE, n, "stamp", seed=n))) for n in (1, 2))
+
+    assert first[1] != second[1]
+
+
+@pytest.mark.parametrize("between", ["snapshot", "new term", "other session"])
+def test_the_prefix_of_an_earlier_call_does_not_affect_the_state(between: str) -> None:
+    """A replica that begins with a snapshot has seen no earlier call, and must stay equal."""
+    machine, log = ReplicatedMachine({"Book": Book()}), Log()
+    machine.apply(log.opening(ALICE))
+    machine.apply(log.call(ALICE, 1, "write", "one"))
+    if between == "snapshot":
+        machine.prepare(machine.snapshot()).install()
+    elif between == "new term":
+        log.term += 1
+    else:
+        machine.apply(log.opening(BOB, clock=200.0))
+    restored = ReplicatedMachine({"Book": Book()})
+    restored.prepare(machine.snapshot()).install()
+    entry = log.call(ALICE, 2, "write", "two")
+
+    assert restored.apply(entry) == machine.apply(entry)
+    assert list(restored.snapshot()) == list(machine.snapshot())

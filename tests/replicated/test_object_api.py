@@ -22,8 +22,8 @@ from liferaft.replicated.timers import Timers
 
 @contextmanager
 def command(wall_now: float, log_time: float, seed: int) -> Iterator[CommandContext]:
-    context = CommandContext(LogTime(round(log_time * MICROSECONDS)), Timers({}))
-    context.wall_now, context.seed = wall_now, seed
+    context = CommandContext(LogTime(round(log_time * MICROSECONDS)), Timers({}), seed)
+    context.wall_now = wall_now
     with running_in(context):
         yield context
 

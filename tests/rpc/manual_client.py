@@ -74,7 +74,7 @@ class ManualClient:
     def pass_time(self, until: float) -> list[tuple[float, wire.Frame]]:
         """Advance to each deadline up to `until`; return the frames sent, with their times."""
         sent = []
-        while (due := self.protocol.deadline()) is not None and due <= until:
+        while (due := self.protocol.due) is not None and due <= until:
             self.now = max(self.now, due)
             self.protocol.time_passed(self.now)
             sent += [(round(self.now, 3), frame) for frame in self.sent()]
@@ -90,7 +90,7 @@ class ManualClient:
 
     def left_at(self, until: float) -> float | None:
         """Return when the client left the server, or None if it did not by `until`."""
-        while self.protocol.disconnect is None and (due := self.protocol.deadline()) is not None:
+        while self.protocol.disconnect is None and (due := self.protocol.due) is not None:
             if due > until:
                 return None
             self.now = max(self.now, due)

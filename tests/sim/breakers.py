@@ -30,7 +30,6 @@ from liferaft.raft.quorum import VoteResult, vote_result
 from liferaft.raft.state import Leader, RaftState
 from liferaft.raft.types import Configuration, Entry, HardState, NodeId
 from liferaft.replicated import machine as machine_module
-from liferaft.replicated.command import Command
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import CommandContext
 from liferaft.replicated.sessions import Session
@@ -423,8 +422,8 @@ def run_a_repeated_command_again(patch: pytest.MonkeyPatch) -> None:
     """Trap 41: a command that a client sends again must not be executed twice."""
     execute = ReplicatedMachine._execute_once
 
-    def broken(self: ReplicatedMachine, command: Command, call: Call, session: Session) -> bytes:
-        reply = execute(self, command, call, session)
+    def broken(self: ReplicatedMachine, entry: Entry, call: Call, session: Session) -> bytes:
+        reply = execute(self, entry, call, session)
         session.replies.clear()
         return reply
 

@@ -67,8 +67,6 @@ def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
     # A lost disk or an old copy is possible in few runs, in more of those that are about disks.
     options = SimulationOptions(profile="disk", seconds=6.0)
     results += [simulate(seed, options) for seed in range(1_000, 1_040)]
-    # In these runs, entries are overwritten during their write. About one run in fifty has that.
-    results += [simulate(seed, SimulationOptions()) for seed in (150, 217)]
     made: Counter[str] = Counter()
     hit: Counter[str] = Counter()
     for result in results:

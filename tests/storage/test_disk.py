@@ -9,14 +9,23 @@ import subprocess
 import sys
 import threading
 from collections.abc import AsyncIterator, Iterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
+from unittest import mock
 
 import pytest
 
 from liferaft.errors import DataDirectoryError
 from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.storage.disk import LOCK_RELEASE_TIMEOUT, Disk, SystemDisk, is_locked
+from liferaft.storage.disk import (
+    LOCK_RELEASE_TIMEOUT,
+    ZEROED_AHEAD_BYTES,
+    ZEROING_WRITE_BYTES_MAX,
+    Disk,
+    SystemDisk,
+    is_locked,
+)
 
 
 @pytest.fixture(params=["system", "faulty"])
@@ -311,3 +320,35 @@ def test_short_reads_and_writes_are_continued(
 
     assert b"0123456789" == exact
     assert b"\0\x000123456789" == beyond
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_zeros_after_a_write_change_neither_data_nor_size(tmp_path: Path, seed: int) -> None:
+    random, expected = Random(seed), bytearray()
+    with closing(SystemDisk().open(str(tmp_path / "file"), create=True)) as file:
+        for _ in range(40):
+            offset, choice = random.randrange(1, 4 * ZEROED_AHEAD_BYTES), random.random()
+            expected = expected.ljust(offset, b"\0")
+            if choice < 0.2:
+                file.truncate(offset)
+                del expected[offset:]
+            elif choice < 0.5:
+                file.allocate(offset)
+            else:
+                data = b"x" * random.randrange(1, 2 * ZEROING_WRITE_BYTES_MAX)
+                file.write(offset, data)
+                expected[offset : offset + len(data)] = data
+            is_equal = expected == file.read(0, file.size())
+            assert is_equal
+
+
+def test_only_a_small_write_to_unwritten_blocks_is_followed_by_zeros(tmp_path: Path) -> None:
+    with closing(SystemDisk().open(str(tmp_path / "file"), create=True)) as file:
+        file.allocate(4 * ZEROED_AHEAD_BYTES)
+        with mock.patch("os.pwrite", wraps=os.pwrite) as pwrite:
+            file.write(0, b"x")
+            file.write(1, b"x")
+            file.write(2, b"x" * ZEROED_AHEAD_BYTES)
+
+    sizes = [len(call.args[1]) for call in pwrite.call_args_list]
+    assert [1 + ZEROED_AHEAD_BYTES, 1, ZEROED_AHEAD_BYTES] == sizes

@@ -163,7 +163,7 @@ def _profiled(counts: Counter[str], *, counts_copies: bool) -> Iterator[None]:
             counts["function calls"] += not code.co_name.endswith("comp>")
             if code.co_qualname == "StreamTransport.send":
                 counts["frames"] += 1
-            elif code.co_qualname == "SystemFile.write":
+            elif code.co_qualname == "SystemFile._write_all":
                 counts["bytes copied by the kernel"] += len(frame.f_locals["data"])
         elif event == "c_call" and function.__module__ == "posix" and function is not os.fspath:
             counts["system calls"] += 1

@@ -321,7 +321,7 @@ class Process:
 
     def propose(self, command: bytes, proposal: Proposal) -> None:
         """Queue a command for the next turn."""
-        self.executor.proposals.add(command, proposal)
+        self.executor.proposals.add([command], [proposal])
         self.has_requests = True
 
     def read(self, read: Read) -> None:

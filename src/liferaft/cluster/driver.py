@@ -66,6 +66,13 @@ MEASURED_DEPTH: Final = 200
 """The extra recursion depth that `RecursionDepth` allows while it measures the stack in use."""
 
 
+class Halt(msgspec.Struct, frozen=True):
+    """The state machine cannot apply the entry at `index`."""
+
+    index: int
+    error: CannotApply
+
+
 class ApplyQueue:
     """Committed entries that are not applied yet.
 
@@ -75,11 +82,10 @@ class ApplyQueue:
     entry (`EntryUnfinished`).
     """
 
-    def __init__(self, apply: Callable[[Entry], bool], clock: Callable[[], float]) -> None:
+    def __init__(self, apply: Callable[[Entry], None], clock: Callable[[], float]) -> None:
         """Make an empty queue.
 
-        `apply` applies one entry. It returns False if that is impossible; then no further entry is
-        applied. `clock` returns seconds.
+        `apply` applies one entry. `clock` returns seconds.
         """
         self._apply = apply
         self._clock = clock
@@ -100,12 +106,16 @@ class ApplyQueue:
         """Add entries to the queue."""
         self._waiting.extend(entries)
 
-    def run_slice(self) -> None:
-        """Apply waiting entries until `SLICE` seconds have passed, but at least one step."""
+    def run_slice(self) -> Halt | None:
+        """Apply waiting entries until `SLICE` seconds have passed, but at least one step.
+
+        If an entry raises `CannotApply`, discard all waiting entries and return the `Halt`.
+        """
         waiting = self._waiting
         if not waiting:
-            return
-        until = self._clock() + SLICE
+            return None
+        apply, clock = self._apply, self._clock
+        until = clock() + SLICE
         # If an earlier slice left an entry unfinished, stop as soon as that entry is finished.
         # Otherwise all slices of a busy node could end inside an entry, and the node could never
         # take a snapshot.
@@ -118,15 +128,18 @@ class ApplyQueue:
                 sys.setrecursionlimit(limit)
                 entry = waiting.popleft()
                 try:
-                    if not self._apply(entry):
-                        waiting.clear()
+                    apply(entry)
                     if entry is last:
-                        return
+                        break
                 except EntryUnfinished:
                     waiting.appendleft(entry)
                     self._unfinished = entry
-                if self._clock() >= until:
-                    return
+                except CannotApply as error:
+                    waiting.clear()
+                    return Halt(entry.index, error)
+                if clock() >= until:
+                    break
+        return None
 
     def clear(self) -> None:
         """Discard the waiting entries, because a snapshot replaces the state."""
@@ -189,11 +202,10 @@ SnapshotsMaker = Callable[
 driver, the second returns the position of the state machine, and the third waits until no entry is
 partly applied."""
 
-BLOCKING_COMMANDS_MAX: Final = 24
+BLOCKING_COMMANDS_MAX: Final = 96
 """A leader with more unanswered commands than this writes on the disk's thread, even if the disk is
 fast. The event loop can then receive and answer other commands during the sync. In measurements,
-using the thread gave 6 % more throughput with 64 commands in flight, 20 % more with 256, and 3 %
-less with 16."""
+the thread gave 3 % less throughput with 64 commands in flight, and 4 % more with 256."""
 
 _FOLLOW: Final = ReadKind.FOLLOW  # Looking up a member of an enum is slow in Python 3.11.
 
@@ -251,13 +263,6 @@ class StateMachine(CommandMachine, SnapshotMachine, Protocol):
     """A state machine that executes commands, and writes and restores snapshots."""
 
 
-class Halt(msgspec.Struct, frozen=True):
-    """The state machine cannot apply the entry at `index`."""
-
-    index: int
-    error: CannotApply
-
-
 def _ignore(_: object) -> None:
     """Do nothing."""
 
@@ -298,7 +303,6 @@ class Driver:
         self.halt: Halt | None = None
         """Why the state machine has stopped applying entries; None during normal operation."""
         self._observer = observer
-        self._applying = ApplyQueue(self._apply_one, work_clock)
         self.reads_answered: Final[Counter[str]] = Counter()
         """The number of answered queries by kind. The dispatchers count them."""
         self.waiting_queries = 0
@@ -334,6 +338,7 @@ class Driver:
             core, machine, deliver=deliver, on_role=self._role_changed, handlers=handlers
         )
         self._proposals, self._reads = self._executor.proposals, self._executor.reads
+        self._applying: ApplyQueue = ApplyQueue(self._executor.apply, work_clock)
 
     @property
     def applied_index(self) -> int:
@@ -411,12 +416,13 @@ class Driver:
         self._executor.events.append(event)
         self._schedule()
 
-    def propose(self, command: bytes, proposal: Proposal) -> None:
-        """Queue a command. `proposal` gets the outcome."""
+    def propose(self, commands: Sequence[bytes], proposals: Sequence[Proposal]) -> None:
+        """Queue commands. Each proposal gets the outcome of the command at the same position."""
         if self._is_stopped or (self._refusal_reasons and self.core.role == "leader"):
-            proposal.rejected(None, is_overloaded=False)
+            for proposal in proposals:
+                proposal.rejected(None, is_overloaded=False)
             return
-        self._proposals.add(command, proposal)
+        self._proposals.add(commands, proposals)
         self._schedule()
 
     def refuse_commands(self, reason: str, *, is_active: bool) -> None:
@@ -540,7 +546,8 @@ class Driver:
             # A follower writes its log before it applies entries, because the leader waits for its
             # acknowledgement.
             self._write()
-        self._applying.run_slice()
+        if (halt := self._applying.run_slice()) is not None:
+            self._halt(halt)
         if self.after_applying is not None:
             self.after_applying()
         if self._entry_ended is not None and not self._applying.is_inside_entry:
@@ -611,14 +618,6 @@ class Driver:
         # stays queued until the next turn, in which the core gets it before any later event.
         if not isinstance(self.core.state.role, Follower):
             self._schedule()
-
-    def _apply_one(self, entry: Entry) -> bool:
-        try:
-            self._executor.apply(entry)
-        except CannotApply as error:
-            self._halt(Halt(entry.index, error))
-            return False
-        return True
 
     def _halt(self, halt: Halt) -> None:
         self.halt = halt

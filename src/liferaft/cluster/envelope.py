@@ -123,7 +123,7 @@ def detach_large_data(message: Message) -> tuple[Message, bytes]:
     return message, b""
 
 
-def decode_envelope(envelope: bytes, data: bytes = b"") -> Delivery:
+def decode_envelope(envelope: bytes | memoryview, data: bytes = b"") -> Delivery:
     """Return the contents of an envelope, without messages of an unknown kind.
 
     `data` is the data that `detach_large_data` separated. Raises `ProtocolError` if the bytes are
@@ -154,7 +154,7 @@ def _with_data(delivery: Delivery, data: bytes) -> Delivery:
     raise ProtocolError("an envelope has data, and no entry for it")
 
 
-def _decode_known_messages(envelope: bytes) -> Delivery:
+def _decode_known_messages(envelope: bytes | memoryview) -> Delivery:
     try:
         found = _decode_raw(envelope)
     except _DECODE_ERRORS as error:

@@ -22,6 +22,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final, Protocol, TypeVar
 
+import msgspec
 from typing_extensions import TypeForm, override
 
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
@@ -38,7 +39,7 @@ from liferaft.cluster.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
 from liferaft.cluster.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
-from liferaft.errors import AddressError, InvalidArgument, ProtocolError, Unreachable
+from liferaft.errors import AddressError, ProtocolError, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
@@ -47,7 +48,7 @@ from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.outgoing import Timing
 from liferaft.rpc.protocol.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface, oneway, role
-from liferaft.rpc.wire.buffers import encode_without_copy, mark_large_bytes
+from liferaft.rpc.wire.buffers import LARGE_BYTES, encode_without_copy, mark_large_bytes
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Notify
 from liferaft.transport.address import parse_addresses
@@ -111,10 +112,11 @@ class PeerConnections:
             return
         # The arguments are encoded below, in one pass with the frame.
         arguments: Any = (cluster, envelope, data)
-        if data:
+        is_large = data or len(envelope) >= LARGE_BYTES
+        if is_large:
             arguments = mark_large_bytes(arguments)
         call = Notify(PEER_OBJECT, "deliver", arguments, None)
-        frame = encode_without_copy(call) if data else encode(call)
+        frame = encode_without_copy(call) if is_large else encode(call)
         # Send at once, because the node may next block on its disk, or apply many entries.
         connection.send_now(frame)
 
@@ -292,7 +294,7 @@ class Mailbox:
         self._receiver = receiver
         self._warned: set[str] = set()
 
-    def deliver(self, cluster: str, envelope: bytes, data: bytes = b"") -> None:
+    def deliver(self, cluster: str, envelope: bytes | memoryview, data: bytes = b"") -> None:
         """Pass on messages from the node's own cluster, and drop others."""
         try:
             delivery = decode_envelope(envelope, data)
@@ -338,6 +340,10 @@ class Mailbox:
             )
 
 
+_decode_arguments: Final = msgspec.msgpack.Decoder(tuple[str, memoryview, bytes]).decode
+"""Decodes the arguments of `RaftPeer.deliver` without copying the envelope."""
+
+
 class MailboxDispatcher(ObjectDispatcher):
     """Serves a `Mailbox` as the node's `RaftPeer`, on the event loop, in order of arrival."""
 
@@ -350,8 +356,8 @@ class MailboxDispatcher(ObjectDispatcher):
     def notify(self, notification: Notify, sender: Sender) -> None:
         if notification.method == "deliver" and is_allowed(self._signature.roles, sender.roles):
             try:
-                arguments = self._signature.arguments.decode(notification.arguments)
-            except (InvalidArgument, MemoryError) as error:
+                arguments = _decode_arguments(notification.arguments)
+            except (msgspec.DecodeError, UnicodeDecodeError, MemoryError) as error:
                 _log.warning("a Raft message was dropped: %s", printable(str(error)))
             else:
                 self._mailbox.deliver(*arguments)

@@ -15,7 +15,7 @@ import asyncio
 import heapq
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final, Protocol
 
@@ -65,10 +65,10 @@ class Proposals:
         """Whether a batch from `take` still waits for the core to accept or reject it."""
         return bool(self._asked)
 
-    def add(self, command: bytes, proposal: Proposal) -> None:
-        """Queue a command for the next `take`."""
-        self._commands.append(command)
-        self._queued.append(proposal)
+    def add(self, commands: Sequence[bytes], proposals: Sequence[Proposal]) -> None:
+        """Queue commands for the next `take`. Each command has its own proposal."""
+        self._commands += commands
+        self._queued += proposals
 
     def take(self) -> tuple[bytes, ...]:
         """Return all queued commands, for one `Proposed` event; may be empty."""

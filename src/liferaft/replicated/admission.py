@@ -43,11 +43,12 @@ the core enforces its own limit."""
 
 
 class Ticket(msgspec.Struct, eq=False, gc=False):
-    """A command that was accepted."""
+    """Commands of one session that were accepted together."""
 
     session: bytes
     size_bytes: int
     admitted_at: float
+    count: int = 1
 
 
 class _SessionUsage(msgspec.Struct, gc=False):
@@ -74,6 +75,7 @@ class Admission:
         # The unanswered commands in the order of arrival, which is nearly always the order of
         # completion.
         self._tickets: dict[Ticket, None] = {}
+        self._count = 0
         self._size_bytes = 0
         self._usage: dict[bytes, _SessionUsage] = {}
         # Before this time, no open command can have waited long enough for `_is_slow`.
@@ -82,7 +84,7 @@ class Admission:
 
     def __len__(self) -> int:
         """Return the number of open commands."""
-        return len(self._tickets)
+        return self._count
 
     def admit(
         self, session: bytes, size_bytes: int, *, now: float, deadline: float | None
@@ -92,7 +94,7 @@ class Admission:
         Pass each ticket to `done` exactly once. `deadline` is the time at which the client gives
         up.
         """
-        count = len(self._tickets)
+        count = self._count
         wait, limit = 0.0, COMMANDS_SHARED
         if now >= self._maybe_slow_at and self._is_slow(now):
             per_second = self._throughput.per_second(now)
@@ -103,26 +105,43 @@ class Admission:
         is_over_limit = is_full and not self._is_below_share(session, size_bytes, limit)
         if is_too_late or is_over_limit or count >= COMMANDS_MAX:
             return wait
-        ticket = Ticket(session, size_bytes, now)
+        return self._add(Ticket(session, size_bytes, now))
+
+    def admit_batch(self, session: bytes, count: int, size_bytes: int, now: float) -> Ticket | None:
+        """Accept `count` commands together if the node is far from overload.
+
+        Otherwise return None; the caller then passes each command to `admit`.
+        """
+        if (
+            self._count + count > COMMANDS_SHARED
+            or self._size_bytes + size_bytes > self._bytes_shared
+            or (now >= self._maybe_slow_at and self._is_slow(now))
+        ):
+            return None
+        return self._add(Ticket(session, size_bytes, now, count))
+
+    def _add(self, ticket: Ticket) -> Ticket:
         self._tickets[ticket] = None
-        self._size_bytes += size_bytes
-        usage = self._usage.get(session)
+        self._count += ticket.count
+        self._size_bytes += ticket.size_bytes
+        usage = self._usage.get(ticket.session)
         if usage is None:
-            usage = self._usage[session] = _SessionUsage()
-        usage.count += 1
-        usage.size_bytes += size_bytes
+            usage = self._usage[ticket.session] = _SessionUsage()
+        usage.count += ticket.count
+        usage.size_bytes += ticket.size_bytes
         return ticket
 
     def done(self, ticket: Ticket, now: float, *, is_applied: bool) -> None:
-        """Remove a finished command. Only applied commands add to the throughput."""
+        """Remove finished commands. Only applied commands add to the throughput."""
         del self._tickets[ticket]
+        self._count -= ticket.count
         self._size_bytes -= ticket.size_bytes
         usage = self._usage[ticket.session]
-        usage.count -= 1
+        usage.count -= ticket.count
         usage.size_bytes -= ticket.size_bytes
         if not usage.count:
             del self._usage[ticket.session]
-        self._throughput.done(now, is_applied=is_applied)
+        self._throughput.add(now, ticket.count if is_applied else 0)
 
     def _is_slow(self, now: float) -> bool:
         """Return whether the oldest command has waited for half of the permitted time.
@@ -145,7 +164,7 @@ class Admission:
         if not per_second:
             return self._wait_max
         waited = now - max(next(iter(self._tickets)).admitted_at, self._throughput.resumed_at)
-        return min(len(self._tickets) / per_second, max(self._wait_max, waited))
+        return min(self._count / per_second, max(self._wait_max, waited))
 
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
         """Return whether the session would stay within an equal share if this command is added.
@@ -175,9 +194,9 @@ class _Throughput:
         self.resumed_at = 0.0
         """The end of the last window in which the node applied nothing, or was paused."""
 
-    def done(self, now: float, *, is_applied: bool) -> None:
-        """Record a finished command. It adds to the throughput only if it was applied."""
-        self._applied += is_applied
+    def add(self, now: float, count: int) -> None:
+        """Record that `count` commands were applied."""
+        self._applied += count
         elapsed = now - self._since
         if elapsed >= self._window:
             if not self._applied or elapsed >= PAUSE_WINDOWS * self._window:
@@ -187,5 +206,5 @@ class _Throughput:
 
     def per_second(self, now: float) -> float:
         """Return the throughput of the previous or the current window, whichever is higher."""
-        self.done(now, is_applied=False)  # This starts a new window if the current one has ended.
+        self.add(now, 0)  # This starts a new window if the current one has ended.
         return max(self._latest, self._applied / self._window)

@@ -11,10 +11,14 @@
 
 All numbers are big-endian. The frame is not decoded on its way from the client's socket to the
 disk, the peers and the state machine.
+
+The fields before the seed are the *prefix*. Calls of one session that the leader proposes together
+have the same prefix, so each node processes it only once.
 """
 
 import struct
 from enum import IntEnum
+from random import Random
 from typing import Final
 
 import msgspec
@@ -23,14 +27,16 @@ from liferaft.errors import InvariantViolated
 
 _HEADER: Final = struct.Struct(">B16sdQQ")
 HEADER_BYTES: Final = _HEADER.size
-SEED_BITS: Final = 64
+_PREFIX: Final = struct.Struct(">B16sdQ")
+PREFIX_BYTES: Final = _PREFIX.size
+SEED_BYTES: Final = HEADER_BYTES - PREFIX_BYTES
 NO_SESSION: Final = bytes(16)
 
 
 LARGE_BYTES: Final = 1024 * 1024
 """The node avoids copying commands of this size or larger on the event loop."""
 
-_COPIED_BYTES_MAX: Final = 2 * 1024
+COPIED_BYTES_MAX: Final = 2 * 1024
 """Below this size, copying a frame is faster than making a memory view of it."""
 
 
@@ -63,8 +69,22 @@ def pack(
     seed: int,
     frame: bytes = b"",
 ) -> bytes:
-    """Return the command in the format of the log. A large frame can be appended later."""
+    """Return the command in the format of the log."""
     return _HEADER.pack(kind, session, wall_now, reading, seed) + frame
+
+
+def pack_batch(
+    kind: CommandKind,
+    *,
+    session: bytes,
+    wall_now: float,
+    reading: int,
+    random: Random,
+    frames: list[bytes],
+) -> list[bytes]:
+    """Return one command for each frame, all with the same prefix and with random seeds."""
+    prefix, bits = _PREFIX.pack(kind, session, wall_now, reading), 8 * SEED_BYTES
+    return [prefix + random.getrandbits(bits).to_bytes(SEED_BYTES) + frame for frame in frames]
 
 
 def unpack(data: bytes) -> Command:
@@ -79,7 +99,5 @@ def unpack(data: bytes) -> Command:
         raise InvariantViolated(
             f"an entry of {len(data)} bytes is too short for a command"
         ) from None
-    frame = (
-        data[HEADER_BYTES:] if len(data) < _COPIED_BYTES_MAX else memoryview(data)[HEADER_BYTES:]
-    )
+    frame = data[HEADER_BYTES:] if len(data) < COPIED_BYTES_MAX else memoryview(data)[HEADER_BYTES:]
     return Command(kind, session, wall_now, reading, seed, frame)

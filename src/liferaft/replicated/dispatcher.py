@@ -37,12 +37,13 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import NodeId
 from liferaft.replicated.admission import Admission, Ticket
-from liferaft.replicated.command import CommandKind
+from liferaft.replicated.command import LARGE_BYTES, CommandKind
 from liferaft.replicated.machine import ReplicatedMachine, ReplicatedObject
 from liferaft.replicated.proposer import Proposer
 from liferaft.replicated.waiting import WaitingQueries
 from liferaft.rpc.protocol.dispatch import (
     RETRY_AFTER,
+    BatchDispatcher,
     Redirected,
     Request,
     denial,
@@ -57,6 +58,10 @@ from liferaft.rpc.wire.frames import Failure
 
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
+
+BATCH_COMMANDS_MAX: Final = 32
+"""The maximum number of commands that share one ticket of `Admission`. A ticket is returned only
+after its last command, so larger batches would make the measured throughput too uneven."""
 
 READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
 
@@ -83,7 +88,7 @@ def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:
 # Commands and linearizable queries.
 
 
-class ReplicatedDispatcher:
+class ReplicatedDispatcher(BatchDispatcher):
     """Answers commands and linearizable queries.
 
     `reads` is the way in which the leader confirms queries. If `reads` is `LEASE`, this dispatcher
@@ -122,7 +127,11 @@ class ReplicatedDispatcher:
         self._waiting = waiting
         self._command_bytes_max = command_bytes_max
         self._loop = asyncio.get_running_loop()
-        self._pending: dict[tuple[bytes, int], _Command] = {}
+        # The open commands by session and call number.
+        self._pending: dict[bytes, dict[int, _Command]] = {}
+        # The calls since the last `flush`. They all came over one connection.
+        self._commands: list[Request] = []
+        self._queries: list[Request] = []
 
     async def admit(
         self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
@@ -147,53 +156,114 @@ class ReplicatedDispatcher:
         await opening.future
 
     def dispatch(self, request: Request) -> None:
-        """Answer a query after the leader's confirmation, and a command after it is applied."""
+        """Refuse a call, or keep it for `flush`."""
         method = request.call.method
         refusal = None if method in self._unrestricted else _refusal_of(self._hosted, request)
         if refusal is not None:
             request.refuse(refusal)
         elif method not in self._hosted.read_calls:
-            self._dispatch_command(request)
+            self._commands.append(request)
         elif request.is_beyond_limit:
             request.refuse(too_many_in_flight())
         else:
-            self._driver.read(_Query(self, request), self._reads)
+            self._queries.append(request)
+
+    def flush(self) -> None:
+        """Propose the collected commands, and ask the driver to confirm the collected queries."""
+        if self._commands:
+            requests, self._commands = self._commands, []
+            if len(requests) == 1:
+                self._propose(requests[0])
+            else:
+                for start in range(0, len(requests), BATCH_COMMANDS_MAX):
+                    batch = requests[start : start + BATCH_COMMANDS_MAX]
+                    if not self._propose_batch(batch):
+                        for request in batch:
+                            self._propose(request)
+        if self._queries:
+            requests, self._queries = self._queries, []
+            self._driver.read(_Queries(self, requests), self._reads)
 
     def address_of(self, leader: NodeId | None) -> str | None:
         """Return the leader's address for clients, None if it is unknown."""
         return None if leader is None else self._addresses.get(leader)
 
-    def answer(self, request: Request) -> None:
-        """Answer a query from the present state, or let it wait."""
-        if self._machine.versions.is_inactive:
-            request.redirect(None)
+    def answer(self, requests: list[Request]) -> None:
+        """Answer queries from the present state, or let them wait."""
+        machine, queries = self._machine, self._hosted.queries
+        if machine.versions.is_inactive:
+            for request in requests:
+                request.redirect(None)
             return
-        self._driver.reads_answered[self._kind] += 1
-        if request.call.method in self._hosted.queries:
-            try:
-                request.answer(self._machine.execute_query(request.call))
-            except NotYet:
+        self._driver.reads_answered[self._kind] += len(requests)
+        for request in requests:
+            if request.call.method in queries:
+                try:
+                    request.answer(machine.execute_query(request.call))
+                except NotYet:
+                    self._waiting.add(request, needs_leader=True)
+            else:
                 self._waiting.add(request, needs_leader=True)
-        else:
-            self._waiting.add(request, needs_leader=True)
 
-    def done(self, command: "_Command", *, is_applied: bool = False) -> None:
-        """Stop tracking a command that was applied, rejected or lost."""
-        self._pending.pop(command.key, None)
-        self._admission.done(command.ticket, self._loop.time(), is_applied=is_applied)
+    def release(self, ticket: Ticket, *, is_applied: bool) -> None:
+        """Return a ticket whose last command was applied, rejected or lost."""
+        self._admission.done(ticket, self._loop.time(), is_applied=is_applied)
+        if not self._pending[ticket.session]:
+            del self._pending[ticket.session]
 
-    def _dispatch_command(self, request: Request) -> None:
-        session, call, frame = request.session, request.call, request.frame
-        key = (session, call.number)
+    def _propose_batch(self, requests: list[Request]) -> bool:
+        """Propose commands together, unless one of them needs special handling.
+
+        Return False in that case, and change nothing. `_propose` handles all special cases, but
+        takes about three times as long per command.
+        """
+        session, now = requests[0].session, self._loop.time()
+        known = self._machine.sessions.get(session)
+        if known is None or self._versions.differs:
+            return False
+        numbers, frames, name = [], [], self._hosted.name
+        for request in requests:
+            call, deadline = request.call, request.deadline
+            if request.is_beyond_limit or (deadline is not None and deadline <= now):
+                return False
+            numbers.append(call.number)
+            frames.append(request.frame if call.object == name else self._frame_of(request))
+        pending, size_bytes = self._pending.get(session, {}), sum(map(len, frames))
+        if (
+            len(set(numbers)) < len(numbers)
+            or not known.replies.keys().isdisjoint(numbers)
+            or not pending.keys().isdisjoint(numbers)
+            or size_bytes >= min(LARGE_BYTES, self._command_bytes_max)
+        ):
+            return False
+        ticket = self._admission.admit_batch(session, len(requests), size_bytes, now)
+        if ticket is None:
+            return False
+        commands = [_Command(self, request, pending) for request in requests]
+        commands[-1].ticket = ticket
+        pending.update(zip(numbers, commands, strict=True))
+        self._pending[session] = pending
+        self._proposer.propose_batch(_CALL, commands, session, frames)
+        return True
+
+    def _frame_of(self, request: Request) -> bytes:
+        """Return the frame for the log, which names the object and not its view."""
+        if READ_MODE_MARK in request.call.object:
+            return encode(replace(request.call, object=self._hosted.name))
+        return request.frame
+
+    def _propose(self, request: Request) -> None:
+        """Propose a command, unless it is a repetition or must be refused."""
+        session, call = request.session, request.call
         reply = self._machine.answered(session, call.number)
         if reply is not None:
             request.answer(reply)
             return
-        pending = self._pending.get(key)
-        if pending is not None:
+        pending = self._pending.get(session, {})
+        if call.number in pending:
             # The client has sent the call again, perhaps on a different connection. Send the reply
             # on the connection that the client used last.
-            pending.request = request
+            pending[call.number].request = request
             request.working()
             return
         if request.is_beyond_limit:
@@ -201,7 +271,7 @@ class ReplicatedDispatcher:
             return
         if self._versions.differs and self._is_too_new(request):
             return
-        size_bytes = len(frame)
+        size_bytes = len(request.frame)
         if size_bytes > self._command_bytes_max:
             # Refuse the command: its log entry would be too large to send to the followers.
             number, name = request.call.number, request.call.method
@@ -217,10 +287,9 @@ class ReplicatedDispatcher:
         if not isinstance(ticket, Ticket):
             request.refuse(Overloaded(_OVERLOADED, max(RETRY_AFTER, ticket)))
             return
-        command = self._pending[key] = _Command(self, request, key, ticket)
-        if READ_MODE_MARK in call.object:
-            frame = encode(replace(call, object=self._hosted.name))
-        self._proposer.propose(_CALL, command, session=session, frame=frame)
+        command = pending[call.number] = _Command(self, request, pending, ticket)
+        self._pending[session] = pending
+        self._proposer.propose(_CALL, command, session=session, frame=self._frame_of(request))
 
     def _is_too_new(self, request: Request) -> bool:
         """Refuse or redirect a command that the active class lacks; return True in that case."""
@@ -242,38 +311,49 @@ class _Command(msgspec.Struct, eq=False):
 
     dispatcher: ReplicatedDispatcher
     request: Request
-    key: tuple[bytes, int]
-    ticket: Ticket
+    # The open commands of the same session.
+    pending: dict[int, "_Command"]
+    # Only the last command of a batch has the ticket.
+    ticket: Ticket | None = None
 
     def applied(self, outcome: bytes) -> None:
-        self.dispatcher.done(self, is_applied=True)
+        # This repeats `_abandon`, because a function call per command is measurable.
+        del self.pending[self.request.call.number]
+        if self.ticket is not None:
+            self.dispatcher.release(self.ticket, is_applied=True)
         self.request.answer(outcome)
 
     def lost(self, leader: NodeId | None) -> None:
         # The client may safely send the command again: the session table prevents a second
         # execution.
-        self.dispatcher.done(self)
+        self._abandon()
         self.request.redirect(self.dispatcher.address_of(leader))
 
     def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
-        self.dispatcher.done(self)
+        self._abandon()
         if is_overloaded:
             self.request.refuse(Overloaded(_OVERLOADED, RETRY_AFTER))
         else:
             self.request.redirect(self.dispatcher.address_of(leader))
 
+    def _abandon(self) -> None:
+        del self.pending[self.request.call.number]
+        if self.ticket is not None:
+            self.dispatcher.release(self.ticket, is_applied=False)
 
-class _Query(msgspec.Struct, eq=False):
-    """A query of a client that waits for the leader's confirmation."""
+
+class _Queries(msgspec.Struct, eq=False):
+    """Queries of a client that wait for the leader's confirmation."""
 
     dispatcher: ReplicatedDispatcher
-    request: Request
+    requests: list[Request]
 
     def ready(self) -> None:
-        self.dispatcher.answer(self.request)
+        self.dispatcher.answer(self.requests)
 
     def rejected(self, leader: NodeId | None) -> None:
-        self.request.redirect(self.dispatcher.address_of(leader))
+        for request in self.requests:
+            request.redirect(self.dispatcher.address_of(leader))
 
 
 class _Opening:

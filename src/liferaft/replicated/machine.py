@@ -42,7 +42,14 @@ from liferaft.errors import (
 )
 from liferaft.raft.types import Entry
 from liferaft.replicated import object_api
-from liferaft.replicated.command import HEADER_BYTES, Command, CommandKind, unpack
+from liferaft.replicated.command import (
+    COPIED_BYTES_MAX,
+    HEADER_BYTES,
+    PREFIX_BYTES,
+    Command,
+    CommandKind,
+    unpack,
+)
 from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.object_api import CommandContext, QueryContext, running, running_in
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
@@ -377,6 +384,16 @@ class Prepared:
         return contents
 
 
+class _Batch(msgspec.Struct, frozen=True):
+    """The values that consecutive calls with the same term and prefix share; see `command`."""
+
+    term: int
+    prefix: bytes
+    log_time: float
+    # None if the session has expired.
+    session: Session | None
+
+
 class ReplicatedMachine:
     """All objects of a cluster, and the sessions of their clients.
 
@@ -420,6 +437,8 @@ class ReplicatedMachine:
         self.wakeups: Final = self._context.wakeups
         self._query_context: Final = QueryContext(wall_clock)
         self._checkpoints = Checkpoints()
+        # The batch of the last applied entry, if that entry was a call. It is only a cache.
+        self._batch: _Batch | None = None
         # Two objects that share a mutable value would get separate copies from a snapshot. Writing
         # a trial snapshot finds such values before the node starts.
         for _ in self.snapshot():
@@ -434,44 +453,65 @@ class ReplicatedMachine:
         Raises `CannotApply` if the command was written for a different version of the code, if
         the operator wants to skip it, or if there is too little memory.
         """
-        if entry.index <= self.applied_index:
-            raise InvariantViolated(
-                f"entry {entry.index} is to be applied after {self.applied_index}"
-            )
+        index, data = entry.index, entry.data
+        if index <= self.applied_index:
+            raise InvariantViolated(f"entry {index} is to be applied after {self.applied_index}")
         if self.timers.queue.pending and self._run_due_timer(entry):
             raise EntryUnfinished
-        command = unpack(entry.data)
+        batch = self._batch
+        if batch is None or batch.term != entry.term or batch.prefix != data[:PREFIX_BYTES]:
+            batch = self._batch = None
+            command = unpack(data)
+            if command.kind != _CALL:
+                return self._apply_internal(entry, command)
         try:
-            call = _decode_call(command.frame) if command.kind == _CALL else None
+            call = _decode_call(
+                (data if len(data) < COPIED_BYTES_MAX else memoryview(data))[HEADER_BYTES:]
+            )
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             # Leaders accept only calls that can be decoded, so a different version of liferaft must
             # have written this entry.
             raise InvariantViolated(f"a command contains no valid call: {error}") from error
-        if call is None:
-            if command.kind == _CODE:
-                return self._change_code(entry, command)
-            has_code = command.kind == _OPEN_SESSION and command.frame
-            if has_code and (first := change_in(command.frame, self.versions.active)):
-                self.versions.check_not_lower(first)
-                self._activate(first)
-        elif self.versions.differs or entry.index == self._skipped_entry:
+        if self.versions.differs or index == self._skipped_entry:
             obstacle = self.versions.obstacle_to_call(call, is_initial=self.is_initial)
-            self._check_applicable(entry.index, call.object, call.method, obstacle)
-        self.applied_index = entry.index
+            self._check_applicable(index, call.object, call.method, obstacle)
+        self.applied_index = index
+        if batch is None:
+            batch = self._batch = self._begin_batch(entry, command)
+        answer = self._execute_once(entry, call, batch.session)
+        if self.wakeups.check is not None:
+            self.wakeups.check(f"{call.object}.{call.method}")
+        self._checkpoints.passed(index, batch.log_time, answer)
+        return answer
+
+    def _begin_batch(self, entry: Entry, command: Command) -> _Batch:
+        """Process the prefix of a call. Doing that again for the next call would change nothing."""
+        self.is_initial = False
+        self._context.wall_now = command.wall_now
         self.log_time.advance(entry.term, command.reading)
         log_time = self.log_time.now / MICROSECONDS
-        if call is not None:
-            self.is_initial = False
-            answer = self._call(command, call, log_time)
-            if self.wakeups.check is not None:
-                self.wakeups.check(f"{call.object}.{call.method}")
-        elif command.kind == _OPEN_SESSION:
-            is_open = self.sessions.open(command.session, log_time)
-            answer = b"" if is_open else encode_failure(0, Overloaded(_SESSIONS_FULL))
-        elif command.kind == _TIME:
-            answer = b""
-        else:
+        session = self.sessions.touch(command.session, log_time)
+        return _Batch(entry.term, entry.data[:PREFIX_BYTES], log_time, session)
+
+    def _apply_internal(self, entry: Entry, command: Command) -> bytes:
+        """Apply an entry that opens a session, advances log time, or changes the active code."""
+        if command.kind == _CODE:
+            return self._change_code(entry, command)
+        if command.kind not in (_OPEN_SESSION, _TIME):
             raise InvariantViolated(f"entry {entry.index} has the unknown kind {command.kind}")
+        is_opening = command.kind == _OPEN_SESSION
+        if (
+            is_opening
+            and command.frame
+            and (first := change_in(command.frame, self.versions.active))
+        ):
+            self.versions.check_not_lower(first)
+            self._activate(first)
+        self.applied_index = entry.index
+        self.log_time.advance(entry.term, command.reading)
+        log_time, answer = self.log_time.seconds, b""
+        if is_opening and not self.sessions.open(command.session, log_time):
+            answer = encode_failure(0, Overloaded(_SESSIONS_FULL))
         self._checkpoints.passed(entry.index, log_time, answer)
         return answer
 
@@ -501,7 +541,7 @@ class ReplicatedMachine:
             _log.warning("skipped the timer %s.%s with the arguments %r", name, method, arguments)
             return True
         context = self._context
-        context.index, context.wall_now, context.seed = entry.index, command.wall_now, command.seed
+        context.entry, context.wall_now = entry, command.wall_now
         try:
             with running_in(context):
                 self.objects[name].execute_timer(self.timers, timer)
@@ -552,7 +592,7 @@ class ReplicatedMachine:
         if entry.index == self._skipped_entry:
             return b""
         context = self._context
-        context.index, context.wall_now, context.seed = entry.index, command.wall_now, command.seed
+        context.entry, context.wall_now = entry, command.wall_now
         try:
             with running_in(context):
                 return hosted.upgrade(versions)
@@ -655,6 +695,7 @@ class ReplicatedMachine:
             self.objects[name].state.install(pieces)
         self.is_initial = False
         self.sessions.replace(contents.sessions)
+        self._batch = None
         self.applied_index = contents.machine.applied_index
         self.log_time = contents.machine.log_time
         self._context.reset(self.log_time)
@@ -742,21 +783,16 @@ class ReplicatedMachine:
             raise NoSuchObject(f"there is no object {name!r}")
         return encoded_state(name, hosted.instance)
 
-    def _call(self, command: Command, call: Call, log_time: float) -> bytes:
-        session = self.sessions.touch(command.session, log_time)
+    def _execute_once(self, entry: Entry, call: Call, session: Session | None) -> bytes:
+        """Execute a call and store its reply, unless the session shows that it was executed."""
         if session is None:
             return encode_expired(call.number)
-        self.sessions.acknowledge(session, call.acked_below)
+        if call.acked_below > session.acked_below:
+            self.sessions.acknowledge(session, call.acked_below)
         if call.number < session.acked_below:
-            return encode_failure(
-                call.number,
-                OutcomeUnknown("the reply was acknowledged already"),
-            )
+            return encode_failure(call.number, OutcomeUnknown("the reply was acknowledged already"))
         if call.number in session.replies:
             return _reply_of(session, call.number)
-        return self._execute_once(command, call, session)
-
-    def _execute_once(self, command: Command, call: Call, session: Session) -> bytes:
         if len(session.replies) >= REPLIES_MAX:
             full = Overloaded(f"{REPLIES_MAX} replies of this session are not acknowledged yet")
             return encode_failure(call.number, full)
@@ -767,7 +803,15 @@ class ReplicatedMachine:
             skipped = OutcomeUnknown("the operator of the cluster skipped this command")
             reply = encode_failure(call.number, skipped)
         else:
-            reply = self._execute(command, call, hosted)
+            context = running.context = self._context
+            context.entry = entry
+            try:
+                frame = hosted.execute(call)
+                reply = frame if type(frame) is bytes else joined(frame)
+            except MemoryError as error:
+                raise self._out_of_memory(entry.index, call.object, call.method) from error
+            finally:
+                running.context = None
         if len(reply) > FRAME_BYTES_MAX:
             # The reply is too large to send to the client, so store an error instead.
             reply = encode_failure(
@@ -779,19 +823,6 @@ class ReplicatedMachine:
             )
         self.sessions.keep_reply(session, call.number, reply)
         return reply
-
-    def _execute(self, command: Command, call: Call, hosted: ReplicatedObject) -> bytes:
-        context = running.context = self._context
-        context.index = self.applied_index
-        context.wall_now = command.wall_now
-        context.seed = command.seed
-        try:
-            reply = hosted.execute(call)
-            return reply if type(reply) is bytes else joined(reply)
-        except MemoryError as error:
-            raise self._out_of_memory(self.applied_index, call.object, call.method) from error
-        finally:
-            running.context = None
 
     def _out_of_memory(self, index: int, name: str, method: str) -> CannotApply:
         """Mark the state as incomplete, and return the error that halts the node."""

@@ -20,6 +20,8 @@ from contextlib import contextmanager
 from typing import Final, TypeVarTuple
 
 from liferaft.errors import UsageError
+from liferaft.raft.types import Entry
+from liferaft.replicated.command import unpack
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.timers import Timers
 from liferaft.replicated.wakeups import Wakeups, named_keys
@@ -39,17 +41,17 @@ class QueryContext:
 class CommandContext:
     """The context of a running command or timer.
 
-    The state machine copies `index`, `wall_now` and `seed` from the log entry before each call.
+    The state machine sets `entry` and `wall_now` before each call. Unit tests have no log entry,
+    and pass a `seed` instead.
     """
 
-    def __init__(self, log_time: LogTime, timers: Timers) -> None:
+    def __init__(self, log_time: LogTime, timers: Timers, seed: int = 0) -> None:
         self.log_time = log_time
         self.timers: Final = timers
         self.wakeups: Final = Wakeups()
-        self.index = 0
+        self.entry: Entry | None = None
         self.wall_now = 0.0
-        self.seed = 0
-        self._generator = random_module.Random(0)
+        self._generator = random_module.Random(seed)
         self._seeded_index: int | None = None
 
     def reset(self, log_time: LogTime) -> None:
@@ -64,9 +66,9 @@ class CommandContext:
     def generator(self) -> random_module.Random:
         """The random number generator that the timers and the command of one entry share."""
         # Seed on first use, because seeding takes longer than most commands.
-        if self._seeded_index != self.index:
-            self._seeded_index = self.index
-            self._generator.seed(self.seed)
+        if self.entry is not None and self._seeded_index != self.entry.index:
+            self._seeded_index = self.entry.index
+            self._generator.seed(unpack(self.entry.data).seed)
         return self._generator
 
 
@@ -93,7 +95,8 @@ def now() -> float:
     """Return the wall time in seconds since 1970, as the leader read it for this command.
 
     Use it for timestamps that people read. It can go back between two commands, when a clock is
-    corrected or the leader changes: compute durations and expiries with `monotonic`.
+    corrected or the leader changes: compute durations and expiries with `monotonic`. Commands that
+    arrive together get the same value.
 
     A query reads the clock of the node that answers it. That node is the leader, unless the client
     has chosen to read from followers.

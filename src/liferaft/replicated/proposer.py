@@ -2,7 +2,7 @@
 
 import asyncio
 import random as random_module
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -12,7 +12,7 @@ from liferaft.cluster.active_code import ActiveCode
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.pending import Proposal
 from liferaft.raft.types import NodeId
-from liferaft.replicated.command import LARGE_BYTES, NO_SESSION, SEED_BITS, CommandKind, pack
+from liferaft.replicated.command import LARGE_BYTES, NO_SESSION, CommandKind, pack_batch
 from liferaft.replicated.log_time import MICROSECONDS, LeaderClock
 from liferaft.replicated.machine import ReplicatedMachine
 
@@ -69,22 +69,30 @@ class Proposer:
         frame: bytes = b"",
     ) -> None:
         """Propose a command; `proposal` receives its outcome."""
-        is_large = len(frame) >= LARGE_BYTES
-        command = pack(
+        if len(frame) < LARGE_BYTES:
+            self.propose_batch(kind, [proposal], session, [frame])
+            return
+        (header,) = self._pack(kind, session, [b""])
+        term = self._driver.core.current_term
+        task = self._loop.create_task(self._propose_large(header, frame, proposal, term))
+        self._large_proposals.add(task)
+        task.add_done_callback(self._large_proposals.discard)
+
+    def propose_batch(
+        self, kind: CommandKind, proposals: Sequence[Proposal], session: bytes, frames: list[bytes]
+    ) -> None:
+        """Propose one command for each frame. The frames are copied, so they should be small."""
+        self._driver.propose(self._pack(kind, session, frames), proposals)
+
+    def _pack(self, kind: CommandKind, session: bytes, frames: list[bytes]) -> list[bytes]:
+        return pack_batch(
             kind,
             session=session,
             wall_now=self._wall_clock(),
             reading=self._clock.read(self._loop.time()),
-            seed=self._random.getrandbits(SEED_BITS),
-            frame=b"" if is_large else frame,
+            random=self._random,
+            frames=frames,
         )
-        if is_large:
-            term = self._driver.core.current_term
-            task = self._loop.create_task(self._propose_large(command, frame, proposal, term))
-            self._large_proposals.add(task)
-            task.add_done_callback(self._large_proposals.discard)
-        else:
-            self._driver.propose(command, proposal)
 
     def _propose_code(self, change: ActiveCode, proposal: Proposal) -> None:
         self.propose(CommandKind.CODE, proposal, frame=msgspec.msgpack.encode(change))
@@ -95,7 +103,7 @@ class Proposer:
         """Join header and frame on another thread, so that the copy does not delay heartbeats."""
         command = await self._run_in_thread(partial(b"".join, (header, frame)))
         if self._driver.core.current_term == term:
-            self._driver.propose(command, proposal)
+            self._driver.propose([command], [proposal])
         else:
             # The header has a clock reading from an earlier term. If it became the first reading of
             # this term, log time would include a period that another leader has already counted,

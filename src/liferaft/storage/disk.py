@@ -241,11 +241,26 @@ def size_text(size_bytes: int) -> str:
     return f"{size_bytes / 1e6:.1f} MB" if size_bytes >= 100_000 else f"{size_bytes} bytes"
 
 
+ZEROED_AHEAD_BYTES: Final = 256 * 1024
+"""The number of zeros that `SystemFile` writes after the data in an allocated file."""
+
+ZEROING_WRITE_BYTES_MAX: Final = 32 * 1024
+"""Larger writes are not followed by zeros: writing their blocks twice costs more than it saves."""
+
+
 class SystemFile(File):
-    """A file of the operating system."""
+    """A file of the operating system.
+
+    The file system marks allocated blocks as unwritten. The first write to such a block changes
+    that mark, so its sync must write metadata too. A small write that enters the unwritten part is
+    therefore followed by zeros, and the next writes need only a sync of their data. On ext4, that
+    reduced the time for writing and syncing 11 KB from 260 to 160 microseconds.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        # The offsets that `allocate` has added and that no write has reached yet.
+        self._unwritten = range(0)
 
     @override
     def size(self) -> int:
@@ -257,6 +272,14 @@ class SystemFile(File):
 
     @override
     def write(self, offset: int, data: bytes) -> None:
+        end, unwritten = offset + len(data), self._unwritten
+        if unwritten and end > unwritten.start:
+            if len(data) <= ZEROING_WRITE_BYTES_MAX and end < unwritten.stop:
+                data += bytes(min(ZEROED_AHEAD_BYTES, unwritten.stop - end))
+            self._unwritten = range(offset + len(data), unwritten.stop)
+        self._write_all(offset, data)
+
+    def _write_all(self, offset: int, data: bytes) -> None:
         written = os.pwrite(self._descriptor, data, offset)
         while written < len(data):
             # When the disk becomes full, the system writes a part and reports ENOSPC for the rest.
@@ -264,11 +287,14 @@ class SystemFile(File):
 
     @override
     def truncate(self, size: int) -> None:
+        self._unwritten = range(0)
         os.ftruncate(self._descriptor, size)
 
     @override
     def allocate(self, size: int) -> None:
+        before = self.size()
         os.posix_fallocate(self._descriptor, 0, size)
+        self._unwritten = range(before, size)
 
     @override
     def sync(self) -> None:

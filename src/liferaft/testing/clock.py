@@ -56,8 +56,8 @@ class ManualClock(Generic[ObjectT]):
         self._start_wall = start_wall
         self._log_time = LogTime()
         self._timers = Timers({hosted.name: instance})
-        self._commands = CommandContext(self._log_time, self._timers)
-        self._commands.wall_now, self._commands.seed = start_wall, seed
+        self._commands = CommandContext(self._log_time, self._timers, seed)
+        self._commands.wall_now = start_wall
         self._queries = QueryContext(lambda: self._commands.wall_now)
         methods = {
             name: staticmethod(

@@ -78,7 +78,7 @@ def first_repeat(client: ManualClient) -> float:
     """Advance the time until a call is sent again, and return the elapsed time."""
     began = client.now
     while not any(isinstance(frame, wire.Call) for frame in client.sent()):
-        due = client.protocol.deadline()
+        due = client.protocol.due
         assert due is not None
         client.now = max(client.now, due)
         client.protocol.time_passed(client.now)
@@ -273,7 +273,7 @@ def test_a_retransmitted_call_is_retried_after_a_refusal() -> None:
     client.bind()
     client.call(deadline=5.0)
     client.sent()
-    client.now = client.protocol.deadline() or 0.0
+    client.now = client.protocol.due or 0.0
     client.protocol.time_passed(client.now)
     repeats = client.sent()
     client.give(turned_away(1))

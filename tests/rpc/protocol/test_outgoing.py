@@ -389,10 +389,10 @@ def test_a_ping_is_sent_at_its_deadline_despite_rounding() -> None:
         client = ManualClient()
         client.now = step * 0.1
         client.bind()
-        due = client.protocol.deadline()
+        due = client.protocol.due
         assert due is not None
         client.protocol.time_passed(due)
-        following = client.protocol.deadline()
+        following = client.protocol.due
 
         assert following is not None
         assert due < following

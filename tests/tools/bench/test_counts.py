@@ -35,7 +35,8 @@ def test_the_counts_change_by_exactly_the_added_work(monkeypatch: pytest.MonkeyP
     def wasteful_write(file: SystemFile, offset: int, data: Any) -> None:
         file.size()
         os.fsync(file._descriptor)
-        write(file, offset, memoryview(data).tobytes())
+        memoryview(data)[:LARGE_BYTES].tobytes()  # A record can contain several values.
+        write(file, offset, data)
 
     monkeypatch.setattr(SystemFile, "write", wasteful_write)
     after = count_work(scenario)

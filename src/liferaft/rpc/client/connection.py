@@ -628,6 +628,8 @@ class FailoverConnection:
         self._current = make(addresses)
         self.interface = self._current.interface
         self.timeout = self._current.timeout
+        # An attribute instead of a method that delegates, because every call uses it.
+        self.call = self._current.call
 
     @property
     def current(self) -> ClientConnection:
@@ -665,18 +667,6 @@ class FailoverConnection:
             await current.wait_bound()
             if current is self._current:
                 return
-
-    # This method returns the coroutine without awaiting it, which saves one Python frame per call.
-    def call(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        time_left: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> Any:
-        """Make a call; see `ClientConnection.call`."""
-        return self._current.call(method, arguments, time_left=time_left, metadata=metadata)
 
     def call_from_thread(
         self,
@@ -742,6 +732,7 @@ class FailoverConnection:
         """Send new calls to the first of the addresses that answers, from now on."""
         self._closing[leaving] = None
         self._current = self._make(addresses)
+        self.call = self._current.call
         self._current.open(self)
 
     def drained(self, connection: ClientConnection) -> None:

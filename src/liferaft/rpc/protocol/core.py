@@ -22,6 +22,7 @@ import msgspec
 from liferaft.errors import NoSuchObject, Overloaded, ProtocolError, Refused
 from liferaft.rpc.protocol.dispatch import (
     EVERYTHING,
+    BatchDispatcher,
     Dispatcher,
     Roles,
     SessionDispatcher,
@@ -114,6 +115,7 @@ class RpcProtocol:
         # Frames such as `Cancel` and `Chunk` do not name an object, so they are passed to every
         # dispatcher in this list.
         self.session_dispatchers: Final[list[SessionDispatcher]] = []
+        self._batch_dispatchers: tuple[BatchDispatcher, ...] = ()
         self._side = side
         self._on_answer = on_answer
         self._on_control = on_control
@@ -125,6 +127,8 @@ class RpcProtocol:
         self.bound[name] = dispatcher
         if dispatcher not in self.session_dispatchers and _has_sessions(dispatcher):
             self.session_dispatchers.append(dispatcher)
+        if isinstance(dispatcher, BatchDispatcher) and dispatcher not in self._batch_dispatchers:
+            self._batch_dispatchers += (dispatcher,)
 
     def close(self) -> None:
         """Drop the replies of the calls that are still running, and the waiting queries."""
@@ -139,23 +143,27 @@ class RpcProtocol:
 
     def receive(self, frames: list[bytes], now: float) -> None:
         """Process the frames of one socket read; raises `ProtocolError` for an invalid one."""
-        for data in frames:
-            frame = decode_frame(data)
-            session = self.session
-            if session is None:
-                if type(frame) is wire.Hello:
-                    self._on_control(frame, now)
-            elif type(frame) is wire.Call:
-                self._serve(session, frame, data, now)
-            elif type(frame) is wire.Reply:
-                self._on_answer(frame, now)
-            elif type(frame) is wire.Notify:
-                self._notify(frame)
-            elif _SENT_ONLY_BY.get(type(frame)) is self._side:
-                sender = "server" if self._side is Side.CLIENT else "client"
-                raise ProtocolError(f"a {sender} does not send {type(frame).__name__}")
-            else:
-                self._route(session, frame, now)
+        try:
+            for data in frames:
+                frame = decode_frame(data)
+                session = self.session
+                if session is None:
+                    if type(frame) is wire.Hello:
+                        self._on_control(frame, now)
+                elif type(frame) is wire.Call:
+                    self._serve(session, frame, data, now)
+                elif type(frame) is wire.Reply:
+                    self._on_answer(frame, now)
+                elif type(frame) is wire.Notify:
+                    self._notify(frame)
+                elif _SENT_ONLY_BY.get(type(frame)) is self._side:
+                    sender = "server" if self._side is Side.CLIENT else "client"
+                    raise ProtocolError(f"a {sender} does not send {type(frame).__name__}")
+                else:
+                    self._route(session, frame, now)
+        finally:
+            for dispatcher in self._batch_dispatchers:
+                dispatcher.flush()
 
     def _route(self, session: bytes, frame: wire.Frame, now: float) -> None:
         match frame:

@@ -6,6 +6,7 @@ object (liferaft.replicated) writes the calls to the log. All methods are called
 thread and never block.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Final, Protocol, runtime_checkable
 
@@ -154,6 +155,14 @@ class Dispatcher(Protocol):
 
     def dispatch(self, request: Request) -> None:
         """Execute a call and answer it, now or later."""
+
+
+class BatchDispatcher(ABC):
+    """The base class of a `Dispatcher` that starts the calls of one socket read together."""
+
+    @abstractmethod
+    def flush(self) -> None:
+        """Start the collected calls. The connection calls this method after each socket read."""
 
 
 @runtime_checkable

@@ -644,7 +644,7 @@ class CallDriver:
         if calls.has_state_changed and self._on_state_change is not None:
             calls.has_state_changed = False
             self._on_state_change()
-        due = calls.deadline()
+        due = calls.due
         if due is not None and (self._timer_at is None or due < self._timer_at):
             self._arm(due)
 

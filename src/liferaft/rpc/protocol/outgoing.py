@@ -462,7 +462,8 @@ class OutgoingCalls(Generic[WaiterT]):
         self.waiting: Final[WaitingCalls[WaiterT]] = WaitingCalls()
         self.round_trip = RoundTrip()
         self._liveness: Final = Liveness(timing or Timing())
-        self._due: float | None = None
+        self.due: float | None = None
+        """When `time_passed` must be called next; the time may be earlier than needed."""
         self.frame_bytes_max = frame_bytes_max
         self._metadata = metadata  # sent with every call
         self._stream_sign = -1 if calls_back else 1
@@ -528,7 +529,7 @@ class OutgoingCalls(Generic[WaiterT]):
             metadata = {**metadata, **self._metadata} if metadata else self._metadata
         session = self.session
         arguments = method.arguments.pack(arguments)
-        is_large = method.has_buffers and isinstance(arguments, tuple) and may_have_large(arguments)
+        is_large = method.has_buffers and type(arguments) is tuple and may_have_large(arguments)
         message = wire.Call(
             session.next_number,
             session.acked_below,
@@ -547,8 +548,7 @@ class OutgoingCalls(Generic[WaiterT]):
         call.exported, call.object_name, call.made_at = exported, object_name, now
         if is_first:
             self._suspended_before = self._suspended()
-        if streams is not None:
-            call.streams, call.silence_max = streams, silence_max
+        due = deadline
         if self.state is _BOUND or (self.state is _LEAVING and object_name is not None):
             self.outgoing.append(frame)
             call.sent_count = 1
@@ -559,9 +559,13 @@ class OutgoingCalls(Generic[WaiterT]):
                 call.resend_at += travel_time(frame)
             if is_first:
                 self._liveness.ask(now)
-        due = call.due(self._liveness.received_at, is_sending=call.sent_count > 0)
-        if due is not None and (self._due is None or due < self._due):
-            self._due = due
+            if due is None or call.resend_at < due:
+                due = call.resend_at
+        if streams is not None:
+            call.streams, call.silence_max = streams, silence_max
+            due = call.due(self._liveness.received_at, is_sending=call.sent_count > 0)
+        if due is not None and (self.due is None or due < self.due):
+            self.due = due
         return call
 
     def notify(
@@ -587,8 +591,8 @@ class OutgoingCalls(Generic[WaiterT]):
         if self.state.is_bound and call.sent_count and call.streams is not None:
             self.outgoing += call.streams.frames(self._stream_sign * call.number, now)
             due = call.streams.due()
-            if due is not None and (self._due is None or due < self._due):
-                self._due = due
+            if due is not None and (self.due is None or due < self.due):
+                self.due = due
 
     def cancel(self, call: PendingCall[WaiterT]) -> None:
         """Give up on a call and tell the server."""
@@ -612,7 +616,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.session.take_over(call)
         if self.state is State.BOUND:
             self._send_call(call, self.round_trip.interval, now)
-        self._due = self._next_due()
+        self.due = self._next_due()
 
     def answer(self, call: PendingCall[WaiterT], outcome: Outcome) -> None:
         """End a call with an outcome, which may be a local error instead of a reply."""
@@ -637,8 +641,8 @@ class OutgoingCalls(Generic[WaiterT]):
         if call is not None:
             self.waiting.add(call, now)
             due = self.waiting.due()
-            if self._due is None or due < self._due:
-                self._due = due
+            if self.due is None or due < self.due:
+                self.due = due
         elif number not in self.waiting.calls:
             # The client has already given up this query, so cancel it again. The server ignores a
             # `Cancel` that arrives before the query begins to wait.
@@ -659,10 +663,6 @@ class OutgoingCalls(Generic[WaiterT]):
                 self._ping(now)
 
     # Timers.
-
-    def deadline(self) -> float | None:
-        """Return when `time_passed` must be called next; the time may be earlier than needed."""
-        return self._due
 
     def _next_due(self) -> float | None:
         received_at = self._liveness.received_at
@@ -827,7 +827,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self._liveness.begin(now)
         for call in list(self.session.pending.values()):
             self._send_call(call, self.round_trip.interval, now)
-        self._due = self._next_due()
+        self.due = self._next_due()
 
     def connection_lost(self, reason: LiferaftError) -> None:
         """Record why the connection ended. Pending calls wait for the next connection."""
@@ -871,7 +871,7 @@ class OutgoingCalls(Generic[WaiterT]):
         detecting a dead server.
         """
         self._liveness.set_sending_paused(now, is_paused=is_paused)
-        self._due = self._next_due()
+        self.due = self._next_due()
 
     def time_passed(self, now: float) -> None:
         """Handle deadlines, repeat calls, send pings, and leave a silent server."""
@@ -883,7 +883,7 @@ class OutgoingCalls(Generic[WaiterT]):
             elif self._is_sending(call):
                 self._repeat(call, now)
         if self.state is State.DOWN:
-            self._due = self._next_due()
+            self.due = self._next_due()
             return
         if not self.state.is_bound and self._handshake_at <= now:
             self._send_handshake(now)
@@ -892,7 +892,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._disconnect(Unreachable("the server no longer answers"))
         elif ping_at <= now:
             self._ping(now)
-        self._due = self._next_due()
+        self.due = self._next_due()
 
     def start_new_session(self, why: str) -> None:
         """Start a new session while disconnected. Calls that were sent get `SessionExpired`."""
@@ -952,7 +952,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.outgoing.append(encode(frame))
         self._handshake_at = now + self._handshake_interval
         self._handshake_interval = min(2 * self._handshake_interval, RESEND_CAP)
-        self._due = self._next_due()
+        self.due = self._next_due()
 
     # Handlers for the frames that the server sends.
 
@@ -996,7 +996,7 @@ class OutgoingCalls(Generic[WaiterT]):
         for call in list(self.session.pending.values()):
             self._send_call(call, self.round_trip.interval, now)
         self._leave_when_done()
-        self._due = self._next_due()
+        self.due = self._next_due()
 
     def _unbound(self, frame: wire.Unbound, now: float) -> None:
         if self.state is not State.BINDING or frame.asked != self._asked:
@@ -1100,7 +1100,7 @@ class OutgoingCalls(Generic[WaiterT]):
                 self.session.take_over(call)
                 self._send_call(call, self.round_trip.interval, now)
         if frame.missing:
-            self._due = self._next_due()
+            self.due = self._next_due()
 
     def _disconnect(
         self,
