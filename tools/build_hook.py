@@ -51,7 +51,7 @@ class CompileHook(BuildHookInterface):  # type: ignore[type-arg] # varies with h
             return
         directory = Path(self._temporary.name)
         shutil.copytree(Path(self.root, "src", "liferaft"), directory / "liferaft")
-        # This file would make mypy read the whole package with all optional dependencies.
+        # Empty this file, because its imports would make mypy read all optional dependencies.
         (directory / "liferaft" / "__init__.py").write_text("")
         files = []
         for module in (f"liferaft.{name}" for name in self.config["modules"]):
@@ -91,7 +91,7 @@ def hide_classes(module: str, source: str) -> tuple[str, str]:
             stub.append(ast.unparse(node))
             first = min((each.lineno for each in node.decorator_list), default=node.lineno) - 1
             count = len(lines[first : node.end_lineno])
-            # mypy assumes that a variable named MYPY is true.
+            # mypy treats MYPY as true and reads the stub. At run time, `exec` defines the class.
             lines[first : node.end_lineno] = [
                 f"exec({ast.unparse(node)!r}, globals()); MYPY = False",
                 f"if MYPY: from {module}_hidden import {node.name}",

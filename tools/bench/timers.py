@@ -12,7 +12,7 @@ from liferaft.ops.processes import LocalCluster
 from tools.memory import resident_bytes
 
 BATCH: Final = 500
-"""Timers that one command arms. All of them in one command would block the event loop."""
+"""The number of timers that one command sets. Setting all at once would block the event loop."""
 
 ROUNDS: Final = 3
 LANES: Final = 64

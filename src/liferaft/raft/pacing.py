@@ -11,7 +11,8 @@ quorum fails or becomes slow, a commit is delayed by at most one interval. A spa
 answers first, and is no longer spare.
 
 The leader paces only while it is busy and a quorum answers within one interval. Otherwise the
-delay would save few messages.
+delay would save few messages. The leader is *busy* if the pause between two intervals is shorter
+than one interval.
 """
 
 from math import inf
@@ -41,9 +42,9 @@ class Pacing:
         # The leader's last log index and heartbeat round when the interval began.
         self._index = 0
         self._round = 0
-        # The same two numbers at the latest call of `prepare_to_send`, and at the last call before
-        # the interval. Only entries and rounds above the latter were first sent in this interval.
+        # The last log index and heartbeat round at the latest call of `prepare_to_send`.
         self._latest = (0, 0)
+        # Entries and rounds above these numbers were first sent in this interval.
         self._earlier_index = 0
         self._earlier_round = 0
         # Whether a quorum has answered such an entry or round before the end of the interval.
@@ -67,7 +68,7 @@ class Pacing:
         self._index, self._round = last_index, number
         self._earlier_index, self._earlier_round = earlier
 
-    def delay(self, next_index: int, round_sent: int) -> bool:
+    def try_delay(self, next_index: int, round_sent: int) -> bool:
         """Delay the new messages for a spare follower; return False if it must get them now.
 
         The arguments are those of the follower's `Progress`. Entries and heartbeats from before the

@@ -96,7 +96,7 @@ def replicate(state: RaftState, leader: Leader, outbox: Outbox) -> int | None:
         is_current = progress.next_index > last_index and progress.round_sent == leader.round
         if is_current and progress.state is not SNAPSHOT:
             continue  # the common case: this follower was sent all entries and the last heartbeat
-        if peer in leader.pacing.spare and _delay(state, leader, progress):
+        if peer in leader.pacing.spare and _try_delay(state, leader, progress):
             continue
         if needs_offer(state, progress):
             assert state.snapshot is not None, "a snapshot replaces the entries that were compacted"
@@ -115,14 +115,14 @@ def replicate(state: RaftState, leader: Leader, outbox: Outbox) -> int | None:
     return missing
 
 
-def _delay(state: RaftState, leader: Leader, progress: Progress) -> bool:
+def _try_delay(state: RaftState, leader: Leader, progress: Progress) -> bool:
     """Delay the new messages for a spare follower; return False if it must get them now."""
     return (
         progress.state is REPLICATE
         and leader.transfer is None
         # A message that is full already cannot grow during the delay.
         and state.log.bytes_after(progress.next_index - 1) < state.config.append_bytes_max
-        and leader.pacing.delay(progress.next_index, progress.round_sent)
+        and leader.pacing.try_delay(progress.next_index, progress.round_sent)
     )
 
 

@@ -317,7 +317,7 @@ class _Command(msgspec.Struct, eq=False):
     ticket: Ticket | None = None
 
     def applied(self, outcome: bytes) -> None:
-        # This repeats `_abandon`, because a function call per command is measurable.
+        # Like `_abandon`, but the command counts as applied. A shared helper would be slower.
         del self.pending[self.request.call.number]
         if self.ticket is not None:
             self.dispatcher.release(self.ticket, is_applied=True)
