@@ -3,12 +3,13 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
-from liferaft.errors import LiferaftError
+from liferaft.errors import LiferaftError, Refused
 from liferaft.recipes.todo import AsyncTodo, NoSuchItem, TodoList
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.stub import CallerStubCreator
@@ -283,3 +284,23 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
         await world.stop()
 
     run_simulated(run)
+
+
+@simulated
+async def test_a_batch_of_commands_that_the_active_version_lacks_is_refused() -> None:
+    world = await running(1)
+    stranger = Stranger()
+    await stranger.bind(world, "n1")
+    stranger.heard.clear()
+    server: Any = world.nodes["n1"]._server
+    (connection,) = server._transports
+    connection._protocol.bound["TodoList"]._versions = SimpleNamespace(
+        differs=True, is_new=lambda *_: True, refusal_of=lambda *_: Refused("too new")
+    )
+
+    connection.frames_received([encode(adding(1)), encode(adding(2))])
+    await asyncio.sleep(1.0)
+    messages = [getattr(frame, "message", "") for frame in stranger.heard]
+    await world.stop()
+
+    assert ["too new"] * 2 == messages

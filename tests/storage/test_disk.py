@@ -352,3 +352,12 @@ def test_only_a_small_write_to_unwritten_blocks_is_followed_by_zeros(tmp_path: P
 
     sizes = [len(call.args[1]) for call in pwrite.call_args_list]
     assert [1 + ZEROED_AHEAD_BYTES, 1, ZEROED_AHEAD_BYTES] == sizes
+
+
+def test_no_zeros_are_written_beyond_the_end_of_a_truncated_file(tmp_path: Path) -> None:
+    with closing(SystemDisk().open(str(tmp_path / "file"), create=True)) as file:
+        file.allocate(1000)
+        file.truncate(10)
+        file.write(0, b"x")
+
+        assert 10 == file.size()
