@@ -109,8 +109,6 @@ async def test_a_former_leader_with_an_older_copy_of_its_data_stops() -> None:
     leader = (await cluster.leader()).config.node_id
     copy = disk_of(cluster, leader).image()
     await cluster.write(5)
-    # A follower that lags cannot detect the older copy, and could win the election with its vote.
-    await cluster.wait_equal()
     await cluster.stop(leader)
     disk_of(cluster, leader).restore(copy)
     await cluster.start(leader)

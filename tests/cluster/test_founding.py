@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from liferaft.cluster.admin.service import Admin
+from liferaft.cluster.envelope import NOTHING
 from liferaft.cluster.founding import (
     INVITATIONS_MAX,
     LOG_INTERVAL,
@@ -20,7 +21,7 @@ from liferaft.cluster.founding import (
 )
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import DataDirectoryError, LiferaftError, Removed, Unreachable
-from liferaft.raft.types import Configuration, NodeId
+from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
@@ -266,6 +267,9 @@ class Answers:
     @asynccontextmanager
     async def reach(self, address: str) -> AsyncIterator[IdentitySource]:
         yield _Source(self, address)
+
+    def acknowledged(self, node_id: str) -> EntryId:
+        return NOTHING
 
 
 class _Source:

@@ -64,7 +64,7 @@ DISK = (
     ),
     Guard(
         28,
-        "cluster.node:ClusterNode._is_older_copy",
+        "cluster.rollback:RollbackCheck.verify",
         "if acknowledged <= EntryId(core.current_term, core.last_index):",
         "if True:",
         "tests/cluster/test_data_directory.py::test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote",

@@ -23,7 +23,8 @@ Modules by topic:
 - Raft: `driver` (event loop, timer, disk), `executor` (one turn of the core), `pending` (commands,
   reads and membership changes that wait for their outcome).
 - Other nodes: `peers` (connections), `envelope` (message format), `addresses` (which address is
-  valid), `member_table` (disks and feature levels), `peers_option` (warns about a wrong `--peers`).
+  valid), `member_table` (disks and feature levels), `rollback` (detects an older copy of the data
+  directory), `peers_option` (warns about a wrong `--peers`).
 - State: `snapshots` (take, fetch, restore), `state_transfer` (when a node cannot apply an entry),
   `divergence` (comparison of the replicas).
 - Upgrades: `active_code` (which class may execute the log), `upgrade_coordinator` (when that

@@ -31,7 +31,7 @@ import msgspec
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import DataDirectoryError, DiskFailed, LiferaftError, Removed
 from liferaft.raft.configuration import members
-from liferaft.raft.types import Configuration, NodeId
+from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.rpc.protocol.deadline import deadline
 from liferaft.rpc.schema.interface import role
 from liferaft.storage.directory import Directory, Founding, join_cluster
@@ -68,7 +68,8 @@ class IdentityReport(msgspec.Struct, frozen=True):
     A node without a cluster names its `founders`, the `origin` of its state, and in `proposal` the
     identity of the cluster that it would found. `proposal` is empty until all founders have
     answered it. A node that belongs to a cluster reports its `founding`, and the disk id of each
-    member in `members`. An unknown disk id is an empty string.
+    member in `members`. An unknown disk id is an empty string. `acknowledged` has the last entry
+    that each of these disks is known to have stored (see `rollback`).
     """
 
     node_id: NodeId
@@ -80,6 +81,7 @@ class IdentityReport(msgspec.Struct, frozen=True):
     founding: Founding | None = None
     members: dict[NodeId, str] = {}
     retired: tuple[NodeId, ...] = ()
+    acknowledged: dict[NodeId, EntryId] = {}
 
 
 @role("peer")
@@ -104,6 +106,9 @@ class KnownMembers(Protocol):
     @property
     def disks(self) -> Mapping[NodeId, str]:
         """The known disk ids of the members, by node name."""
+
+    def acknowledged(self, node_id: NodeId) -> EntryId:
+        """Return the latest term and log index that a member is known to have stored."""
 
 
 class ClusterDiscovery:
@@ -160,12 +165,14 @@ class ClusterDiscovery:
         if directory.founding is None:
             proposal = self._proposal()
             return msgspec.structs.replace(report, proposal=proposal.cluster if proposal else "")
-        configuration, disks = self._membership.configuration, self._membership.disks
+        known = self._membership
+        nodes = members(known.configuration)
         return msgspec.structs.replace(
             report,
             founding=directory.founding,
-            members={node: disks.get(node, "") for node in members(configuration)},
-            retired=configuration.retired,
+            members={node: known.disks.get(node, "") for node in nodes},
+            retired=known.configuration.retired,
+            acknowledged={node: known.acknowledged(node) for node in nodes},
         )
 
     # Polling the other nodes.

@@ -7,9 +7,8 @@ their disk ids when they create the cluster. The leader writes the disk of an ad
 configuration when it gets the first message from it. If a node's disk id differs from the recorded
 one, the members ignore its messages and the node stops.
 
-A data directory can also be replaced by an older copy of itself. To detect this, each node
-remembers the last entry that each peer has acknowledged, and includes that entry's id in its
-messages to the peer: see `acknowledged`.
+Each node also remembers the last entry that each peer has acknowledged. `rollback` uses this to
+detect a data directory that was replaced by an older copy of itself.
 
 The feature level says which features a program has (`envelope.LEVEL`). When all members have a
 higher level, the leader writes it into the configuration. Only then are the new features used, and

@@ -52,6 +52,7 @@ from liferaft.cluster.founding import (
 from liferaft.cluster.member_table import MemberTable
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
 from liferaft.cluster.peers_option import PeersOptionCheck
+from liferaft.cluster.rollback import RollbackCheck
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.snapshots import (
     SNAPSHOT_OBJECT,
@@ -287,7 +288,11 @@ class ClusterNode:
             driver=driver,
             reach=peers.reach_identity,
         )
-        work = [self._watch_directory(directory, wal, driver), check.watch_addresses()]
+        work = [
+            self._watch_directory(directory, wal, driver),
+            check.watch_addresses(),
+            self._rollback.ask_members(),
+        ]
         if directory.founding is not None:
             work.append(check.run())
         self._tasks = [self._loop.create_task(each) for each in work]
@@ -407,6 +412,7 @@ class ClusterNode:
     def _make_parts(self, driver: Driver, peers: Peers) -> None:
         """Create the components that depend on the driver."""
         config = self.config
+        self._rollback = RollbackCheck(config.data, self.member_table, driver, peers.reach_identity)
         self._upgrades = UpgradeCoordinator(
             driver,
             self._machine.versions,
@@ -588,6 +594,10 @@ class ClusterNode:
         """The ids of the members' disks, as far as they are known."""
         return self.member_table.disks
 
+    def acknowledged(self, node_id: NodeId) -> EntryId:
+        """Return the latest term and log index that a member is known to have stored."""
+        return self.member_table.acknowledged(node_id)
+
     @property
     def addresses(self) -> Mapping[NodeId, str]:
         """The addresses of all known nodes. The mapping is updated when the members change."""
@@ -662,10 +672,10 @@ class ClusterNode:
     def receive(self, delivery: Delivery) -> None:
         """Pass messages of a member to the Raft core, after checking the disks of both nodes."""
         source, messages = delivery.source, delivery.messages
-        peer, table = messages[0].source, self.member_table
+        peer, table, rollback = messages[0].source, self.member_table, self._rollback
         if self._driver is None or table.is_other_disk(peer, source.disk_id):
             return
-        if delivery.target_disk and self._is_older_copy(self._driver, delivery.acknowledged):
+        if delivery.target_disk and not rollback.verify(delivery.acknowledged):
             return
         if source.address != table.addresses.current.get(peer) and source.address:
             source = self._take_address(peer, source)
@@ -684,7 +694,8 @@ class ClusterNode:
             self._upgrades.note_message(peer, source.code)
             self._shutdown.note_message(peer, source.boot_id)
         for message in messages:
-            self._driver.post(Received(message))
+            if not (rollback.is_asking and rollback.try_hold(message)):
+                self._driver.post(Received(message))
 
     def check_own_disk(self, disk_id: str) -> bool:
         """Return whether `disk_id` is the id of the node's own disk; report a failure if not.
@@ -696,21 +707,6 @@ class ClusterNode:
             return True
         self._fail(wrong_directory_error(self.config.data, self.config.node_id, self._cluster()))
         return False
-
-    def _is_older_copy(self, driver: Driver, acknowledged: EntryId) -> bool:
-        """Return whether this node's disk lacks an entry that it has acknowledged; fail if so."""
-        core, own = driver.core, self.config.node_id
-        if acknowledged <= EntryId(core.current_term, core.last_index):
-            return False
-        driver.fail(
-            DataDirectoryError(
-                f"{self.config.data} was set back to an older copy: node {own} has acknowledged"
-                f" entry {acknowledged.index} in term {acknowledged.term}, and the directory ends"
-                f" with entry {core.last_index} in term {core.current_term}. It cannot take part"
-                f" under this name any more: {replacement_advice(own)}"
-            )
-        )
-        return True
 
     def _take_address(self, node_id: NodeId, info: NodeInfo) -> NodeInfo:
         """Connect to the address that a node announces, if it may be used.
