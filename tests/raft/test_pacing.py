@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import RaftConfig, checked
 from liferaft.raft.events import Proposed
+from liferaft.raft.state import Leader
 from liferaft.raft.types import NodeId
 from tests.raft.harness import Cluster, has_entries, sent
 
@@ -122,6 +123,18 @@ def test_a_follower_that_is_behind_catches_up_without_delay() -> None:
     cluster.settle()
 
     assert cluster["a"].last_index == cluster["c"].last_index
+
+
+def test_a_probe_of_the_spare_follower_is_not_delayed() -> None:
+    cluster = paced()
+    full = bytes(RaftConfig().append_bytes_max)
+    write(cluster, full)
+    cluster.settle()
+    leader = cluster["a"].state.role
+    assert isinstance(leader, Leader)
+    leader.progress["c"].rewind(cluster["a"].last_index)
+
+    assert {"b", "c"} == write(cluster)
 
 
 def test_a_transfer_to_the_spare_follower_is_not_delayed() -> None:

@@ -6,6 +6,7 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,6 +24,10 @@ SLOW_SYNC: Final = (
     *("strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fsync,fdatasync"),
     *("-e", "inject=fsync,fdatasync:delay_exit=50000"),
 )
+
+KILL_AFTER: Final = 0.5
+RESTART_SECONDS: Final = 3.0
+"""The duration of a load during which a node is killed, starts again and catches up."""
 
 
 async def writes(options: Options) -> AsyncIterator[Sample]:
@@ -123,6 +128,36 @@ async def failover(options: Options) -> AsyncIterator[Sample]:
             yield Sample("kill -9", store.name, {"gap": 1e3 * (time.perf_counter() - killed_at)})
             await store.start(leader)
             await store.leader()
+
+
+async def pacing(options: Options) -> AsyncIterator[Sample]:
+    """Compare the default settings with `--pacing-interval 0`, also while a node restarts."""
+    build = options.builds[0]
+    stores = [Liferaft(build), Liferaft(replace(build, name="no pacing"), "--pacing-interval=0")]
+    loads = {f"{each} in flight": Load(each, options.size_bytes) for each in (1, 64)}
+    async with _running(stores):
+        for case, load in loads.items():
+            for store in in_turns(stores, options.rounds):
+                yield await _sample(store, case, load, options.seconds)
+        for role in ("follower", "leader"):
+            for store in in_turns(stores, options.rounds):
+                yield await _sample_with_restart(store, role, options)
+
+
+async def _sample_with_restart(store: Store, role: str, options: Options) -> Sample:
+    load = Load(64, options.size_bytes, CLOSED_WARM_UP + RESTART_SECONDS, can_fail_over=True)
+    leader = await store.leader()
+    victim = leader if role == "leader" else NODES[leader - 1]
+    async with asyncio.TaskGroup() as group:
+        writing = group.create_task(store.run(load, leader))
+        await asyncio.sleep(KILL_AFTER)
+        await store.kill(victim)
+        await store.start(victim)
+    await store.wait_idle()
+    (calls,) = writing.result()
+    gap = max((later - earlier for earlier, later in pairwise(calls.ended)), default=load.seconds)
+    measured = measurement_of(store.name, [calls], load.in_flight, load.size_bytes, RESTART_SECONDS)
+    return Sample.of_load(f"64 in flight, {role} killed", store.name, measured, gap=1e3 * gap)
 
 
 def _stores(options: Options) -> list[Store]:

@@ -232,8 +232,7 @@ class RaftCore:
         """
         state = self.state
         if isinstance(state.role, Leader):
-            heartbeat_due, send_at = state.role.heartbeat_due, state.role.pacing.send_at
-            return send_at if send_at < heartbeat_due else heartbeat_due  # noqa: FURB136 - min() is slow
+            return min(state.role.heartbeat_due, state.role.pacing.send_at)
         if state.forwarded:
             again_at = min(read.again_at for read in state.forwarded)
             return min(again_at, state.election_at)

@@ -53,19 +53,21 @@ class Pacing:
         self._committed_at = -inf
         self._suspended_until = -inf
 
-    def prepare_to_send(self, now: float, config: RaftConfig, last_index: int, number: int) -> None:
-        """Begin an interval if the last one has ended. `number` is the latest heartbeat round."""
-        earlier, self._latest = self._latest, (last_index, number)
+    def prepare_to_send(
+        self, now: float, config: RaftConfig, last_index: int, heartbeat_round: int
+    ) -> None:
+        """Begin an interval if the last one has ended."""
+        earlier, self._latest = self._latest, (last_index, heartbeat_round)
         if now < self._ends_at:
             return
         self.send_at = inf
-        if last_index == self._index and number == self._round:
+        if last_index == self._index and heartbeat_round == self._round:
             return
         interval = min(config.pacing_interval, config.heartbeat_interval)
         is_busy = now < self._ends_at + interval
         self._is_active = is_busy and self._is_quorum_fast and now >= self._suspended_until
         self._ends_at, self._is_quorum_fast = now + interval, False
-        self._index, self._round = last_index, number
+        self._index, self._round = last_index, heartbeat_round
         self._earlier_index, self._earlier_round = earlier
 
     def try_delay(self, next_index: int, round_sent: int) -> bool:
@@ -85,12 +87,12 @@ class Pacing:
         if commit_index > self._earlier_index and now < self._ends_at:
             self._is_quorum_fast = True
 
-    def round_confirmed(self, now: float, number: int, spare: list[NodeId]) -> None:
+    def round_confirmed(self, now: float, heartbeat_round: int, spare: list[NodeId]) -> None:
         """Record the round that confirmed a read, and the followers that have not answered it."""
         if now < self._committed_at + COMMITS_DECIDE_FOR:
             return
         self.spare = spare
-        if number > self._earlier_round and now < self._ends_at:
+        if heartbeat_round > self._earlier_round and now < self._ends_at:
             self._is_quorum_fast = True
 
     def suspend(self, until: float) -> None:
