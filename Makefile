@@ -99,7 +99,7 @@ exhaustive: .venv/.ready
 seeds: .venv/.ready
 	@LIFERAFT_WRITE_SEEDS=1 $(BIN)/python -m pytest -q -n 2 tests/{sim,tools/core_sim}/test_deliberate_faults.py
 
-# About 15 minutes. A shorter run: make bench ARGS='--rounds 3 --seconds 0.7'
+# About 20 minutes. A shorter run: make bench ARGS='--rounds 3 --seconds 0.7'
 bench: .venv/.ready
 	@$(BIN)/python -m tools.bench compare $(ARGS)
 	@$(BIN)/python -m tools.bench page docs/explanation

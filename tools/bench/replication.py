@@ -6,7 +6,6 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -155,7 +154,7 @@ async def _sample_with_restart(store: Store, role: str, options: Options) -> Sam
         await store.start(victim)
     await store.wait_idle()
     (calls,) = writing.result()
-    gap = max((later - earlier for earlier, later in pairwise(calls.ended)), default=load.seconds)
+    gap = calls.longest_pause(load.seconds)
     measured = measurement_of(store.name, [calls], load.in_flight, load.size_bytes, RESTART_SECONDS)
     return Sample.of_load(f"64 in flight, {role} killed", store.name, measured, gap=1e3 * gap)
 
