@@ -79,7 +79,7 @@ def count_work(scenario: Scenario) -> dict[str, int]:
     """Return the counts per 1,000 writes."""
     with (
         tempfile.TemporaryDirectory(prefix="liferaft-counts-") as directory,
-        # Make the run repeatable: connections take turns by the clock, and clients wait randomly.
+        # Replace the real clock and the clients' jitter, so that each run gives the same counts.
         mock.patch("time.perf_counter", lambda: running_loop().time()),  # noqa: PT008 - it varies
         mock.patch("random.SystemRandom", partial(Random, 0)),
     ):
@@ -170,7 +170,7 @@ def _profiled(counts: Counter[str], *, counts_copies: bool) -> Iterator[None]:
             counts["syncs"] += function.__name__ in {"fsync", "fdatasync"}
         if counts_copies:
             now_bytes, peak_bytes = tracemalloc.get_traced_memory()
-            # Rounding to whole values hides small objects, whose sizes depend on Python's version.
+            # Count multiples of `LARGE_BYTES`: the sizes of small objects vary between Pythons.
             copies = int((peak_bytes - allocated_bytes) / LARGE_BYTES + 0.25)
             if code.co_filename != __file__:
                 counts["bytes copied in memory"] += copies * LARGE_BYTES

@@ -204,8 +204,8 @@ partly applied."""
 
 BLOCKING_COMMANDS_MAX: Final = 96
 """A leader with more unanswered commands than this writes on the disk's thread, even if the disk is
-fast. The event loop can then receive and answer other commands during the sync. The exact value
-matters little: with 64 and 256 commands in flight, the two ways differed by less than 5 %."""
+fast. The event loop can then receive and answer other commands during the sync. The value is not
+tuned: on two cores, the two ways differed by less than 5 % with 64 and 256 commands in flight."""
 
 _FOLLOW: Final = ReadKind.FOLLOW  # Looking up a member of an enum is slow in Python 3.11.
 

@@ -259,7 +259,7 @@ class RaftPeer(Protocol):
         """Receive an envelope of Raft messages. `cluster` identifies the sender's cluster.
 
         If the envelope has a single large entry, `data` is that entry's payload. Otherwise `data`
-        is empty.
+        is empty. `_decode_arguments` repeats the types of these parameters.
         """
 
 

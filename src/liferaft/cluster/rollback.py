@@ -7,8 +7,8 @@ two ways:
 
 - Each envelope names the last entry that its receiver is known to have stored.
 - After a restart, the node asks all members, and takes part in elections only when they have
-  answered. Envelopes are not enough here: the only member that knows the newer entries may be a
-  follower, which has no reason to send a message before the election is over.
+  answered, or after two election timeouts. Envelopes are not enough here: the only member that
+  knows the newer entries may be a follower, which may send nothing before the election is over.
 
 Raft assumes that disks never forget, so this check is an addition, and it has limits. It finds
 nothing if the members that know the newer entries have restarted too, or do not answer in time.
@@ -54,14 +54,15 @@ class RollbackCheck:
     def verify(self, acknowledged: EntryId) -> bool:
         """Return whether the node still has an entry that it has acknowledged; stop it if not."""
         core, own = self._driver.core, self._table.node_id
+        # Compare the node's term, not that of its last entry: see `MemberTable.acknowledged`.
         if acknowledged <= EntryId(core.current_term, core.last_index):
             return True
         self._driver.fail(
             DataDirectoryError(
-                f"{self._path} was set back to an older copy: node {own} has acknowledged"
-                f" entry {acknowledged.index} in term {acknowledged.term}, and the directory ends"
-                f" with entry {core.last_index} in term {core.current_term}. It cannot take part"
-                f" under this name any more: {replacement_advice(own)}"
+                f"{self._path} was set back to an older copy: another member saw node {own} at"
+                f" term {acknowledged.term} and log index {acknowledged.index}, but the directory"
+                f" has term {core.current_term} and last index {core.last_index}. The node cannot"
+                f" rejoin under this name: {replacement_advice(own)}"
             )
         )
         return False

@@ -72,8 +72,8 @@ class NodeSettings:
 
     pacing_interval: float = RaftConfig().pacing_interval
     """A busy leader delays its messages to followers outside the fastest majority by at most this
-    many seconds, to send larger batches. 0 disables the delay, and the heartbeat interval is its
-    upper limit. See docs/explanation/write-cost.md."""
+    many seconds, to send larger batches. 0 disables the delay. A value above the heartbeat interval
+    counts as the heartbeat interval. See docs/explanation/write-cost.md."""
 
     compare_interval: float = COMPARE_INTERVAL
     """Interval in seconds at which the nodes compare their states; a node that differs from the

@@ -120,7 +120,7 @@ def _try_delay(state: RaftState, leader: Leader, progress: Progress) -> bool:
     return (
         progress.state is REPLICATE
         and leader.transfer is None
-        # A message that is full already cannot grow during the delay.
+        # Do not delay if the waiting entries already fill a message.
         and state.log.bytes_after(progress.next_index - 1) < state.config.append_bytes_max
         and leader.pacing.try_delay(progress.next_index, progress.round_sent)
     )

@@ -5,8 +5,9 @@ the commands, and `dispatcher.ReplicatedDispatcher` answers the clients.
 
 A command passes through the package in these steps:
 
-1. `ReplicatedDispatcher.dispatch` gets the call of a client. If the call was already executed, the
-   client gets the stored reply. `admission` refuses a new call if the node is overloaded.
+1. `ReplicatedDispatcher.dispatch` collects the calls of one socket read, and `flush` starts them.
+   A call that was already executed gets the stored reply. `admission` refuses a new call if the
+   node is overloaded.
 2. `proposer.Proposer` puts a header before the client's frame (`command`): the session, the
    leader's clocks and a random seed. The proposer passes header and frame to the driver of the
    `cluster` package.

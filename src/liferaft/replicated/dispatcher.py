@@ -60,7 +60,7 @@ LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
 
 BATCH_COMMANDS_MAX: Final = 32
-"""The maximum number of commands that share one ticket of `Admission`. A ticket is returned only
+"""The maximum number of commands that share one ticket of `Admission`. A ticket is released only
 after its last command, so larger batches would make the measured throughput too uneven."""
 
 READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
@@ -177,7 +177,7 @@ class ReplicatedDispatcher(BatchDispatcher):
             else:
                 for start in range(0, len(requests), BATCH_COMMANDS_MAX):
                     batch = requests[start : start + BATCH_COMMANDS_MAX]
-                    if not self._propose_batch(batch):
+                    if not self._try_propose_batch(batch):
                         for request in batch:
                             self._propose(request)
         if self._queries:
@@ -206,12 +206,12 @@ class ReplicatedDispatcher(BatchDispatcher):
                 self._waiting.add(request, needs_leader=True)
 
     def release(self, ticket: Ticket, *, is_applied: bool) -> None:
-        """Return a ticket whose last command was applied, rejected or lost."""
+        """Release a ticket whose last command was applied, rejected or lost."""
         self._admission.done(ticket, self._loop.time(), is_applied=is_applied)
         if not self._pending[ticket.session]:
             del self._pending[ticket.session]
 
-    def _propose_batch(self, requests: list[Request]) -> bool:
+    def _try_propose_batch(self, requests: list[Request]) -> bool:
         """Propose commands together, unless one of them needs special handling.
 
         Return False in that case, and change nothing. `_propose` handles all special cases, but
@@ -229,12 +229,12 @@ class ReplicatedDispatcher(BatchDispatcher):
             numbers.append(call.number)
             frames.append(request.frame if call.object == name else self._frame_of(request))
         pending, size_bytes = self._pending.get(session, {}), sum(map(len, frames))
-        if (
+        has_repeated_call = (
             len(set(numbers)) < len(numbers)
             or not known.replies.keys().isdisjoint(numbers)
             or not pending.keys().isdisjoint(numbers)
-            or size_bytes >= min(LARGE_BYTES, self._command_bytes_max)
-        ):
+        )
+        if has_repeated_call or size_bytes >= min(LARGE_BYTES, self._command_bytes_max):
             return False
         ticket = self._admission.admit_batch(session, len(requests), size_bytes, now)
         if ticket is None:
@@ -253,7 +253,10 @@ class ReplicatedDispatcher(BatchDispatcher):
         return request.frame
 
     def _propose(self, request: Request) -> None:
-        """Propose a command, unless it is a repetition or must be refused."""
+        """Propose a command, unless it is a repetition or must be refused.
+
+        Batches skip this method, so each check here needs a condition in `_try_propose_batch`.
+        """
         session, call = request.session, request.call
         reply = self._machine.answered(session, call.number)
         if reply is not None:

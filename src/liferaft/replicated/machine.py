@@ -384,11 +384,11 @@ class Prepared:
         return contents
 
 
-class _Batch(msgspec.Struct, frozen=True):
+class _AppliedPrefix(msgspec.Struct, frozen=True):
     """The values that consecutive calls with the same term and prefix share; see `command`."""
 
     term: int
-    prefix: bytes
+    data: bytes
     log_time: float
     # None if the session has expired.
     session: Session | None
@@ -438,7 +438,7 @@ class ReplicatedMachine:
         self._query_context: Final = QueryContext(wall_clock)
         self._checkpoints = Checkpoints()
         # The batch of the last applied entry, if that entry was a call. It is only a cache.
-        self._batch: _Batch | None = None
+        self._prefix: _AppliedPrefix | None = None
         # Two objects that share a mutable value would get separate copies from a snapshot. Writing
         # a trial snapshot finds such values before the node starts.
         for _ in self.snapshot():
@@ -458,9 +458,11 @@ class ReplicatedMachine:
             raise InvariantViolated(f"entry {index} is to be applied after {self.applied_index}")
         if self.timers.queue.pending and self._run_due_timer(entry):
             raise EntryUnfinished
-        batch = self._batch
-        if batch is None or batch.term != entry.term or batch.prefix != data[:PREFIX_BYTES]:
-            batch = self._batch = None
+        # Consecutive calls often share a prefix. Unpack it only for the first call, and apply it
+        # only after the checks below, which may raise.
+        prefix = self._prefix
+        if prefix is None or prefix.term != entry.term or prefix.data != data[:PREFIX_BYTES]:
+            prefix = self._prefix = None
             command = unpack(data)
             if command.kind != _CALL:
                 return self._apply_internal(entry, command)
@@ -476,22 +478,22 @@ class ReplicatedMachine:
             obstacle = self.versions.obstacle_to_call(call, is_initial=self.is_initial)
             self._check_applicable(index, call.object, call.method, obstacle)
         self.applied_index = index
-        if batch is None:
-            batch = self._batch = self._begin_batch(entry, command)
-        answer = self._execute_once(entry, call, batch.session)
+        if prefix is None:
+            prefix = self._prefix = self._apply_prefix(entry, command)
+        answer = self._execute_once(entry, call, prefix.session)
         if self.wakeups.check is not None:
             self.wakeups.check(f"{call.object}.{call.method}")
-        self._checkpoints.passed(index, batch.log_time, answer)
+        self._checkpoints.passed(index, prefix.log_time, answer)
         return answer
 
-    def _begin_batch(self, entry: Entry, command: Command) -> _Batch:
-        """Process the prefix of a call. Doing that again for the next call would change nothing."""
+    def _apply_prefix(self, entry: Entry, command: Command) -> _AppliedPrefix:
+        """Advance log time and mark the session as active. A repetition would change nothing."""
         self.is_initial = False
         self._context.wall_now = command.wall_now
         self.log_time.advance(entry.term, command.reading)
         log_time = self.log_time.now / MICROSECONDS
         session = self.sessions.touch(command.session, log_time)
-        return _Batch(entry.term, entry.data[:PREFIX_BYTES], log_time, session)
+        return _AppliedPrefix(entry.term, entry.data[:PREFIX_BYTES], log_time, session)
 
     def _apply_internal(self, entry: Entry, command: Command) -> bytes:
         """Apply an entry that opens a session, advances log time, or changes the active code."""
@@ -695,7 +697,7 @@ class ReplicatedMachine:
             self.objects[name].state.install(pieces)
         self.is_initial = False
         self.sessions.replace(contents.sessions)
-        self._batch = None
+        self._prefix = None
         self.applied_index = contents.machine.applied_index
         self.log_time = contents.machine.log_time
         self._context.reset(self.log_time)

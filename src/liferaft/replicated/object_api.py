@@ -41,8 +41,8 @@ class QueryContext:
 class CommandContext:
     """The context of a running command or timer.
 
-    The state machine sets `entry` and `wall_now` before each call. Unit tests have no log entry,
-    and pass a `seed` instead.
+    The state machine sets `entry` before each call, and `wall_now` once for the calls of a batch.
+    Unit tests have no log entry, and pass a `seed` instead.
     """
 
     def __init__(self, log_time: LogTime, timers: Timers, seed: int = 0) -> None:

@@ -245,16 +245,17 @@ ZEROED_AHEAD_BYTES: Final = 256 * 1024
 """The number of zeros that `SystemFile` writes after the data in an allocated file."""
 
 ZEROING_WRITE_BYTES_MAX: Final = 32 * 1024
-"""Larger writes are not followed by zeros: writing their blocks twice costs more than it saves."""
+"""The largest write to which zeros are appended. For larger ones, writing each block twice costs
+more than it saves."""
 
 
 class SystemFile(File):
     """A file of the operating system.
 
     The file system marks allocated blocks as unwritten. The first write to such a block changes
-    that mark, so its sync must write metadata too. A small write that enters the unwritten part is
-    therefore followed by zeros, and the next writes need only a sync of their data. On ext4, that
-    reduced the time for writing and syncing 11 KB from 260 to 160 microseconds.
+    that mark, so its sync must write metadata too. So when a small write reaches unwritten blocks,
+    `write` appends zeros to it. Later writes overwrite the zeros, and need no metadata. On ext4,
+    that reduced the time for writing and syncing 11 KB from 260 to 160 microseconds.
     """
 
     def __init__(self, descriptor: int) -> None:

@@ -162,6 +162,7 @@ class RpcProtocol:
                 else:
                     self._route(session, frame, now)
         finally:
+            # Flush also after an invalid frame, so that no call joins another connection's batch.
             for dispatcher in self._batch_dispatchers:
                 dispatcher.flush()
 

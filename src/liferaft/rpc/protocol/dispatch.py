@@ -158,7 +158,10 @@ class Dispatcher(Protocol):
 
 
 class BatchDispatcher(ABC):
-    """The base class of a `Dispatcher` that starts the calls of one socket read together."""
+    """The base class of a `Dispatcher` that starts the calls of one socket read together.
+
+    `RpcProtocol` calls `flush` only on subclasses of this class.
+    """
 
     @abstractmethod
     def flush(self) -> None:
