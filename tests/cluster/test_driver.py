@@ -35,7 +35,7 @@ from liferaft.storage.disk import DiskSpeed, ResultT
 from liferaft.storage.snapshots.store import SnapshotStore
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.transport.memory import MemoryNetwork
-from tests.cluster.harness import ListMachine
+from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster
 
 DISK_SECONDS = 1.0
 PATIENT = RaftConfig(election_timeout=100.0, heartbeat_interval=10.0)
@@ -295,3 +295,14 @@ async def test_only_the_first_stall_of_a_disk_blocks_the_event_loop() -> None:
 
     assert [2.0] == [seconds for seconds in disk.blocked if seconds > 0.0001]
     assert len(durations) == len(world.delivered)
+
+
+async def test_a_failed_driver_rejects_each_command_of_a_batch() -> None:
+    cluster, waiting = NodeCluster(1), [AwaitedProposal(), AwaitedProposal()]
+    await cluster.start()
+    driver = cluster.nodes["n1"].driver
+    driver.fail(LiferaftError("failed"))
+    driver.propose([b"x", b"y"], waiting)
+    await cluster.stop()
+
+    assert all(each.outcome.done() for each in waiting)

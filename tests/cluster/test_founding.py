@@ -268,6 +268,10 @@ class Answers:
     async def reach(self, address: str) -> AsyncIterator[IdentitySource]:
         yield _Source(self, address)
 
+    @property
+    def addresses(self) -> dict[str, str]:
+        return {}
+
     def acknowledged(self, node_id: str) -> EntryId:
         return NOTHING
 

@@ -2,16 +2,28 @@
 
 import logging
 from random import Random
+from unittest import mock
 
+import msgspec
 import pytest
 
 from liferaft.cluster.envelope import Delivery, NodeInfo, detach_large_data, encode_envelope
 from liferaft.cluster.member_table import MemberTable
-from liferaft.cluster.peers import ANNOUNCED_MAX, PEER_TIMING, Mailbox, Peers
+from liferaft.cluster.peers import (
+    ANNOUNCED_MAX,
+    PEER_OBJECT,
+    PEER_TIMING,
+    Mailbox,
+    MailboxDispatcher,
+    PeerConnections,
+    Peers,
+)
 from liferaft.raft.messages import AppendEntries, Message, RequestVote
 from liferaft.raft.types import COMMAND, Entry
+from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.outgoing import Liveness
-from liferaft.rpc.wire.buffers import LARGE_BYTES
+from liferaft.rpc.wire.buffers import LARGE_BYTES, LargeFrame
+from liferaft.rpc.wire.frames import Notify
 from liferaft.transport.memory import MemoryNetwork
 
 
@@ -179,3 +191,34 @@ def test_data_without_an_entry_for_it_is_dropped(caplog: pytest.LogCaptureFixtur
 
     assert [] == receiver.received
     assert "an envelope has data" in caplog.text
+
+
+def notify(arguments: bytes) -> None:
+    call = Notify(PEER_OBJECT, "deliver", msgspec.Raw(arguments))
+    mailbox = mock.Mock(deliver=lambda cluster, envelope, data=b"": None)
+    MailboxDispatcher(mailbox).notify(call, mock.Mock(roles=frozenset({"peer"})))
+
+
+@pytest.mark.parametrize("arguments", [b"\x90", b"\x93\xa1\xff\xc4\x00\xc4\x00"])
+async def test_invalid_arguments_are_dropped(
+    arguments: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
+    notify(arguments)
+
+    assert "a Raft message was dropped" in caplog.text
+
+
+async def test_arguments_too_large_for_memory_are_dropped(caplog: pytest.LogCaptureFixture) -> None:
+    with mock.patch("liferaft.cluster.peers._decode_arguments", side_effect=MemoryError):
+        notify(b"\x90")
+
+    assert "a Raft message was dropped" in caplog.text
+
+
+async def test_a_large_envelope_is_not_copied() -> None:
+    connections = PeerConnections({"b": "memory:b"}, network=MemoryNetwork(), random=Random(0))
+    with mock.patch.object(ClientConnection, "send_now") as send_now:
+        connections.deliver("b", "own", bytes(LARGE_BYTES), b"")
+    await connections.stop()
+
+    assert LargeFrame is type(send_now.call_args.args[0])

@@ -1,13 +1,20 @@
 """A restarted node asks the other members what it has stored, before it votes."""
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from random import Random
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.founding import ClusterDiscovery, IdentityReport
-from liferaft.raft.types import EntryId, NodeId
+from liferaft.cluster.founding import ClusterDiscovery, IdentityReport, IdentitySource
+from liferaft.cluster.rollback import RollbackCheck
+from liferaft.errors import ProtocolError
+from liferaft.raft.messages import RequestVote, RequestVoteReply
+from liferaft.raft.types import Configuration, EntryId, NodeId
+from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import Founding
 from tests.cluster.harness import NodeCluster
 from tests.cluster.test_data_directory import disk_of
@@ -72,14 +79,44 @@ async def test_a_rolled_back_node_and_a_lagging_one_elect_no_leader(
     assert [8, 8] == [len(cluster.machines[node_id].lines) for node_id in (behind, witness)]
 
 
-async def test_a_member_that_is_down_delays_an_election_by_at_most_two_timeouts() -> None:
+@pytest.mark.parametrize("seed", range(8))
+async def test_a_member_that_was_added_after_the_copy_is_asked_too(seed: int) -> None:
+    cluster = NodeCluster(2)
+    cluster.lives = 10 * seed
+    await cluster.start()
+    await cluster.write(3)
+    await asyncio.sleep(2)
+    driver = (await cluster.leader()).driver
+    leader, behind = sorted(cluster.peers, key=lambda node_id: node_id != driver.core.leader)
+    copy = disk_of(cluster, leader).image()
+    peers = cluster.given["n3"] = {**cluster.peers, "n3": "memory:n3"}
+    cluster.disks["n3"], cluster.data["n3"] = FaultyDisk(Random(1)), "/data"
+    await driver.change(
+        replace(driver.core.configuration, voters=tuple(peers), addresses=tuple(peers.items()))
+    )
+    await cluster.start("n3")
+    await cluster.wait_equal()
+    await cluster.stop(behind)
+    await cluster.write(5)
+    await cluster.stop(leader)
+    disk_of(cluster, leader).restore(copy)
+    await asyncio.sleep(5)
+    await cluster.start(behind, leader)
+    async with asyncio.timeout(0.1):
+        failure = await cluster.nodes[leader].wait_failed()
+    await cluster.stop()
+
+    assert "was set back to an older copy" in str(failure)
+
+
+async def test_a_member_that_is_down_does_not_prevent_an_election() -> None:
     cluster = NodeCluster()
     await cluster.start()
     await cluster.write(1)
     await cluster.wait_equal()
     await cluster.stop()
     await cluster.start("n1", "n2")
-    # If both nodes become candidates at once, they need a second election.
+    # The second pre-vote of a node begins after at most four timeouts.
     async with asyncio.timeout(4.1 * cluster.raft.election_timeout):
         await cluster.write(1)
     await cluster.stop()
@@ -122,3 +159,67 @@ async def test_only_reports_about_the_own_cluster_and_disk_count(
     await cluster.stop()
 
     assert is_believed == (failure is not None)
+
+
+REQUEST = RequestVote(1, "b", "a", 0, 0, is_prevote=True, is_transfer=False)
+REPLY = RequestVoteReply(1, "b", "a", is_granted=True, is_prevote=True)
+REPORT = IdentityReport(
+    "b", "own", "", founding=Founding("own"), members={"a": "disk"}, addresses={"d": "d"}
+)
+
+
+class Asking:
+    """The check of node "a". Each answer takes a second, and "c" has no known address."""
+
+    def __init__(self, answer: object = REPORT) -> None:
+        self.asked: list[str] = []
+        self.driver = mock.Mock()
+        self._answer = answer
+        self.closing_seconds = 0.0
+        core = self.driver.core
+        core.configuration = Configuration(voters=("a", "b", "c"), learners=("d",))
+        core.current_term = core.last_index = core.state.config.election_timeout = 1
+        table = mock.Mock(node_id="a", cluster="own")
+        table.own.disk_id, table.addresses.current = "disk", {name: name for name in "abd"}
+        self.check = RollbackCheck("/data", table, self.driver, self._reach)
+
+    @contextlib.asynccontextmanager
+    async def _reach(self, address: str) -> AsyncIterator[IdentitySource]:
+        self.asked.append(address)
+        await asyncio.sleep(1)
+        yield mock.Mock(identify=mock.AsyncMock(side_effect=[self._answer]))
+        await asyncio.sleep(self.closing_seconds)
+
+
+def test_only_the_messages_of_a_leadership_transfer_are_kept() -> None:
+    vote = replace(REQUEST, is_prevote=False)
+    of_transfer = (replace(vote, is_transfer=True), replace(REPLY, is_prevote=False))
+
+    assert all(RollbackCheck.must_drop(each) for each in (REQUEST, vote, REPLY))
+    assert not any(RollbackCheck.must_drop(each) for each in of_transfer)
+
+
+async def test_a_connection_that_closes_slowly_delays_neither_the_check_nor_elections() -> None:
+    asking = Asking(replace(REPORT, acknowledged={"a": EntryId(1, 2)}))
+    asking.closing_seconds = 30
+    task = asyncio.create_task(asking.check.ask_members())
+    await asyncio.sleep(2.1)
+
+    assert (False, True) == (asking.check.is_asking, asking.driver.fail.called)
+    await task
+
+
+async def test_all_other_members_with_an_address_are_asked_at_once() -> None:
+    asking = Asking()
+    async with asyncio.timeout(1.5):
+        await asking.check.ask_members()
+
+    assert ["b", "d"] == asking.asked
+
+
+@pytest.mark.parametrize("answer", [OSError(), ProtocolError("bad"), mock.Mock(founding=None)])
+async def test_a_useless_answer_ends_the_wait(answer: object) -> None:
+    asking = Asking(answer)
+    await asking.check.ask_members()
+
+    assert not asking.check.is_asking

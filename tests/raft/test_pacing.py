@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import RaftConfig, checked
-from liferaft.raft.events import Proposed
+from liferaft.raft.events import Proposed, TimePassed
+from liferaft.raft.pacing import IGNORE_READS_AFTER_COMMIT
 from liferaft.raft.state import Leader
 from liferaft.raft.types import NodeId
 from tests.raft.harness import Cluster, has_entries, sent
@@ -204,3 +205,52 @@ def test_a_long_interval_causes_no_election() -> None:
 def test_an_invalid_interval_is_refused(interval: float) -> None:
     with pytest.raises(ConfigurationError, match="pacing_interval"):
         checked(RaftConfig(pacing_interval=interval))
+
+
+def read(cluster: Cluster, read_id: int) -> set[str]:
+    """Ask for a read, and return the followers that get a heartbeat at once."""
+    effects = cluster.nodes["a"].effects
+    before = len(effects)
+    cluster.read("a", read_id)
+    return {message.target for message in sent(cluster.nodes["a"].effects[before:])}
+
+
+def test_an_event_with_nothing_to_send_begins_no_interval() -> None:
+    cluster = elected()
+    cluster.now += 1.8 * INTERVAL
+    cluster.step("a", TimePassed())
+    cluster.now += 0.4 * INTERVAL
+
+    assert [{"b", "c"}] * 3 == load(cluster, 3)
+
+
+def test_nothing_is_delayed_if_a_read_takes_longer_than_an_interval() -> None:
+    cluster = elected()
+    cluster.now += IGNORE_READS_AFTER_COMMIT
+    targets = []
+    for read_id in range(0, 10, 2):
+        targets += [read(cluster, read_id), read(cluster, read_id + 1)]
+        cluster.now += 1.1 * INTERVAL
+        cluster.settle()
+
+    assert [{"b", "c"}] * 6 == targets[-6:]
+
+
+def test_the_spare_follower_replaces_a_failed_one_for_reads() -> None:
+    cluster = elected()
+    cluster.now += IGNORE_READS_AFTER_COMMIT
+    cluster.crash("b")
+    for read_id in range(40):
+        assert "c" in read(cluster, read_id)
+        cluster.settle()
+        cluster.pass_time(STEP)
+
+
+def test_a_read_that_is_confirmed_after_its_interval_starts_no_pacing() -> None:
+    cluster = elected()
+    cluster.now += IGNORE_READS_AFTER_COMMIT
+    read(cluster, 1)
+    cluster.now += 1.1 * INTERVAL
+    cluster.settle()
+
+    assert [{"b", "c"}] * 2 == [read(cluster, 2), read(cluster, 3)]

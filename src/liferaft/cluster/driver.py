@@ -209,6 +209,10 @@ tuned: on two cores, the two ways differed by less than 5 % with 64 and 256 comm
 
 _FOLLOW: Final = ReadKind.FOLLOW  # Looking up a member of an enum is slow in Python 3.11.
 
+TIMER_RESOLUTION: Final = 0.001
+"""uvloop rounds delays to this many seconds. A timer with a shorter delay may fire at once, and
+would be set again in a busy loop until its deadline."""
+
 TIMER_LATE_AFTER: Final = 0.02
 """If the Raft timer is more than this many seconds late, received messages are processed first."""
 
@@ -353,7 +357,7 @@ class Driver:
     def start(self) -> None:
         """Start to process events of the log and timeouts."""
         self._log.start(on_stored=self._stored, on_failure=self.fail)
-        self._arm_timer()
+        self._arm_timer(self.core.deadline)
 
     async def stop(self) -> None:
         """Stop all work. Clients that wait for a command or a read are sent to another node."""
@@ -567,13 +571,12 @@ class Driver:
         self._snapshots.after_turn(self.applied_index, self._log.written_bytes, may_take=may_take)
         if self._applying:
             self._schedule()
-        self._arm_timer()
+        self._arm_timer(self.core.deadline)
         self._event_log.turn_ended(self.core)
         if self._observer is not None:
             self._observer(self, events, effects)
 
-    def _arm_timer(self) -> None:
-        at = self.core.deadline
+    def _arm_timer(self, at: float) -> None:
         if self._timer is not None:
             if self._timer_at <= at:
                 return  # `_time_passed` sets a new timer if the deadline has moved later.
@@ -586,7 +589,7 @@ class Driver:
             return
         late = self._loop.time() - self.core.deadline
         if late < 0:
-            self._arm_timer()
+            self._arm_timer(max(self.core.deadline, self._loop.time() + TIMER_RESOLUTION))
             return
         if late > TIMER_LATE_AFTER and not self._has_deferred_timer:
             # The event loop was blocked, so heartbeats of a live leader may still be unread.

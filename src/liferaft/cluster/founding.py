@@ -69,7 +69,8 @@ class IdentityReport(msgspec.Struct, frozen=True):
     identity of the cluster that it would found. `proposal` is empty until all founders have
     answered it. A node that belongs to a cluster reports its `founding`, and the disk id of each
     member in `members`. An unknown disk id is an empty string. `acknowledged` has the last entry
-    that each of these disks is known to have stored (see `rollback`).
+    that each of these disks is known to have stored (see `rollback`), and `addresses` has the
+    addresses of the members.
     """
 
     node_id: NodeId
@@ -82,6 +83,7 @@ class IdentityReport(msgspec.Struct, frozen=True):
     members: dict[NodeId, str] = {}
     retired: tuple[NodeId, ...] = ()
     acknowledged: dict[NodeId, EntryId] = {}
+    addresses: dict[NodeId, str] = {}
 
 
 @role("peer")
@@ -106,6 +108,10 @@ class KnownMembers(Protocol):
     @property
     def disks(self) -> Mapping[NodeId, str]:
         """The known disk ids of the members, by node name."""
+
+    @property
+    def addresses(self) -> Mapping[NodeId, str]:
+        """The addresses of all known nodes."""
 
     def acknowledged(self, node_id: NodeId) -> EntryId:
         """Return the latest term and log index that a member is known to have stored."""
@@ -173,6 +179,7 @@ class ClusterDiscovery:
             members={node: known.disks.get(node, "") for node in nodes},
             retired=known.configuration.retired,
             acknowledged={node: known.acknowledged(node) for node in nodes},
+            addresses={node: at for node, at in known.addresses.items() if node in nodes},
         )
 
     # Polling the other nodes.

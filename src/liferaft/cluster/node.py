@@ -694,7 +694,7 @@ class ClusterNode:
             self._upgrades.note_message(peer, source.code)
             self._shutdown.note_message(peer, source.boot_id)
         for message in messages:
-            if not (rollback.is_asking and rollback.try_hold(message)):
+            if not (rollback.is_asking and rollback.must_drop(message)):
                 self._driver.post(Received(message))
 
     def check_own_disk(self, disk_id: str) -> bool:

@@ -6,7 +6,7 @@ but the other members remember what it has stored (`MemberTable.acknowledged`). 
 two ways:
 
 - Each envelope names the last entry that its receiver is known to have stored.
-- After a restart, the node asks all members, and takes part in elections only when they have
+- After a restart, the node asks the members, and takes part in elections only when they have
   answered, or after two election timeouts. Envelopes are not enough here: the only member that
   knows the newer entries may be a follower, which may send nothing before the election is over.
 
@@ -16,25 +16,22 @@ nothing if the members that know the newer entries have restarted too, or do not
 
 import asyncio
 import logging
-from collections import deque
+from collections.abc import Mapping
 from typing import Final
 
 from liferaft.cluster.driver import Driver
 from liferaft.cluster.envelope import NOTHING
-from liferaft.cluster.founding import Reach, identify, replacement_advice
+from liferaft.cluster.founding import Reach, replacement_advice
 from liferaft.cluster.member_table import MemberTable
 from liferaft.errors import DataDirectoryError, LiferaftError
 from liferaft.raft.configuration import members
-from liferaft.raft.events import Received
 from liferaft.raft.messages import Message, RequestVote, RequestVoteReply
-from liferaft.raft.types import EntryId
+from liferaft.raft.types import EntryId, NodeId
+from liferaft.rpc.protocol.deadline import deadline
 
 ASK_TIMEOUTS: Final = 2
 """How long a restarted node waits for the members, in election timeouts. The wait must end, because
 a majority must be able to elect a leader while the other members are down."""
-
-HELD_MAX: Final = 64
-"""The maximum number of held messages. The oldest is dropped, as a network might drop it."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -44,12 +41,13 @@ class RollbackCheck:
 
     def __init__(self, path: str, member_table: MemberTable, driver: Driver, reach: Reach) -> None:
         self.is_asking = True
-        """Whether `ask_members` has not returned yet."""
+        """Whether the node still waits for the answers of the members."""
         self._path = path
         self._table = member_table
         self._driver = driver
         self._reach = reach
-        self._held: deque[Message] = deque(maxlen=HELD_MAX)
+        self._seconds = ASK_TIMEOUTS * driver.core.state.config.election_timeout
+        self._asked: set[str] = set()
 
     def verify(self, acknowledged: EntryId) -> bool:
         """Return whether the node still has an entry that it has acknowledged; stop it if not."""
@@ -67,35 +65,52 @@ class RollbackCheck:
         )
         return False
 
-    def try_hold(self, message: Message) -> bool:
-        """Keep a message of an election until `ask_members` ends; return False for other kinds."""
-        # Replies are held too, because the node could otherwise be elected itself.
-        if not isinstance(message, RequestVote | RequestVoteReply):
-            return False
-        self._held.append(message)
-        return True
+    @staticmethod
+    def must_drop(message: Message) -> bool:
+        """Return whether to drop a message while `is_asking` is true.
+
+        Delivering the messages later would make two restarted nodes candidates at the same time.
+        A leadership transfer continues: it has no pre-vote, and its target has the leader's log.
+        """
+        if isinstance(message, RequestVote):
+            return not message.is_transfer
+        # Without pre-votes, this node starts no election itself.
+        return isinstance(message, RequestVoteReply) and message.is_prevote
 
     async def ask_members(self) -> None:
-        """Verify what each member remembers, then pass the held messages to the Raft core."""
-        addresses = self._table.addresses.current
-        async with asyncio.TaskGroup() as group:
-            for node_id in members(self._driver.core.configuration):
-                if node_id != self._table.node_id and node_id in addresses:
-                    group.create_task(self._ask(addresses[node_id]))
+        """Verify what each member remembers, and then let the node take part in elections."""
+        nodes, known = members(self._driver.core.configuration), self._table.addresses.current
+        # The deadline is not enough: closing a TLS connection to a frozen node takes 30 seconds.
+        timer = asyncio.get_running_loop().call_later(self._seconds, self._stop_asking)
+        try:
+            with deadline(self._seconds):
+                await self._ask_all({node: at for node, at in known.items() if node in nodes})
+        finally:
+            timer.cancel()
+            self._stop_asking()
+
+    def _stop_asking(self) -> None:
         self.is_asking = False
-        while self._held:
-            self._driver.post(Received(self._held.popleft()))
+
+    async def _ask_all(self, addresses: Mapping[NodeId, str]) -> None:
+        async with asyncio.TaskGroup() as group:
+            for node_id, address in addresses.items():
+                if node_id != self._table.node_id and address not in self._asked:
+                    self._asked.add(address)
+                    group.create_task(self._ask(address))
 
     async def _ask(self, address: str) -> None:
-        table, own = self._table, self._table.node_id
-        seconds = ASK_TIMEOUTS * self._driver.core.state.config.election_timeout
+        own = self._table.node_id
         try:
-            report = await identify(self._reach, address, seconds)
+            async with self._reach(address) as source:
+                report = await source.identify()
+                # The address may now belong to another cluster that uses the same names.
+                if report.founding is None or report.founding.cluster != self._table.cluster:
+                    return
+                if report.members.get(own) == self._table.own.disk_id:
+                    self.verify(report.acknowledged.get(own, NOTHING))
+                # An older copy lacks the members that were added or moved after it was made.
+                await self._ask_all(report.addresses)
         except (LiferaftError, OSError) as error:
             # The event log and `PeersOptionCheck` report unreachable members to the operator.
             _log.debug("node %s: %s did not report its identity: %s", own, address, error)
-            return
-        # The address may now belong to another cluster that uses the same names.
-        is_same_cluster = report.founding is not None and report.founding.cluster == table.cluster
-        if is_same_cluster and report.members.get(own) == table.own.disk_id:
-            self.verify(report.acknowledged.get(own, NOTHING))
