@@ -67,7 +67,10 @@ READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
 
 _CALL: Final = CommandKind.CALL  # Looking up a member of an enum is slow in Python 3.11.
 
-_OVERLOADED: Final = "the leader's queue of commands is full: try again after a while"
+_OVERLOADED: Final = (
+    "the leader refused the command, because its queue is too long or too slow (--wait-max): make"
+    " fewer calls at once, or try again with the interceptor `retry`"
+)
 
 
 def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:

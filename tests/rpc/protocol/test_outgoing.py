@@ -14,6 +14,7 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, State
+from liferaft.rpc.protocol.retransmission import RESENT_CALLS_MAX
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode_expired, encode_raised
 from tests.rpc.manual_client import INCREMENT, INTERFACE, ONE, OTHER, VALUE, ManualClient
@@ -428,3 +429,20 @@ def test_the_state_is_bound_only_after_the_whole_handshake() -> None:
     states.append(client.protocol.state)
 
     assert [State.DOWN, State.GREETING, State.GREETING, State.BINDING, State.BOUND] == states
+
+
+def test_only_the_oldest_unconfirmed_calls_are_resent() -> None:
+    client = ManualClient()
+    client.bind()
+    numbers = [client.call().number for _ in range(3 * RESENT_CALLS_MAX)]
+    client.sent()
+
+    def resent(until: float) -> list[int]:
+        frames = [frame for _, frame in client.pass_time(until)]
+        return sorted({frame.number for frame in frames if isinstance(frame, wire.Call)})
+
+    first = resent(1.0)
+    client.give(*map(wire.Working, first))
+
+    assert numbers[:RESENT_CALLS_MAX] == first
+    assert numbers[RESENT_CALLS_MAX : 2 * RESENT_CALLS_MAX] == resent(2.0)

@@ -11,6 +11,7 @@ by reference.
 
 import asyncio
 import threading
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
@@ -30,7 +31,7 @@ from liferaft.rpc.protocol import call_chain
 from liferaft.rpc.protocol import deadline as ambient
 from liferaft.rpc.protocol.bridge import LoopRunner
 from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.protocol.outgoing import OutgoingCalls, PendingCall
+from liferaft.rpc.protocol.outgoing import OutgoingCalls, PendingCall, unsent_error
 from liferaft.rpc.protocol.references import RELEASE, RELEASE_OBJECT, ReferenceTable
 from liferaft.rpc.protocol.streams import StreamedCall
 from liferaft.rpc.protocol.stub import reference_stub
@@ -255,7 +256,47 @@ Waiter = Any
 """A future, or another object with `done` and `set_result`."""
 
 UNANSWERED_MAX: Final = 16_384
-"""Maximum number of unanswered calls on one connection."""
+"""Maximum number of unanswered calls on one connection, including the queued calls."""
+
+SENT_TO_CLUSTER_MAX: Final = 2_048
+"""With this many unanswered calls to a cluster, further async calls wait in a `CallQueue`.
+
+A cluster stores 4,096 unacknowledged replies per client, and only later calls acknowledge them. So
+it would refuse the rest of a larger burst. Calls to a plain server are never queued, because a
+running method may wait for a later call.
+"""
+
+
+class CallQueue:
+    """Tasks that wait, in order of arrival, until a connection has room for their calls."""
+
+    def __init__(self, calls: OutgoingCalls[Waiter]) -> None:
+        self.count = 0
+        """The number of tasks in `wait`, including those that were woken and have not run yet."""
+        self._calls = calls
+        self._sleeping: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+
+    async def wait(self) -> None:
+        """Return when this task may send one call. It must do so before it awaits anything."""
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        self._sleeping[woken] = None
+        self.count += 1
+        try:
+            await woken
+        finally:
+            self._sleeping.pop(woken, None)
+            self.count -= 1
+            # If this task fails before it sends its call, the next task must get the room.
+            loop.call_soon(self.wake)
+
+    def wake(self) -> None:
+        """Wake as many tasks as there is room for."""
+        room = SENT_TO_CLUSTER_MAX - len(self._calls.session.pending)
+        while self._sleeping and self.count - len(self._sleeping) < room:
+            woken, _ = self._sleeping.popitem(last=False)
+            if not woken.cancelled():
+                woken.set_result(None)
 
 
 class ThreadWaiter:
@@ -344,6 +385,7 @@ class CallDriver:
         self._timer_at: float | None = None
         self._references: ConnectionReferences | None = None
         self._first_reference = 1
+        self._queue = CallQueue(calls)
         # The connection that takes new calls once the current server announces that it is stopping.
         # Subclasses set this attribute.
         self._successor: Successor | None = None
@@ -368,7 +410,7 @@ class CallDriver:
     @property
     def pending_count(self) -> int:
         """The number of unanswered calls."""
-        return len(self._calls.session.pending) + len(self._calls.waiting.calls)
+        return len(self._calls.session.pending) + len(self._calls.waiting.calls) + self._queue.count
 
     @property
     def is_closed(self) -> bool:
@@ -404,10 +446,12 @@ class CallDriver:
         loop = self._loop
         if time_left is None and (time_left := ambient.time_left()) is None:
             time_left = self.timeout
-        # The conditions of `_check_callable` are repeated inline to save a function call per RPC.
-        is_full = len(calls.session.pending) >= UNANSWERED_MAX
+        # The usual call skips the queue and `_check_callable`, to save two function calls.
+        is_full = len(calls.session.pending) >= SENT_TO_CLUSTER_MAX or self._queue.count
         is_moved = self._successor is not None or self._is_closed
         if is_moved or is_full or (time_left is not None and time_left <= 0):
+            if calls.is_durable and not is_moved:
+                time_left = await self._wait_in_queue(method, time_left)
             if self._successor is not None and object is None:
                 return await self._successor.call(
                     method, arguments, time_left=time_left, metadata=metadata
@@ -455,6 +499,27 @@ class CallDriver:
                 return self.read(method, outcome)
             return read_result(self.interface.name, method, outcome)
         raise decode_failure(outcome, method.declared) if type(outcome) is wire.Failure else outcome
+
+    async def _wait_in_queue(
+        self, method: MethodSignature, time_left: float | None
+    ) -> float | None:
+        """Wait until a call to a cluster may be sent, and return the seconds that it has left."""
+        self._check_callable(method, time_left)
+        began = self._loop.time()
+        try:
+            # Keep half of the time for the cluster. Otherwise, under lasting overload, each call
+            # would be sent just before its deadline, and would end with an unknown outcome.
+            async with asyncio.timeout(None if time_left is None else time_left / 2):
+                await self._queue.wait()
+        except TimeoutError:
+            if not self._calls.state.is_bound:
+                raise unsent_error(self._calls.failure) from None
+            text = (
+                f"{method.name} was not sent: it waited behind other calls of this stub for half"
+                " of its timeout. Make fewer calls at once, or use a longer timeout"
+            )
+            raise mark_as_call_error(Overloaded(text)) from None
+        return None if time_left is None else time_left - (self._loop.time() - began)
 
     def call_from_thread(
         self,
@@ -638,6 +703,8 @@ class CallDriver:
             self._report_progress()
         if calls.answers:
             self._deliver_answers()
+        if self._queue.count:
+            self._queue.wake()
         if calls.has_forgotten:
             calls.has_forgotten = False
             self._forget_references()
@@ -723,7 +790,7 @@ class CallDriver:
     def _check_callable(self, method: MethodSignature, time_left: float | None) -> None:
         if self._is_closed:
             raise StubClosed(f"{self.interface.name}.{method.name}: the stub {self._why_closed}")
-        if len(self._calls.session.pending) >= UNANSWERED_MAX:
+        if len(self._calls.session.pending) + self._queue.count >= UNANSWERED_MAX:
             text = f"{UNANSWERED_MAX} calls of this stub are unanswered; this one was not sent"
             raise mark_as_call_error(Overloaded(text))
         if time_left is not None and time_left <= 0:

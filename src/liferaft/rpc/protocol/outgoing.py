@@ -45,6 +45,7 @@ from liferaft.errors import (
 from liferaft.rpc.protocol.retransmission import (
     LARGE_BYTES,
     RESEND_CAP,
+    RESENT_CALLS_MAX,
     WORKING_INTERVAL,
     RoundTrip,
     travel_time,
@@ -877,10 +878,15 @@ class OutgoingCalls(Generic[WaiterT]):
         """Handle deadlines, repeat calls, send pings, and leave a silent server."""
         if self.waiting.calls:
             self._check_waiting(now)
+        unconfirmed, later = 0, now + self.round_trip.interval
         for call in list(self.session.pending.values()):
             if call.end(self._liveness.received_at) <= now:
                 self._expire(call)
             elif self._is_sending(call):
+                if call.interval < WORKING_INTERVAL:
+                    unconfirmed += 1
+                    if unconfirmed > RESENT_CALLS_MAX:
+                        call.resend_at = max(call.resend_at, later)
                 self._repeat(call, now)
         if self.state is State.DOWN:
             self.due = self._next_due()

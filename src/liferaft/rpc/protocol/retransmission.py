@@ -23,6 +23,12 @@ The protocol assumes that frame loss is random and not caused by congestion, so 
 does not help. With 30 % loss in each direction, the 99th percentile latency was 4.3 s with a cap of
 2 s, and 1.2 s with a cap of 0.25 s.
 """
+RESENT_CALLS_MAX: Final = 128
+"""Of the calls that the server has not confirmed, only this many of the oldest are resent.
+
+A call behind thousands of others is late because it waits for them. Resending all such calls
+would multiply the work of a server that is already busy, and so delay the replies further.
+"""
 LARGE_BYTES: Final = 64 * 1024
 LARGE_BYTES_PER_SECOND: Final = 1024 * 1024
 """The assumed transfer rate of a large call, so that it is not resent while still in transit."""
