@@ -1,6 +1,7 @@
 """`ManualClock` follows the rules of a cluster."""
 
 import math
+from random import Random
 
 import pytest
 
@@ -85,3 +86,12 @@ def test_a_version_that_the_class_cannot_run_is_refused(version: int) -> None:
 def test_a_class_instead_of_an_object_is_refused() -> None:
     with pytest.raises(liferaft.ConfigurationError, match=r"use ManualClock\(Second\(\)\)"):
         ManualClock(Second)
+
+
+class Dice:
+    def roll(self) -> float:
+        return liferaft.random()
+
+
+def test_the_seed_of_a_manual_clock_chooses_the_random_numbers() -> None:
+    assert Random(5).random() == ManualClock(Dice(), seed=5).stub.roll()

@@ -80,7 +80,8 @@ class Admission:
         self._usage: dict[bytes, _SessionUsage] = {}
         # Before this time, no open command can have waited long enough for `_is_slow`.
         self._maybe_slow_at = 0.0
-        self._throughput = _Throughput(wait_max / 2)
+        self.throughput: Final = Throughput(wait_max / 2)
+        """The caller adds each applied command of a batch except the last, which `done` adds."""
 
     def __len__(self) -> int:
         """Return the number of open commands."""
@@ -97,7 +98,7 @@ class Admission:
         count = self._count
         wait, limit = 0.0, COMMANDS_SHARED
         if now >= self._maybe_slow_at and self._is_slow(now):
-            per_second = self._throughput.per_second(now)
+            per_second = self.throughput.per_second(now)
             wait = self._expected_wait(now, per_second)
             limit = max(COMMANDS_MIN, min(int(per_second * self._wait_max), limit))
         is_too_late = deadline is not None and deadline - now <= wait
@@ -132,7 +133,7 @@ class Admission:
         return ticket
 
     def done(self, ticket: Ticket, now: float, *, is_applied: bool) -> None:
-        """Remove finished commands. Only applied commands add to the throughput."""
+        """Remove the commands of a ticket. `is_applied` tells whether the last one was applied."""
         del self._tickets[ticket]
         self._count -= ticket.count
         self._size_bytes -= ticket.size_bytes
@@ -141,7 +142,7 @@ class Admission:
         usage.size_bytes -= ticket.size_bytes
         if not usage.count:
             del self._usage[ticket.session]
-        self._throughput.add(now, ticket.count if is_applied else 0)
+        self.throughput.add(now, 1 if is_applied else 0)
 
     def _is_slow(self, now: float) -> bool:
         """Return whether the oldest command has waited for half of the permitted time.
@@ -163,7 +164,7 @@ class Admission:
         """
         if not per_second:
             return self._wait_max
-        waited = now - max(next(iter(self._tickets)).admitted_at, self._throughput.resumed_at)
+        waited = now - max(next(iter(self._tickets)).admitted_at, self.throughput.resumed_at)
         return min(self._count / per_second, max(self._wait_max, waited))
 
     def _is_below_share(self, session: bytes, size_bytes: int, limit: int) -> bool:
@@ -179,7 +180,7 @@ class Admission:
         return is_small and usage.count < limit // sessions
 
 
-class _Throughput:
+class Throughput:
     """The number of commands that were applied per second recently.
 
     `Admission` reads this value only after a command has waited for a whole window. The node was

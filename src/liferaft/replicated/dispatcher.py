@@ -61,7 +61,7 @@ LEADER_WITHIN: Final = 0.5
 
 BATCH_COMMANDS_MAX: Final = 32
 """The maximum number of commands that share one ticket of `Admission`. A ticket is released only
-after its last command, so larger batches would make the measured throughput too uneven."""
+after its last command, so larger batches would make the queue look longer than it is."""
 
 READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
 
@@ -208,6 +208,14 @@ class ReplicatedDispatcher(BatchDispatcher):
             else:
                 self._waiting.add(request, needs_leader=True)
 
+    def count_applied(self) -> None:
+        """Count an applied command that is not the last one of its batch.
+
+        If only whole batches were counted, a batch of slow commands would look like a pause of the
+        node, and `Admission` would underestimate the wait.
+        """
+        self._admission.throughput.add(self._loop.time(), 1)
+
     def release(self, ticket: Ticket, *, is_applied: bool) -> None:
         """Release a ticket whose last command was applied, rejected or lost."""
         self._admission.done(ticket, self._loop.time(), is_applied=is_applied)
@@ -327,6 +335,8 @@ class _Command(msgspec.Struct, eq=False):
         del self.pending[self.request.call.number]
         if self.ticket is not None:
             self.dispatcher.release(self.ticket, is_applied=True)
+        else:
+            self.dispatcher.count_applied()
         self.request.answer(outcome)
 
     def lost(self, leader: NodeId | None) -> None:

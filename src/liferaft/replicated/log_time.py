@@ -69,7 +69,7 @@ class LeaderClock:
 
     def read(self, now: float) -> int:
         """Return the reading in microseconds; `now` is the time of the event loop in seconds."""
-        # The commands of one batch usually have the same `now`, so most calls skip this block.
+        # uvloop's clock advances once per millisecond, so a busy leader often skips this block.
         if now != self._now:
             passed = round(now * MICROSECONDS) - round(self._now * MICROSECONDS)
             self._reading += max(0, min(passed, self._pause_max))

@@ -163,8 +163,12 @@ class RpcProtocol:
                     self._route(session, frame, now)
         finally:
             # Flush also after an invalid frame, so that no call joins another connection's batch.
-            for dispatcher in self._batch_dispatchers:
-                dispatcher.flush()
+            if self._batch_dispatchers:
+                self._flush_batches()
+
+    def _flush_batches(self) -> None:
+        for dispatcher in self._batch_dispatchers:
+            dispatcher.flush()
 
     def _route(self, session: bytes, frame: wire.Frame, now: float) -> None:
         match frame:
@@ -214,17 +218,23 @@ class RpcProtocol:
             deadline = now + left
         request = _Request(session, call, data, deadline, self)
         dispatcher = self.bound.get(call.object) or self._owner_of(call.object)
+        in_flight = self.in_flight
+        if call.number in in_flight or len(in_flight) >= self._in_flight_max:
+            # Start the collected calls first. One may be a copy of this call that will be refused,
+            # and those that have a stored reply must not count toward the limit.
+            self._flush_batches()
         refusal = self.refusals.answer_to(call.number, data)
         if refusal is not None:
             self.send(refusal)
         elif dispatcher is None:
             request.refuse(NoSuchObject(f"the object {call.object!r} is not bound"))
-        else:
-            if len(self.in_flight) < self._in_flight_max:
-                self.in_flight[call.number] = None
-            else:
-                request.is_beyond_limit = True
+        elif len(in_flight) < self._in_flight_max:
+            in_flight[call.number] = None
             dispatcher.dispatch(request)
+        else:
+            request.is_beyond_limit = True
+            dispatcher.dispatch(request)
+            self._flush_batches()
 
     def _notify(self, frame: wire.Notify) -> None:
         called = self.bound.get(frame.object) or self._owner_of(frame.object)
