@@ -147,7 +147,8 @@ def open_shell(directory: Path) -> Iterator[Shell]:
     path = f"{BIN}{os.pathsep}{os.environ['PATH']}"
     environment = os.environ | {"PATH": path, "PYTHONUNBUFFERED": "1", "no_proxy": "127.0.0.1"}
     environment["REPOSITORY"] = str(ROOT)
-    environment["PYTEST_ADDOPTS"] = "-p no:schemathesis"  # it needs seconds to load
+    # schemathesis needs seconds to load, and looptime prints a warning from Python 3.12 on.
+    environment["PYTEST_ADDOPTS"] = "-p no:schemathesis -p no:looptime_plugin"
     with subprocess.Popen(
         ["bash"],
         stdin=subprocess.PIPE,

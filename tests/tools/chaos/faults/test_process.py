@@ -92,6 +92,7 @@ async def delayed_copy(cluster: LocalCluster, place: Path) -> tuple[int, list[st
 
 
 @pytest.mark.usefixtures("strace")
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python has no os.pidfd_open")
 async def test_an_orphaned_snapshot_process_holds_no_resources_of_its_node_and_exits(
     tmp_path: Path,
 ) -> None:
