@@ -8,10 +8,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
+from unittest import mock
 
 import pytest
 
-from liferaft.cluster.driver import SLICE, Driver
+from liferaft.cluster.driver import SLICE, TIMER_RESOLUTION, Driver
 from liferaft.cluster.envelope import NodeInfo
 from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.member_table import MemberTable
@@ -306,3 +307,12 @@ async def test_a_failed_driver_rejects_each_command_of_a_batch() -> None:
     await cluster.stop()
 
     assert all(each.outcome.done() for each in waiting)
+
+
+async def test_a_timer_that_fires_early_is_not_set_in_a_busy_loop() -> None:
+    async with driven("a", "b", "c") as world:
+        now = world.driver.core.deadline - TIMER_RESOLUTION / 10
+        with mock.patch.object(world.driver, "_loop", mock.Mock(time=lambda: now)) as loop:
+            world.driver._time_passed()
+
+    assert now + TIMER_RESOLUTION == loop.call_at.call_args.args[0]

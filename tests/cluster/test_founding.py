@@ -20,7 +20,12 @@ from liferaft.cluster.founding import (
     IdentitySource,
 )
 from liferaft.cluster.node import ClusterNode
-from liferaft.errors import DataDirectoryError, LiferaftError, Removed, Unreachable
+from liferaft.errors import (
+    DataDirectoryError,
+    LiferaftError,
+    Removed,
+    Unreachable,
+)
 from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.environment.faulty_disk import FaultyDisk
@@ -448,3 +453,12 @@ async def test_a_full_disk_delays_the_founding() -> None:
 
         assert ([], []) == (before, seat.failures)
         assert [FOUNDING] == seat.joined
+
+
+async def test_a_report_has_only_the_addresses_of_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Answers, "addresses", {"n2": "here", "removed": "there"})
+    async with searching(Answers()) as seat:
+        seat.search._directory = replace(seat.search._directory, founding=Founding("own"))
+        report = await seat.search.identify()
+
+    assert {"n2": "here"} == report.addresses

@@ -14,6 +14,7 @@ from liferaft.cluster.rollback import RollbackCheck
 from liferaft.errors import ProtocolError
 from liferaft.raft.messages import RequestVote, RequestVoteReply
 from liferaft.raft.types import Configuration, EntryId, NodeId
+from liferaft.rpc.protocol import deadline
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import Founding
 from tests.cluster.harness import NodeCluster
@@ -191,12 +192,12 @@ class Asking:
         await asyncio.sleep(self.closing_seconds)
 
 
-def test_only_the_messages_of_a_leadership_transfer_are_kept() -> None:
+def test_the_node_gives_no_vote_but_can_win_a_leadership_transfer() -> None:
     vote = replace(REQUEST, is_prevote=False)
-    of_transfer = (replace(vote, is_transfer=True), replace(REPLY, is_prevote=False))
+    dropped = (REQUEST, vote, replace(vote, is_transfer=True), REPLY)
 
-    assert all(RollbackCheck.must_drop(each) for each in (REQUEST, vote, REPLY))
-    assert not any(RollbackCheck.must_drop(each) for each in of_transfer)
+    assert all(RollbackCheck.must_drop(each) for each in dropped)
+    assert not RollbackCheck.must_drop(replace(REPLY, is_prevote=False))
 
 
 async def test_a_connection_that_closes_slowly_delays_neither_the_check_nor_elections() -> None:
@@ -223,3 +224,22 @@ async def test_a_useless_answer_ends_the_wait(answer: object) -> None:
     await asking.check.ask_members()
 
     assert not asking.check.is_asking
+
+
+async def test_the_questions_end_after_two_election_timeouts() -> None:
+    asking = Asking()
+    left: list[float | None] = []
+    with mock.patch.object(
+        asking.check, "verify", side_effect=lambda _: left.append(deadline.time_left())
+    ):
+        await asking.check.ask_members()
+
+    assert [1.0, 1.0] == left
+
+
+async def test_a_former_member_is_not_asked() -> None:
+    asking = Asking(replace(REPORT, addresses={}))
+    asking.driver.core.configuration = Configuration(voters=("a", "b"))
+    await asking.check.ask_members()
+
+    assert ["b"] == asking.asked

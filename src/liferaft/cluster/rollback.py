@@ -70,12 +70,13 @@ class RollbackCheck:
         """Return whether to drop a message while `is_asking` is true.
 
         Delivering the messages later would make two restarted nodes candidates at the same time.
-        A leadership transfer continues: it has no pre-vote, and its target has the leader's log.
         """
-        if isinstance(message, RequestVote):
-            return not message.is_transfer
-        # Without pre-votes, this node starts no election itself.
-        return isinstance(message, RequestVoteReply) and message.is_prevote
+        if isinstance(message, RequestVoteReply):
+            # Without pre-votes, this node starts no election itself. It can still accept a
+            # leadership transfer, because the leader's envelope has passed `verify`.
+            return message.is_prevote
+        # Also drop the request of a transfer: its candidate may have read `TimeoutNow` late.
+        return isinstance(message, RequestVote)
 
     async def ask_members(self) -> None:
         """Verify what each member remembers, and then let the node take part in elections."""

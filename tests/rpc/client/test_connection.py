@@ -610,7 +610,6 @@ async def test_a_client_refuses_calls_beyond_its_limit_of_unanswered_calls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(driving_module, "UNANSWERED_MAX", 2)
-    monkeypatch.setattr(driving_module, "SENT_TO_CLUSTER_MAX", 1)
     network = MemoryNetwork()
     async with serving(network, CounterObject(), Counter), connected(network, Counter) as counter:
         calls = [asyncio.ensure_future(counter.hang()) for _ in range(2)]

@@ -1,12 +1,14 @@
 """A stub queues the calls of a burst that a cluster could not take at once."""
 
 import asyncio
+import math
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
 
-from liferaft.errors import Overloaded, StubClosed, Unreachable
+from liferaft.errors import ConnectionLost, Overloaded, StubClosed, Unreachable
 from liferaft.raft.config import RaftConfig
 from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.replicated.sessions import REPLIES_MAX
@@ -99,6 +101,30 @@ async def test_a_queued_call_fails_unsent_after_half_of_its_time(
     assert [StubClosed] * 2 + [error] * 4 == await burst.end()
 
 
+async def test_a_missing_reply_stops_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The cluster must store the replies to all calls after the missing one."""
+    burst = await six_calls(monkeypatch)
+    burst.reply(2)
+    assert [0, 1] == await burst.sent()
+
+    burst.reply(1)
+
+    assert [0, 1, 2, 3] == await burst.sent()
+    await burst.end()
+
+
+async def test_a_handshake_with_a_plain_server_empties_the_queue(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    burst = await six_calls(monkeypatch)
+    burst.client.protocol.connection_lost(Unreachable("gone"))
+    burst.client.bind(is_durable=False)
+    burst._flush()
+
+    assert list(range(6)) == await burst.sent()
+    await burst.end()
+
+
 async def test_the_queue_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(driver, "UNANSWERED_MAX", 5)
     burst = await six_calls(monkeypatch)
@@ -111,8 +137,8 @@ def test_a_burst_larger_than_the_session_table_succeeds(*, has_crash: bool) -> N
     settings = Settings(raft=RaftConfig(), segment_bytes=2**24)
     with SimulatedCluster(KeyValue, settings=settings) as cluster:
         store: AsyncKeyValue = cluster.stub(AsyncKeyValue)
-        cluster.run(store.put(b"k", b""))
         if has_crash:
+            cluster.run(store.put(b"k", b""))
             cluster.crash(cluster.run(cluster.wait_leader))
 
         async def story() -> None:
@@ -121,3 +147,60 @@ def test_a_burst_larger_than_the_session_table_succeeds(*, has_crash: bool) -> N
             )
 
         cluster.run(story)
+
+
+async def test_calls_to_a_plain_server_are_not_queued(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(driver, "SENT_TO_CLUSTER_MAX", 2)
+    burst = Burst()
+    burst.client.protocol.may_be_durable = False
+    burst.add(3)
+
+    assert [0, 1, 2] == await burst.sent()
+    await burst.end()
+
+
+async def test_a_cancelled_call_makes_no_room_that_it_did_not_have(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    burst = await six_calls(monkeypatch)
+    burst.tasks[5].cancel()
+
+    assert [0, 1] == await burst.sent()
+    await burst.end()
+
+
+async def test_a_call_without_a_timeout_is_queued(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(driver, "SENT_TO_CLUSTER_MAX", 1)
+    burst = Burst()
+    burst.timeout = None
+    burst.add(2)
+    await burst.sent()
+    burst.reply(1)
+
+    assert [0, 1] == await burst.sent()
+    await burst.end()
+
+
+@pytest.mark.parametrize("error", [Overloaded, Unreachable])
+async def test_the_error_of_a_queued_call_says_that_it_was_not_executed(
+    monkeypatch: pytest.MonkeyPatch, error: type[Overloaded | Unreachable]
+) -> None:
+    burst = await six_calls(monkeypatch)
+    if error is Unreachable:
+        burst.client.protocol.connection_lost(ConnectionLost("gone"))
+    with pytest.raises(error) as raised:
+        await burst.tasks[2]
+    await burst.end()
+
+    assert raised.value.is_call_error
+
+
+async def test_a_call_whose_deadline_passed_during_a_pause_fails_unsent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    burst = await six_calls(monkeypatch)
+    burst.reply(1)
+    burst._loop = mock.Mock(wraps=burst._loop, time=lambda: math.inf)
+    await burst.sent()
+
+    assert Overloaded is (await burst.end())[2]

@@ -9,6 +9,7 @@ from liferaft import errors
 from liferaft.errors import (
     InterfaceMismatch,
     OutcomeUnknown,
+    Overloaded,
     ProtocolError,
     SessionExpired,
     Unreachable,
@@ -16,7 +17,7 @@ from liferaft.errors import (
 from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, State
 from liferaft.rpc.protocol.retransmission import RESENT_CALLS_MAX
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.codec import decode_frame, encode_expired, encode_raised
+from liferaft.rpc.wire.codec import decode_frame, encode_expired, encode_failure, encode_raised
 from tests.rpc.manual_client import INCREMENT, INTERFACE, ONE, OTHER, VALUE, ManualClient
 
 
@@ -446,3 +447,24 @@ def test_only_the_oldest_unconfirmed_calls_are_resent() -> None:
 
     assert numbers[:RESENT_CALLS_MAX] == first
     assert numbers[RESENT_CALLS_MAX : 2 * RESENT_CALLS_MAX] == resent(2.0)
+
+
+def test_the_limit_of_resent_calls_makes_no_resend_earlier() -> None:
+    client = ManualClient()
+    client.bind()
+    *_, last = (client.call() for _ in range(RESENT_CALLS_MAX + 1))
+    last.resend_at = 10.0  # as for a large call that is still in transit
+    client.pass_time(1.0)
+
+    assert 10.0 == last.resend_at
+
+
+def test_refused_calls_do_not_keep_a_lost_call_from_being_resent() -> None:
+    client = ManualClient()
+    client.bind()
+    *refused, lost = (client.call() for _ in range(RESENT_CALLS_MAX + 1))
+    client.pass_time(1.0)
+    client.give(*(decode_frame(encode_failure(each.number, Overloaded())) for each in refused))
+    client.pass_time(2.0)
+
+    assert lost.sent_count > 1

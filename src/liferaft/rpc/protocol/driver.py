@@ -10,6 +10,7 @@ by reference.
 """
 
 import asyncio
+import contextlib
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
@@ -259,7 +260,7 @@ UNANSWERED_MAX: Final = 16_384
 """Maximum number of unanswered calls on one connection, including the queued calls."""
 
 SENT_TO_CLUSTER_MAX: Final = 2_048
-"""With this many unanswered calls to a cluster, further async calls wait in a `CallQueue`.
+"""Async calls to a cluster wait in a `CallQueue` if the oldest unanswered call is this far back.
 
 A cluster stores 4,096 unacknowledged replies per client, and only later calls acknowledge them. So
 it would refuse the rest of a larger burst. Calls to a plain server are never queued, because a
@@ -292,7 +293,9 @@ class CallQueue:
 
     def wake(self) -> None:
         """Wake as many tasks as there is room for."""
-        room = SENT_TO_CLUSTER_MAX - len(self._calls.session.pending)
+        session, room = self._calls.session, self.count
+        if self._calls.may_be_durable:
+            room = SENT_TO_CLUSTER_MAX - (session.next_number - session.acked_below)
         while self._sleeping and self.count - len(self._sleeping) < room:
             woken, _ = self._sleeping.popitem(last=False)
             if not woken.cancelled():
@@ -446,12 +449,15 @@ class CallDriver:
         loop = self._loop
         if time_left is None and (time_left := ambient.time_left()) is None:
             time_left = self.timeout
-        # The usual call skips the queue and `_check_callable`, to save two function calls.
-        is_full = len(calls.session.pending) >= SENT_TO_CLUSTER_MAX or self._queue.count
+        session = calls.session
+        if calls.may_be_durable and (
+            self._queue.count or session.next_number - session.acked_below >= SENT_TO_CLUSTER_MAX
+        ):
+            time_left = await self._wait_in_queue(method, time_left)
+        # The conditions of `_check_callable` are repeated inline to save a function call per RPC.
+        is_full = len(calls.session.pending) >= UNANSWERED_MAX
         is_moved = self._successor is not None or self._is_closed
         if is_moved or is_full or (time_left is not None and time_left <= 0):
-            if calls.is_durable and not is_moved:
-                time_left = await self._wait_in_queue(method, time_left)
             if self._successor is not None and object is None:
                 return await self._successor.call(
                     method, arguments, time_left=time_left, metadata=metadata
@@ -505,21 +511,25 @@ class CallDriver:
     ) -> float | None:
         """Wait until a call to a cluster may be sent, and return the seconds that it has left."""
         self._check_callable(method, time_left)
-        began = self._loop.time()
-        try:
-            # Keep half of the time for the cluster. Otherwise, under lasting overload, each call
-            # would be sent just before its deadline, and would end with an unknown outcome.
-            async with asyncio.timeout(None if time_left is None else time_left / 2):
+        if time_left is None:
+            await self._queue.wait()
+            return None
+        deadline = self._loop.time() + time_left
+        # Keep half of the time for the cluster. Otherwise, under lasting overload, each call would
+        # be sent just before its deadline, and would end with an unknown outcome.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(time_left / 2):
                 await self._queue.wait()
-        except TimeoutError:
-            if not self._calls.state.is_bound:
-                raise unsent_error(self._calls.failure) from None
-            text = (
-                f"{method.name} was not sent: it waited behind other calls of this stub for half"
-                " of its timeout. Make fewer calls at once, or use a longer timeout"
-            )
-            raise mark_as_call_error(Overloaded(text)) from None
-        return None if time_left is None else time_left - (self._loop.time() - began)
+            # The process may have been paused after this task was woken.
+            if (remaining := deadline - self._loop.time()) > 0:
+                return remaining
+        if not self._calls.state.is_bound:
+            raise unsent_error(self._calls.failure)
+        text = (
+            f"{method.name} was not sent: it waited behind other calls of this stub for half of its"
+            " timeout. Make fewer calls at once, or use a longer timeout"
+        )
+        raise mark_as_call_error(Overloaded(text))
 
     def call_from_thread(
         self,

@@ -115,6 +115,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     object_name: str | None = None
     # Whether a server has reported the call as a waiting query. Queries are safe to repeat.
     has_waited: bool = False
+    # Whether the server has refused a copy of the call.
+    was_refused: bool = False
 
     def end(self, received_at: float) -> float:
         """Return when the call times out, assuming that nothing arrives after `received_at`."""
@@ -478,6 +480,8 @@ class OutgoingCalls(Generic[WaiterT]):
         # Set whenever `epoch` increases. The driver resets the flag.
         self.has_forgotten = False
         self.is_durable = False
+        # Unlike `is_durable`, this is also true before the first handshake.
+        self.may_be_durable = not calls_back
         # The driver sets this flag when new calls go to a different connection. After a reconnect,
         # the state is then LEAVING instead of BOUND.
         self.is_draining = False
@@ -764,6 +768,7 @@ class OutgoingCalls(Generic[WaiterT]):
         if call.sent_count > 1 and is_refusal(frame):
             # The server refused this copy of the call, but an earlier copy may still be executed.
             # Reporting "not executed" could be wrong, so resend the call instead.
+            call.was_refused = True
             call.interval = min(2 * call.interval, RESEND_CAP)
             call.resend_at = now + call.interval
             return
@@ -883,7 +888,7 @@ class OutgoingCalls(Generic[WaiterT]):
             if call.end(self._liveness.received_at) <= now:
                 self._expire(call)
             elif self._is_sending(call):
-                if call.interval < WORKING_INTERVAL:
+                if call.interval < WORKING_INTERVAL and not call.was_refused:
                     unconfirmed += 1
                     if unconfirmed > RESENT_CALLS_MAX:
                         call.resend_at = max(call.resend_at, later)
@@ -997,7 +1002,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.has_state_changed = True
         self.is_failure_permanent = False
         self.failure = Unreachable("the connection was lost")
-        self.is_durable = frame.is_durable
+        self.is_durable = self.may_be_durable = frame.is_durable
         self._bound_incarnation = self._incarnation
         for call in list(self.session.pending.values()):
             self._send_call(call, self.round_trip.interval, now)

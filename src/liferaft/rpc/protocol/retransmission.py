@@ -24,7 +24,7 @@ does not help. With 30 % loss in each direction, the 99th percentile latency was
 2 s, and 1.2 s with a cap of 0.25 s.
 """
 RESENT_CALLS_MAX: Final = 128
-"""Of the calls that the server has not confirmed, only this many of the oldest are resent.
+"""Of the calls to which the server has not reacted, only this many of the oldest are resent.
 
 A call behind thousands of others is late because it waits for them. Resending all such calls
 would multiply the work of a server that is already busy, and so delay the replies further.
