@@ -468,3 +468,15 @@ def test_refused_calls_do_not_keep_a_lost_call_from_being_resent() -> None:
     client.pass_time(2.0)
 
     assert lost.sent_count > 1
+
+
+def test_a_refused_call_does_not_count_as_unacknowledged() -> None:
+    client = ManualClient()
+    client.bind(is_durable=True)
+    first, refused, _ = (client.call() for _ in range(3))
+    client.give(decode_frame(encode_failure(refused.number, Overloaded())))
+    assert 2 == client.protocol.session.count_unacknowledged()
+
+    client.protocol.cancel(first)
+
+    assert 1 == client.protocol.session.count_unacknowledged()

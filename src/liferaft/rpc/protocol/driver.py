@@ -260,7 +260,7 @@ UNANSWERED_MAX: Final = 16_384
 """Maximum number of unanswered calls on one connection, including the queued calls."""
 
 SENT_TO_CLUSTER_MAX: Final = 2_048
-"""Async calls to a cluster wait in a `CallQueue` if the oldest unanswered call is this far back.
+"""Async calls to a cluster wait in a `CallQueue` while this many calls are unacknowledged.
 
 A cluster stores 4,096 unacknowledged replies per client, and only later calls acknowledge them. So
 it would refuse the rest of a larger burst. Calls to a plain server are never queued, because a
@@ -293,9 +293,9 @@ class CallQueue:
 
     def wake(self) -> None:
         """Wake as many tasks as there is room for."""
-        session, room = self._calls.session, self.count
+        room = self.count
         if self._calls.may_be_durable:
-            room = SENT_TO_CLUSTER_MAX - (session.next_number - session.acked_below)
+            room = SENT_TO_CLUSTER_MAX - self._calls.session.count_unacknowledged()
         while self._sleeping and self.count - len(self._sleeping) < room:
             woken, _ = self._sleeping.popitem(last=False)
             if not woken.cancelled():
@@ -449,9 +449,8 @@ class CallDriver:
         loop = self._loop
         if time_left is None and (time_left := ambient.time_left()) is None:
             time_left = self.timeout
-        session = calls.session
         if calls.may_be_durable and (
-            self._queue.count or session.next_number - session.acked_below >= SENT_TO_CLUSTER_MAX
+            self._queue.count or calls.session.count_unacknowledged() >= SENT_TO_CLUSTER_MAX
         ):
             time_left = await self._wait_in_queue(method, time_left)
         # The conditions of `_check_callable` are repeated inline to save a function call per RPC.

@@ -184,6 +184,8 @@ class OutgoingSession(Generic[WaiterT]):
         self.session_id = session_id
         self.next_number = 1
         self.pending: dict[int, PendingCall[WaiterT]] = {}
+        # A heap of the numbers of refused calls, for which a server stores no reply.
+        self._refused: list[int] = []
 
     @property
     def acked_below(self) -> int:
@@ -192,6 +194,18 @@ class OutgoingSession(Generic[WaiterT]):
         for number in self.pending:
             return number
         return self.next_number
+
+    def count_unacknowledged(self) -> int:
+        """Return the number of calls from `acked_below` on for which a server may store a reply."""
+        first = next(iter(self.pending), self.next_number)
+        while self._refused and self._refused[0] < first:
+            heapq.heappop(self._refused)
+        return self.next_number - first - len(self._refused)
+
+    def note_refused(self, number: int) -> None:
+        """Record that a call has ended with a refusal."""
+        heapq.heappush(self._refused, number)
+        self.count_unacknowledged()  # This removes the old numbers.
 
     def add(
         self, method: MethodSignature, frame: CallFrame, deadline: float | None, waiter: WaiterT
@@ -389,11 +403,9 @@ class Reassignable(OutcomeUnknown):
     """The server may have executed the call, and another server may execute it again. Internal."""
 
 
-def is_refusal(frame: wire.Reply | wire.Failure) -> bool:
+def is_refusal(frame: wire.Failure) -> bool:
     """Return whether the frame refuses a call for a temporary reason, such as overload."""
-    if not isinstance(frame, wire.Failure) or frame.kind != "liferaft":
-        return False
-    return frame.type_name in {"Overloaded", "NoLeader", "Refused"}
+    return frame.kind == "liferaft" and frame.type_name in {"Overloaded", "NoLeader", "Refused"}
 
 
 def unsent_error(failure: LiferaftError) -> LiferaftError:
@@ -765,13 +777,16 @@ class OutgoingCalls(Generic[WaiterT]):
             if frame.number in self.waiting.calls:
                 self.answers.append((self.waiting.calls.pop(frame.number), frame))
             return
-        if call.sent_count > 1 and is_refusal(frame):
-            # The server refused this copy of the call, but an earlier copy may still be executed.
-            # Reporting "not executed" could be wrong, so resend the call instead.
-            call.was_refused = True
-            call.interval = min(2 * call.interval, RESEND_CAP)
-            call.resend_at = now + call.interval
-            return
+        if type(frame) is wire.Failure and is_refusal(frame):
+            if call.sent_count > 1:
+                # The server refused this copy of the call, but may still execute an earlier copy.
+                # Reporting "not executed" could be wrong, so resend the call instead.
+                call.was_refused = True
+                call.interval = min(2 * call.interval, RESEND_CAP)
+                call.resend_at = now + call.interval
+                return
+            if self.is_durable:
+                self.session.note_refused(frame.number)
         del self.session.pending[frame.number]
         # One sample of the round-trip time per socket read is enough. The first reply is usually
         # that of the oldest call.
