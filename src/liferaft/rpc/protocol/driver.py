@@ -263,8 +263,8 @@ SENT_TO_CLUSTER_MAX: Final = 2_048
 """Async calls to a cluster wait in a `CallQueue` while this many calls are unacknowledged.
 
 A cluster stores 4,096 unacknowledged replies per client, and only later calls acknowledge them. So
-it would refuse the rest of a larger burst. Calls to a plain server are never queued, because a
-running method may wait for a later call.
+it would refuse the rest of a larger burst. Calls to a plain server are queued only until the
+handshake, because a running method may wait for a later call.
 """
 
 
