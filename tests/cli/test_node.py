@@ -175,14 +175,6 @@ def test_an_invalid_lease_clock_error_is_refused(tmp_path: Path) -> None:
     assert "lease_clock_error must be at least 0 and less than 1" in errors
 
 
-def test_an_invalid_pacing_interval_is_refused(tmp_path: Path) -> None:
-    with running_node(tmp_path, "--pacing-interval=-1") as (process, _):
-        _, errors = process.communicate(timeout=TIMEOUT)
-
-    assert ExitStatus.USAGE == process.returncode
-    assert "pacing_interval must be at least 0" in errors
-
-
 def test_the_message_for_a_read_only_directory_warns_against_another_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,7 +11,6 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from itertools import pairwise
 from typing import Final
 
 import msgspec
@@ -59,12 +58,6 @@ class Calls(msgspec.Struct):
     began: list[float] = []
     ended: list[float] = []
     errors: int = 0
-
-    def longest_pause(self, seconds: float) -> float:
-        """Return the longest time without a successful call, in a load that lasted `seconds`."""
-        start = min(self.began, default=0.0)
-        times = (start, *self.ended, start + seconds)
-        return max(later - earlier for earlier, later in pairwise(times))
 
 
 async def closed_loop(

@@ -24,10 +24,6 @@ SLOW_SYNC: Final = (
     *("-e", "inject=fsync,fdatasync:delay_exit=50000"),
 )
 
-KILL_AFTER: Final = 0.5
-CRASH_LOAD_SECONDS: Final = 3.0
-"""The duration of a load during which a node is killed, starts again and catches up."""
-
 
 async def writes(options: Options) -> AsyncIterator[Sample]:
     """Measure writes with different numbers of calls in flight."""
@@ -127,40 +123,6 @@ async def failover(options: Options) -> AsyncIterator[Sample]:
             yield Sample("kill -9", store.name, {"gap": 1e3 * (time.perf_counter() - killed_at)})
             await store.start(leader)
             await store.leader()
-
-
-async def pacing(options: Options) -> AsyncIterator[Sample]:
-    """Compare the default settings with `--pacing-interval 0`, also while a node restarts."""
-    build = options.builds[0]
-    stores = [Liferaft(build), Liferaft(replace(build, name="no pacing"), "--pacing-interval=0")]
-    loads = {f"{each} in flight": Load(each, options.size_bytes) for each in (1, 16, 64)}
-    async with _running(stores):
-        for case, load in loads.items():
-            # The differences are small. Many short rounds cancel more of the machine's noise.
-            for store in in_turns(stores, 5 * options.rounds):
-                yield await _sample(store, case, load, options.seconds / 5)
-        # The duration of an election is random, so that case needs more rounds too.
-        for role, rounds in (("follower", options.rounds), ("leader", 3 * options.rounds)):
-            for store in in_turns(stores, rounds):
-                yield await _sample_with_restart(store, role, options)
-
-
-async def _sample_with_restart(store: Store, role: str, options: Options) -> Sample:
-    load = Load(64, options.size_bytes, CLOSED_WARM_UP + CRASH_LOAD_SECONDS, can_fail_over=True)
-    leader = await store.leader()
-    victim = leader if role == "leader" else NODES[leader - 1]
-    async with asyncio.TaskGroup() as group:
-        writing = group.create_task(store.run(load, leader))
-        await asyncio.sleep(KILL_AFTER)
-        await store.kill(victim)
-        await store.start(victim)
-    await store.wait_idle()
-    (calls,) = writing.result()
-    gap = calls.longest_pause(load.seconds)
-    measured = measurement_of(
-        store.name, [calls], load.in_flight, load.size_bytes, CRASH_LOAD_SECONDS
-    )
-    return Sample.of_load(f"64 in flight, {role} killed", store.name, measured, gap=1e3 * gap)
 
 
 def _stores(options: Options) -> list[Store]:

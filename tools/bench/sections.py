@@ -119,18 +119,6 @@ SECTIONS: Final = {
         """,
         plots.failover_gaps,
     ),
-    "pacing": Section(
-        "Pacing, and crashes under load",
-        replication.pacing,
-        (
-            Table("rate", _WRITES.title, "no pacing"),
-            Table("gap", "Longest time between two successful writes, ms"),
-        ),
-        """
-        "No pacing" means `--pacing-interval 0` ([Pacing](write-cost.md#pacing)). In the rows with a
-        crash, the load lasts 3 s. The node is killed after 0.5 s, and is started again at once.
-        """,
-    ),
     "rpc": Section(
         "Remote calls",
         rpc.remote_calls,

@@ -31,7 +31,6 @@ def draw_config(random: Random) -> RaftConfig:
     return RaftConfig(
         election_timeout=election_timeout,
         heartbeat_interval=heartbeat_interval,
-        pacing_interval=heartbeat_interval,
         append_bytes_max=append_bytes_max,
         inflight_messages_max=random.choice((1, 2, 8)),
         inflight_bytes_max=append_bytes_max * random.choice((1, 4)),

@@ -101,7 +101,7 @@ def new_core(node_id: NodeId, hard_state: HardState, entries: tuple[Entry, ...])
             runs.append(TermRun(entry.term, entry.index))
     return RaftCore(
         node_id,
-        RaftConfig(pacing_interval=0),  # The search itself delays messages in every possible way.
+        RaftConfig(),
         Configuration(voters=NODES),
         hard_state,
         LogSummary(first=1, last=len(entries), runs=tuple(runs), tail=entries),

@@ -70,11 +70,6 @@ class NodeSettings:
     """Number of log entries to keep although a snapshot covers them, so that followers that are
     slightly behind can catch up without the snapshot."""
 
-    pacing_interval: float = RaftConfig().pacing_interval
-    """A busy leader delays its messages to followers outside the fastest majority by at most this
-    many seconds, to send larger batches. 0 disables the delay. A value above the heartbeat interval
-    counts as the heartbeat interval. See docs/explanation/write-cost.md."""
-
     compare_interval: float = COMPARE_INTERVAL
     """Interval in seconds at which the nodes compare their states; a node that differs from the
     majority stops. 0 disables the comparison. Must be equal on all nodes."""
@@ -159,7 +154,6 @@ class NodeSettings:
             raft=replace(
                 PROFILES[self.profile],
                 keep_entries=self.keep_entries,
-                pacing_interval=self.pacing_interval,
                 lease_clock_error=self.lease_clock_error,
             ),
             snapshots=SnapshotPolicy(

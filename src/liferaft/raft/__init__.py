@@ -35,7 +35,6 @@ Where to find the paper's rules:
 - Section 7 and Figure 13, snapshots: `snapshots`
 - Section 8 and dissertation, section 6.4, reads: `reads`
 - Dissertation, section 3.10, leadership transfer: `transfer`
-- Not in the paper, larger batches for followers outside the fastest quorum: `pacing`
 
 The paper does not number the Rules for Servers. Comments count them for each role from the top, as
 in "Leaders, rule 4", and quote their words.

@@ -49,7 +49,5 @@ def advance_commit_index(state: RaftState, leader: Leader) -> None:
         stored_term=state.log.term_at(stored_index),
         current_term=state.current_term,
     )
-    spare = [peer for peer in leader.progress if match_index[peer] < stored_index]
-    leader.pacing.entries_committed(state.now, state.commit_index, spare)
     while leader.uncommitted and leader.uncommitted[0][0] <= state.commit_index:
         leader.uncommitted_bytes -= leader.uncommitted.popleft()[1]

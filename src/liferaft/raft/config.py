@@ -39,9 +39,6 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
       a random time in [T, 2T). After each message from its leader, a follower refuses to vote for T
       seconds. A leader steps down when no quorum has answered it for 2T.
     - `heartbeat_interval`: the longest time between two heartbeats of a leader.
-    - `pacing_interval`: the longest time for which a busy leader delays messages to a follower that
-      the quorum does not need (`raft.pacing`). 0 disables the delay. A value above
-      `heartbeat_interval` counts as `heartbeat_interval`.
     - `append_bytes_max`: the total size of the entries in one AppendEntries. A larger single entry
       is sent alone.
     - `inflight_messages_max`, `inflight_bytes_max`: limits for the AppendEntries messages that one
@@ -64,7 +61,6 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     election_timeout: float = 0.3
     heartbeat_interval: float = 0.05
-    pacing_interval: float = 0.01
     append_bytes_max: int = 256 * 1024
     inflight_messages_max: int = 64
     inflight_bytes_max: int = 4 * 1024 * 1024
@@ -97,10 +93,6 @@ def checked(config: RaftConfig) -> RaftConfig:
         seconds = getattr(config, name)
         if not (math.isfinite(seconds) and seconds > 0):
             raise ConfigurationError(f"{name} must be a positive number of seconds, not {seconds}")
-    if not config.pacing_interval >= 0:
-        raise ConfigurationError(
-            f"pacing_interval must be at least 0 seconds, not {config.pacing_interval}"
-        )
     for name in _COUNTS:
         if getattr(config, name) < 1:
             raise ConfigurationError(f"{name} must be at least 1, not {getattr(config, name)}")

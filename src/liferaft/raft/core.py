@@ -232,7 +232,7 @@ class RaftCore:
         """
         state = self.state
         if isinstance(state.role, Leader):
-            return min(state.role.heartbeat_due, state.role.pacing.send_at)
+            return state.role.heartbeat_due
         if state.forwarded:
             again_at = min(read.again_at for read in state.forwarded)
             return min(again_at, state.election_at)

@@ -61,9 +61,6 @@ def begin_reads(state: RaftState, leader: Leader) -> None:
     # 3. Begin a new round of heartbeats. Answers to earlier rounds prove nothing, because a
     #    different leader may have been elected after they were sent.
     leader.begin_round(state.now)
-    if leader.remote_reads_asked:
-        # A follower that answers reads needs the entries up to the read index without delay.
-        leader.pacing.suspend(state.now + state.config.election_timeout)
     leader.reads.append(
         ReadBatch(
             leader.round,
@@ -86,8 +83,6 @@ def answer_confirmed(state: RaftState, leader: Leader, outbox: Outbox) -> None:
     confirmed_round = quorum_reached(rounds, state.configuration)
     while leader.reads and leader.reads[0].round <= confirmed_round:
         batch = leader.reads.popleft()
-        spare = [peer for peer in leader.progress if rounds[peer] < confirmed_round]
-        leader.pacing.round_confirmed(state.now, confirmed_round, spare)
         if batch.read_ids:
             outbox.answer(ReadReady(batch.read_ids, batch.index))
         for peer, number in batch.remote:

@@ -12,7 +12,7 @@ from liferaft.errors import InvariantViolated
 from liferaft.raft.effects import Accepted, Outbox, Rejected
 from liferaft.raft.log import ENTRY_OVERHEAD_BYTES
 from liferaft.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
-from liferaft.raft.progress import PROBE, REPLICATE, SNAPSHOT, Progress
+from liferaft.raft.progress import PROBE, SNAPSHOT, Progress
 from liferaft.raft.quorum import quorum_reached
 from liferaft.raft.snapshots import needs_offer
 from liferaft.raft.state import Leader, RaftState
@@ -91,13 +91,10 @@ def replicate(state: RaftState, leader: Leader, outbox: Outbox) -> int | None:
     """
     missing: int | None = None
     last_index = state.log.last_index
-    leader.pacing.prepare_to_send(state.now, state.config, last_index, leader.round)
     for peer, progress in leader.progress.items():
         is_current = progress.next_index > last_index and progress.round_sent == leader.round
         if is_current and progress.state is not SNAPSHOT:
             continue  # the common case: this follower was sent all entries and the last heartbeat
-        if peer in leader.pacing.spare and _try_delay(state, leader, progress):
-            continue
         if needs_offer(state, progress):
             assert state.snapshot is not None, "a snapshot replaces the entries that were compacted"
             progress.offer(state.snapshot)
@@ -113,17 +110,6 @@ def replicate(state: RaftState, leader: Leader, outbox: Outbox) -> int | None:
         if not _send_entries(state, leader, peer, progress, outbox):
             missing = progress.next_index if missing is None else min(missing, progress.next_index)
     return missing
-
-
-def _try_delay(state: RaftState, leader: Leader, progress: Progress) -> bool:
-    """Delay the new messages for a spare follower; return False if it must get them now."""
-    return (
-        progress.state is REPLICATE
-        and leader.transfer is None
-        # Do not delay if the waiting entries already fill a message.
-        and state.log.bytes_after(progress.next_index - 1) < state.config.append_bytes_max
-        and leader.pacing.try_delay(progress.next_index, progress.round_sent)
-    )
 
 
 def _send_entries(

@@ -16,7 +16,6 @@ import msgspec
 from liferaft.raft.config import RaftConfig, work_seconds
 from liferaft.raft.configuration import ConfigurationLog, is_outranked, members
 from liferaft.raft.log import RaftLog
-from liferaft.raft.pacing import Pacing
 from liferaft.raft.progress import Progress
 from liferaft.raft.types import Configuration, Entry, HardState, NodeId, Snapshot
 
@@ -111,7 +110,6 @@ class Leader:
       changes the members only after this entry is committed.
     - `progress`: "for each server" nextIndex and matchIndex, sorted by name.
     - `uncommitted`: (last index, size) of each accepted proposal that is not committed.
-    - `pacing`: decides which followers get their messages later, in larger batches.
 
     Heartbeats:
 
@@ -146,7 +144,6 @@ class Leader:
     round_started: dict[int, float] = field(default_factory=dict)
     uncommitted: deque[tuple[int, int]] = field(default_factory=deque)
     uncommitted_bytes: int = 0
-    pacing: Pacing = field(default_factory=Pacing)
     reads_asked: list[int] = field(default_factory=list)
     remote_reads_asked: dict[tuple[NodeId, int], None] = field(default_factory=dict)
     reads: deque[ReadBatch] = field(default_factory=deque)

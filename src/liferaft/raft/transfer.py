@@ -73,11 +73,7 @@ def prefer_higher_priority(state: RaftState, leader: Leader, outbox: Outbox) -> 
         return
     configuration = state.configuration
     is_better = priority_of(configuration, best) > priority_of(configuration, state.node_id)
-    if not is_better:
-        return
-    # Under load, a voter whose messages are delayed would never have the whole log.
-    leader.pacing.suspend(state.now + state.config.election_timeout)
-    if leader.progress[best].match_index == state.log.last_index:
+    if is_better and leader.progress[best].match_index == state.log.last_index:
         leader.prefer_at = state.now + PREFER_INTERVAL * state.config.election_timeout
         begin_transfer(state, leader, best, outbox)
 

@@ -94,8 +94,6 @@ def _draw_raft_config(draw: Random) -> RaftConfig:
         return RaftConfig()
     append_bytes_max = draw.choice((512, 4096, 65536))
     return RaftConfig(
-        # With a long interval, even the light load of a simulation makes the leader pace.
-        pacing_interval=RaftConfig().heartbeat_interval,
         append_bytes_max=append_bytes_max,
         inflight_messages_max=draw.choice((1, 2, 8)),
         inflight_bytes_max=draw.choice((1, 4)) * append_bytes_max,

@@ -34,13 +34,6 @@ async def test_each_kind_of_read_is_measured_without_an_error() -> None:
     assert all(each.figures["rate"] > 0 and each.errors == 0 for each in samples)
 
 
-def test_a_pause_that_lasts_until_the_end_of_the_load_counts() -> None:
-    calls = Calls([10.0, 10.5], [10.5, 11.5])
-
-    assert [1.0, 3.5] == [calls.longest_pause(seconds) for seconds in (2.0, 5.0)]
-    assert 2.0 == Calls().longest_pause(2.0)
-
-
 def test_the_systems_take_turns_in_changing_order() -> None:
     assert "abccbaabc" == "".join(in_turns("abc", 3))
 

@@ -34,8 +34,7 @@ class Load(msgspec.Struct, frozen=True):
     """Each of `clients` processes keeps `in_flight` calls in flight on one connection.
 
     The load ends after `seconds`, or after `calls` calls if that is not 0. `reads` is the
-    consistency of the reads, or empty for writes. With `can_fail_over`, a client of liferaft gets
-    the addresses of all nodes.
+    consistency of the reads, or empty for writes.
     """
 
     in_flight: int
@@ -44,7 +43,6 @@ class Load(msgspec.Struct, frozen=True):
     calls: int = 0
     clients: int = 1
     reads: str = ""
-    can_fail_over: bool = False
 
     @property
     def limits(self) -> tuple[float, float]:

@@ -56,8 +56,6 @@ class Liferaft(Store):
     async def run(self, load: Load, leader: int) -> list[Calls]:
         needs_leader = load.reads in {"", "linearizable", "lease"}
         address = self._addresses[leader if needs_leader else leader - 1]
-        if load.can_fail_over:
-            address = ",".join(self._addresses)
         clients = await self._started_clients(load.clients)
         return await asyncio.gather(*(each.run(_run_load, address, load) for each in clients))
 

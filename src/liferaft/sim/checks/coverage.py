@@ -6,7 +6,6 @@ run reached. This module detects the situations by observing the events, effects
 node, so the code under test needs no instrumentation.
 """
 
-import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, TypeAlias
 
@@ -130,7 +129,6 @@ MARKS: Final = (
     "a rejection arrives late",
     "a success arrives late",
     "several messages are in flight to one follower",
-    "messages to a spare follower are delayed",
     "a follower is far behind",
     "entries are read back from the disk",
     "entries are overwritten while they are read back",
@@ -362,8 +360,6 @@ class Coverage:
             self.hit("entries of an earlier term are sent")
         role = core.state.role
         if isinstance(role, Leader):
-            if role.pacing.send_at < math.inf:
-                self.hit("messages to a spare follower are delayed")
             progress = role.progress.get(message.target)
             if progress is not None and len(progress.inflight) > 1:
                 self.hit("several messages are in flight to one follower")
