@@ -6,7 +6,7 @@ BIN    := .venv/bin
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: setup demo test verify fix lint types layers unit docs wheel-test lock clean
-.PHONY: soak chaos hostile core-sim exhaustive seeds bench budgets compiled test-compiled
+.PHONY: soak chaos hostile core-sim exhaustive seeds bench budgets
 
 setup: .venv/.ready
 
@@ -52,21 +52,6 @@ wheel-test: .venv/.ready
 	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py -k README
 	@.venv/wheel/bin/pip install -q -c constraints.txt '.[all]' fastapi numpy pandas pydantic pytest
 	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py
-
-# A second environment with the compiled wheel. This needs a C compiler.
-compiled: .venv/compiled/.ready
-	@HATCH_BUILD_HOOKS_ENABLE=1 .venv/compiled/bin/pip install -q --build-constraint constraints.txt --no-deps --force-reinstall .
-	@.venv/compiled/bin/liferaft --version | grep compiled
-
-.venv/compiled/.ready: .venv/.ready
-	@$(PYTHON) -m venv .venv/compiled
-	@.venv/compiled/bin/python -m pip install -q --no-cache-dir --upgrade 'pip>=25.3'
-	@.venv/compiled/bin/pip install -q --no-cache-dir --no-compile -c constraints.txt '.[all]' --group dev --group bench --group fuzz
-	@touch $@
-
-# The tests of `make unit`, or a part of them: make test-compiled ARGS=tests/raft
-test-compiled: compiled
-	@.venv/compiled/bin/python -m pytest -q -n 2 --dist worksteal $(ARGS)
 
 # Tools for maintainers. `.venv/bin/python -m tools.chaos --help` shows the options of a tool.
 

@@ -6,12 +6,9 @@ import signal
 
 import pytest
 
-from tests.compiled import IS_COMPILED, skip_tests_that_patch_compiled_code
 from tests.profiles import load_profile
 
 load_profile()
-if IS_COMPILED:
-    skip_tests_that_patch_compiled_code()
 
 # A shell starts background jobs with SIGINT ignored, and test processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -8,7 +8,5 @@ Run them from the root of the repository, for example `python -m tools.chaos`:
 - `tools.exhaustive`: every order of events in a small Raft cluster;
 - `tools.hostile`: malicious clients against a server.
 
-`tools.build_hook` builds the compiled wheel.
-
 The tools import `liferaft`; `liferaft` never imports them.
 """

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.compiled import IS_COMPILED
 from tests.docs.guard import ROOT, SOURCE, Guard, RunWithout, guard_runner
 from tests.docs.guards_around_the_core import GUARDS as AROUND_THE_CORE
 from tests.docs.guards_of_the_core import GUARDS as OF_THE_CORE
@@ -66,7 +65,6 @@ def run_without(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunWithout
 
 @pytest.mark.slow
 @pytest.mark.processes
-@pytest.mark.skipif(IS_COMPILED, reason="runs an edited copy of the source, which is not compiled")
 @pytest.mark.parametrize("guard", GUARDS, ids=lambda guard: f"{guard.trap}-{guard.where}")
 def test_without_the_guard_its_test_fails(guard: Guard, run_without: RunWithout) -> None:
     status, output = run_without(guard)

@@ -8,7 +8,7 @@
   `rpc_servers` and `rpc_clients` serve and call it with each library.
 - `simulation` measures the speed of the simulator.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
-  liferaft that are compared: pure Python, compiled, and an earlier commit.
+  liferaft that are compared: the working tree and an earlier commit.
 - `sections` lists the sections with their texts. `page` and `plots` present the results.
 - `timers` measures the cost of pending timers, and of many timers that are due at once.
 - `load` has the load generators, and `worker` runs them in other processes.

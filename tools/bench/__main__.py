@@ -18,7 +18,7 @@ from rich.table import Table
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.ops.node import new_event_loop
-from tools.bench.builds import PURE, ROOT, build_of_commit, compiled_build
+from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.load import Offered
 from tools.bench.overload import Overload, bench_overload
@@ -59,7 +59,7 @@ def compare(
     writes: Positive = _DEFAULTS.writes,
     profile: Literal["default", "lan", "wan"] = "default",
     baseline: str = "",
-    without: tuple[Literal["compiled", "etcd", "pysyncobj", "pyro5", "rpyc", "grpc"], ...] = (),
+    without: tuple[Literal["etcd", "pysyncobj", "pyro5", "rpyc", "grpc"], ...] = (),
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
@@ -91,12 +91,7 @@ def compare(
     for name in sections:
         if name not in SECTIONS:
             raise ConfigurationError(f"there is no section {name}: use {', '.join(SECTIONS)}")
-    builds = [PURE]
-    if "compiled" not in without:
-        if compiled := compiled_build():
-            builds.append(compiled)
-        else:
-            print("The compiled build is missing or outdated. `make compiled` adds it.")
+    builds = [WORKING_TREE]
     with tempfile.TemporaryDirectory(prefix="liferaft-baseline-") as directory:
         if baseline:
             builds.append(build_of_commit(baseline, Path(directory)))

@@ -1,4 +1,4 @@
-"""The builds of liferaft that a benchmark compares: pure Python, compiled, an earlier commit."""
+"""The builds of liferaft that a benchmark compares: the working tree, an earlier commit."""
 
 import subprocess
 import sys
@@ -24,19 +24,7 @@ class Build(msgspec.Struct, frozen=True):
         return ["env", f"PYTHONPATH={self.directory}:{ROOT}", sys.executable]
 
 
-PURE: Final = Build("liferaft", ROOT / "src")
-
-
-def compiled_build(root: Path = ROOT) -> Build | None:
-    """Return the result of `make compiled`, unless it is missing or the source has changed."""
-    for package in root.glob(".venv/compiled/lib/*/site-packages/liferaft"):
-        if _sources(package) == _sources(root / "src" / "liferaft"):
-            return Build("liferaft compiled", package.parent)
-    return None
-
-
-def _sources(package: Path) -> dict[Path, bytes]:
-    return {file.relative_to(package): file.read_bytes() for file in package.rglob("*.py")}
+WORKING_TREE: Final = Build("liferaft", ROOT / "src")
 
 
 def build_of_commit(commit: str, directory: Path) -> Build:

@@ -3,8 +3,6 @@
 All four run in one thread on a virtual clock, so each run forms the same batches. They use the
 production code down to the files and to asyncio's transports, which `_Socket` replaces.
 
-- Function calls: calls and resumptions of liferaft's Python functions. The standard library and
-  comprehensions are left out, because they differ between versions of Python.
 - System calls: the calls of `os` functions, and the reads and writes of sockets. The calls with
   which an event loop or a thread waits are not included.
 - Thread handoffs: jobs for the disk's thread or another one.
@@ -34,7 +32,6 @@ from unittest import mock
 
 from typing_extensions import override
 
-import liferaft
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
@@ -149,18 +146,12 @@ async def _advance_clock() -> None:
 
 @contextlib.contextmanager
 def _profiled(counts: Counter[str], *, counts_copies: bool) -> Iterator[None]:
-    package = f"{Path(liferaft.__file__).parent}{os.sep}"
-    simulator = f"{package}sim{os.sep}"
     allocated_bytes = 0
 
     def note(frame: FrameType, event: str, function: Any) -> None:
         nonlocal allocated_bytes
         code = frame.f_code
-        is_ours = code.co_filename.startswith(package) and not code.co_filename.startswith(
-            simulator
-        )
-        if event == "call" and is_ours:
-            counts["function calls"] += not code.co_name.endswith("comp>")
+        if event == "call":
             if code.co_qualname == "StreamTransport.send":
                 counts["frames"] += 1
             elif code.co_qualname == "SystemFile._write_all":

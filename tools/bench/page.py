@@ -24,8 +24,7 @@ _INTRODUCTION: Final = """\
 
 `make bench` repeats these measurements on Linux and writes this page. It leaves out the systems
 that are not installed. The comparison with etcd needs Debian's packages etcd-server and
-nghttp2-client, and the slow disk needs strace. Run `make compiled` first to include the compiled
-build; "liferaft" alone means pure Python.
+nghttp2-client, and the slow disk needs strace.
 
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. A bold number is the ratio of two medians. Figures are

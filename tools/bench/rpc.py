@@ -15,7 +15,7 @@ import msgspec
 
 from liferaft.api import aclose, aconnect
 from tools.bench import rpc_clients
-from tools.bench.builds import PURE, Build
+from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.rpc_clients import Client, Load
 from tools.bench.rpc_service import HOST, Orders
 from tools.bench.samples import Options, Sample, in_turns, size_text
@@ -56,7 +56,7 @@ def missing_packages() -> list[str]:
 
 
 @contextmanager
-def server_process(kind: str, build: Build = PURE) -> Iterator[tuple[int, int]]:
+def server_process(kind: str, build: Build = WORKING_TREE) -> Iterator[tuple[int, int]]:
     """Start a server of this kind in a separate process, and yield its port and process id."""
     process = subprocess.Popen(  # noqa: S603 - the current interpreter, on loopback
         [*build.python, "-m", "tools.bench.rpc_servers", kind],
@@ -132,5 +132,7 @@ async def idle_connections(options: Options) -> AsyncIterator[Sample]:
         finally:
             for stub in stubs:
                 await aclose(stub)
-    yield Sample.of_load("no idle connections", PURE.name, without)
-    yield Sample.of_load(f"{IDLE_CONNECTIONS:,} idle connections", PURE.name, beside, memory=memory)
+    yield Sample.of_load("no idle connections", WORKING_TREE.name, without)
+    yield Sample.of_load(
+        f"{IDLE_CONNECTIONS:,} idle connections", WORKING_TREE.name, beside, memory=memory
+    )

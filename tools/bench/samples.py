@@ -5,7 +5,7 @@ from typing import Self, TypeVar
 
 import msgspec
 
-from tools.bench.builds import PURE, Build
+from tools.bench.builds import WORKING_TREE, Build
 from tools.bench.load import Measurement
 
 Item = TypeVar("Item")
@@ -14,7 +14,7 @@ Item = TypeVar("Item")
 class Options(msgspec.Struct, frozen=True):
     """The options of `python -m tools.bench compare`, whose help describes them."""
 
-    builds: tuple[Build, ...] = (PURE,)
+    builds: tuple[Build, ...] = (WORKING_TREE,)
     without: tuple[str, ...] = ()
     rounds: int = 5
     seconds: float = 1.0

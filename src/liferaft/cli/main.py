@@ -11,9 +11,7 @@ import difflib
 import os
 import sys
 from collections.abc import Sequence
-from importlib.machinery import ExtensionFileLoader
 from importlib.metadata import version
-from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from liferaft.cli.exits import ExitStatus, message_of, status_of
@@ -111,7 +109,7 @@ def create_app(command: str) -> "App":
         name="liferaft",
         help="Remote objects for Python, and Raft consensus that keeps them available.",
         help_epilogue=None if command in COMMANDS else EPILOGUE,
-        version=_version,
+        version=lambda: f"liferaft {version('liferaft')}",
         default_parameter=Parameter(negative=(), show_default=_shown_default),
         result_action="return_value",
         exit_on_error=False,
@@ -130,12 +128,6 @@ def create_app(command: str) -> "App":
             help=None if name == command else summary,
         )
     return app
-
-
-def _version() -> str:
-    core = find_spec("liferaft.raft.core")
-    is_compiled = core is not None and isinstance(core.loader, ExtensionFileLoader)
-    return f"liferaft {version('liferaft')} ({'compiled' if is_compiled else 'pure Python'})"
 
 
 def _run(arguments: Sequence[str]) -> int:

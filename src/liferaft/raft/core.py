@@ -152,9 +152,8 @@ class RaftCore:
             snapshot=snapshot,
         )
         """The whole state, for invariants, statistics and tests. Do not change it."""
-        # The simulator records a trace with this callback. A callback is needed because `step`
-        # cannot be patched when this module is compiled.
         self.on_step: Callable[[Event], None] | None = None
+        """Called after each event. The simulator records its trace with it."""
         self._outbox = Outbox(hard_state)
         self._term_limit = TermLimit(config.election_timeout)
         self._is_reading = False

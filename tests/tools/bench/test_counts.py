@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from liferaft.storage.disk import SystemFile
-from tests.compiled import IS_COMPILED
 from tools.bench.counts import BUDGETS, LARGE_BYTES, SCENARIOS, Scenario, count_work
 
 pytestmark = pytest.mark.slow
@@ -20,11 +19,10 @@ def test_the_work_per_write_is_within_its_budget(scenario: str) -> None:
     counts = count_work(SCENARIOS[scenario])
 
     assert budgets.keys() == counts.keys()
-    advice = "If the change is intended, run `make budgets`."
+    advice = "If the change is intended, run `python -m tools.bench counts --write`."
     for name, count in counts.items():
         assert count <= budgets[name], f"{name}: above the budget. {advice}"
-        # The profiler does not see compiled functions.
-        assert IS_COMPILED or count >= 0.75 * budgets[name], f"{name}: budget too high. {advice}"
+        assert count >= 0.75 * budgets[name], f"{name}: budget too high. {advice}"
 
 
 def test_the_counts_change_by_exactly_the_added_work(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -47,7 +45,6 @@ def test_the_counts_change_by_exactly_the_added_work(monkeypatch: pytest.MonkeyP
         "bytes copied by the kernel": 0,
         "bytes copied in memory": writes * LARGE_BYTES,
         "frames": 0,
-        "function calls": writes,
         "syncs": writes,
         "system calls": 2 * writes,
         "thread handoffs": 0,

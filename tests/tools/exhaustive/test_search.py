@@ -5,13 +5,10 @@ import pytest
 from liferaft.errors import InvariantViolated
 from liferaft.raft.effects import Outbox
 from liferaft.raft.types import HardState
-from tests.compiled import IS_COMPILED
 from tests.sim.breakers import Breaker, vote_twice_in_a_term, win_with_a_minority
 from tests.tools.core_sim.breakers import count_pre_votes_as_votes
 from tools.exhaustive.search import explore
 from tools.exhaustive.world import Bounds
-
-pytestmark = pytest.mark.skipif(IS_COMPILED, reason="compiled cores cannot be pickled")
 
 TINY = Bounds(terms=1, entries=1, duplicates=0, crashes=0, heartbeats=0, in_flight=1)
 WITH_A_CRASH = Bounds(terms=1, entries=0, duplicates=0, crashes=1, heartbeats=0, in_flight=2)

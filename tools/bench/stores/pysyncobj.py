@@ -8,7 +8,7 @@ from unittest import mock
 
 from typing_extensions import override
 
-from tools.bench.builds import PURE
+from tools.bench.builds import WORKING_TREE
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.base import KEYS, Load, Store, until_success
 from tools.bench.worker import Worker, worker_command
@@ -31,7 +31,7 @@ class PySyncObj(Store):
 
     @override
     def _command(self, node: int) -> list[str]:
-        return worker_command(PURE)
+        return worker_command(WORKING_TREE)
 
     @override
     async def start(self, node: int, prefix: Sequence[str] = ()) -> None:
