@@ -16,7 +16,6 @@ from typing import TypeVar, get_args
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, InterfaceError
-from liferaft.replicated.serve_check import check_needs_no_node
 from liferaft.rpc.client.balancing import Balance, BalancedConnection
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.bridge import Bridge
@@ -96,7 +95,6 @@ def serve(
         limits=limits,
         memory=memory,
         tokens=tokens,
-        check=check_needs_no_node,
     )
     return stub.start()
 
@@ -132,7 +130,6 @@ async def aserve(
         limits=limits,
         memory=memory,
         tokens=tokens,
-        check=check_needs_no_node,
     )
     return await stub.astart()
 

@@ -42,7 +42,6 @@ COMMANDS: Final = {
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),
     "sim": (TESTS, "Simulate clusters with faults and check their safety properties."),
     "check": (TESTS, "Check whether a recorded history is linearizable."),
-    "leaky": (TESTS, "Run a proxy that delays, throttles and drops traffic."),
 }
 """Group and summary of each subcommand. Its function has the name of the subcommand."""
 

@@ -6,6 +6,5 @@
 - `processes.LocalCluster` starts a cluster of `liferaft node` processes on this machine, and kills,
   pauses or isolates them. `child` makes sure that no process outlives its parent.
 - `network_control` changes the network faults of a running node from another process.
-- `proxy` forwards connections with delays, losses and interruptions; `liferaft leaky` uses it.
 - `certificates` makes TLS certificates for development.
 """

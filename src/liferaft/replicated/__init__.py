@@ -34,5 +34,4 @@ Modules by topic:
 - Snapshots: `snapshot` (format), `state/` (the state of one object as bytes).
 - Comparison of replicas: `state.digest` encodes the state, and `cluster.divergence` compares it.
 - Command line: `loader` finds the classes to host.
-- `serve_check` lets `liferaft.serve` recognize a class that needs a node.
 """

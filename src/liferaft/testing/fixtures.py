@@ -15,7 +15,6 @@ import pytest
 
 if TYPE_CHECKING:
     from liferaft.testing.local import LocalClusterFactory
-    from liferaft.testing.proxy import LeakyProxyFactory
     from liferaft.testing.simulated import SimulatedClusterFactory
 
 
@@ -54,15 +53,3 @@ def local_cluster(
         factory = LocalClusterFactory(stack, tmp_path)
         yield factory
     factory.check()
-
-
-@pytest.fixture
-def leaky_proxy() -> "Iterator[LeakyProxyFactory]":
-    """Return a function that starts proxies, which delay, throttle, cut and reset TCP connections.
-
-    After `proxy = leaky_proxy("127.0.0.1:5432", delay=0.1)`, connect clients to `proxy.address`.
-    """
-    from liferaft.testing.proxy import LeakyProxyFactory  # noqa: PLC0415 - not at load
-
-    with ExitStack() as stack:
-        yield LeakyProxyFactory(stack)

@@ -51,23 +51,30 @@ def output(directory: Path, program: str, *arguments: str) -> str:
         return process.communicate()[0]
 
 
-def test_the_program_of_a_script_without_a_guard_runs_once(tmp_path: Path) -> None:
+def test_the_program_of_a_script_runs_once(tmp_path: Path) -> None:
     program = """
-print("begin")
-with liferaft.Node(Counter) as node:
-    counter = node.stub(Counter)
-    try:
-        counter.add(-1)
-    except Negative:
-        print(counter.add(2))
+if __name__ == "__main__":
+    print("begin")
+    with liferaft.Node(Counter) as node:
+        counter = node.stub(Counter)
+        try:
+            counter.add(-1)
+        except Negative:
+            print(counter.add(2))
 """
     assert "begin\n2\n" == output(tmp_path, program)
+
+
+def test_a_script_without_a_guard_is_refused_and_not_executed_again(tmp_path: Path) -> None:
+    printed = output(tmp_path, "print('begin')\nliferaft.Node(Counter).start()")
+
+    assert 1 == printed.count("begin\n")
+    assert 'under `if __name__ == "__main__":`' in printed.partition("ConfigurationError: ")[2]
 
 
 @pytest.mark.parametrize(
     ("program", "arguments", "message"),
     [
-        ("print()\nSTEP = 2\nliferaft.Node(Counter)", (), "it needs STEP, but it executes"),
         (
             "if __name__ == '__main__':\n class A: ...\n liferaft.Node(A).start()",
             (),
@@ -112,7 +119,8 @@ class Blocked:
         os.kill(os.getppid(), signal.SIGKILL)
         signal.pause()
 
-liferaft.Node(Blocked).start()
+if __name__ == "__main__":
+    liferaft.Node(Blocked).start()
 """
     # The node shares the output, so the output ends only when the node has ended.
     assert "" == output(tmp_path, program)
@@ -120,14 +128,15 @@ liferaft.Node(Blocked).start()
 
 def test_ctrl_c_reaches_only_the_application(tmp_path: Path) -> None:
     program = """
-os.setpgrp()
-with liferaft.Node(Counter) as node:
-    try:
-        os.killpg(0, signal.SIGINT)
-        sys.stdin.read()
-    except KeyboardInterrupt:
-        print(node.stub(Counter).add(1))
-print(node.failure)
+if __name__ == "__main__":
+    os.setpgrp()
+    with liferaft.Node(Counter) as node:
+        try:
+            os.killpg(0, signal.SIGINT)
+            sys.stdin.read()
+        except KeyboardInterrupt:
+            print(node.stub(Counter).add(1))
+    print(node.failure)
 """
     assert "1\nNone\n" == output(tmp_path, program)
 
@@ -138,7 +147,12 @@ class Counter:
 
 
 def test_a_paused_application_does_not_block_its_node(tmp_path: Path) -> None:
-    program = "with liferaft.Node(Counter) as node:\n print(node.address)\n sys.stdin.read()"
+    program = """
+if __name__ == "__main__":
+    with liferaft.Node(Counter) as node:
+        print(node.address)
+        sys.stdin.read()
+"""
     records = 2 * QUEUED_RECORDS_MAX
     with application(tmp_path, program) as process:
         address = output_of(process).readline()

@@ -70,8 +70,8 @@ class NodeProcess:
         if getattr(sys.modules["__main__"].__spec__, "name", "") == _PROGRAM:
             raise UsageError(
                 "the module of a hosted class starts a liferaft.Node when it is imported, so each"
-                " node would start another one. Start the node in a function, or move the class"
-                " into its own module"
+                " node would start another one. Start the node in a function or under"
+                ' `if __name__ == "__main__":`, or move the class into its own module'
             )
         self.has_listened = False
         self.has_ended = False

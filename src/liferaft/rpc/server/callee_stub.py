@@ -54,13 +54,8 @@ class CalleeStub:
         limits: Limits | None = None,
         memory: Memory | None = None,
         tokens: Tokens | None = None,
-        check: Callable[[object], None] | None = None,
     ) -> None:
-        """Prepare the server. Raises `InterfaceError` if the implementation lacks a method.
-
-        `check` is called with each object before it is hosted, and raises an error to refuse it.
-        """
-        self._check = check
+        """Prepare the server. Raises `InterfaceError` if the implementation lacks a method."""
         self._tokens = tokens
         self._lock = threading.Lock()
         self._stopped = threading.Event()
@@ -121,8 +116,6 @@ class CalleeStub:
         as in `liferaft.serve`. Raises `InterfaceError`, and `ConfigurationError` if the name is in
         use.
         """
-        if self._check is not None:
-            self._check(implementation)
         if not isinstance(interface, Interface):
             interface = Interface.of(interface)
         name = name or interface.name
