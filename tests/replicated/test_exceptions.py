@@ -97,6 +97,7 @@ def test_the_state_keeps_what_a_command_changed_before_it_raised() -> None:
     assert isinstance(book, Book)
     assert ["a line"] == book.lines
     assert replicas[0].digest() == replicas[1].digest()
+    assert replicas[0].sessions.state() == replicas[1].sessions.state()
 
 
 def test_an_undeclared_exception_is_logged_with_traceback_and_method(

@@ -226,6 +226,16 @@ def test_replicas_that_applied_the_same_log_are_equal() -> None:
     assert machine_after(entries).digest() == machine_after(entries).digest()
 
 
+def test_the_digest_ignores_the_text_of_a_stored_reply_as_the_comparison_of_replicas_does() -> None:
+    log = Log()
+    machine = machine_after([log.opening(ALICE), log.call(ALICE, 1, "write", "one")])
+    before = machine.digest()
+
+    machine.sessions.state()[ALICE].replies[1] = b"the reply of another version of Python"
+
+    assert before == machine.digest()
+
+
 def test_a_digest_tells_states_and_sessions_apart() -> None:
     one, other = Log(), Log()
     opened = [one.opening(ALICE), other.opening(ALICE)]

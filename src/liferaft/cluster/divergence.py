@@ -517,3 +517,8 @@ def digested(pieces: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:
         parts[part].update(piece)
         yield b""  # An empty chunk tells the parent that the forked process is making progress.
     yield msgspec.msgpack.encode({part: each.hexdigest() for part, each in parts.items()})
+
+
+def combined_digest(pieces: Iterable[tuple[str, bytes]]) -> str:
+    """Return one digest of the digests that the replicas compare, as hexadecimal text."""
+    return hashlib.blake2b(b"".join(digested(pieces)), digest_size=DIGEST_BYTES).hexdigest()

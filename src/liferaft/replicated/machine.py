@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from liferaft.cluster.active_code import ActiveCode
-from liferaft.cluster.divergence import Checkpoints, OnCheckpoint
+from liferaft.cluster.divergence import Checkpoints, OnCheckpoint, combined_digest
 from liferaft.cluster.driver import Halt
 from liferaft.cluster.executor import EntryUnfinished
 from liferaft.errors import (
@@ -57,7 +57,6 @@ from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Ses
 from liferaft.replicated.snapshot import Contents, MachineHead, read_snapshot, write_snapshot
 from liferaft.replicated.state.digest import (
     CUSTOM_STATE_METHODS,
-    digest_of,
     encoded_pieces,
     encoded_sessions,
     encoded_state,
@@ -738,12 +737,8 @@ class ReplicatedMachine:
         return self.log_time.seconds, len(self.timers)
 
     def digest(self) -> str:
-        """Return the digest of the whole state at `applied_index`."""
-        states = {
-            name: encoded_state(name, hosted.instance, hosted.state.new_attributes)
-            for name, hosted in sorted(self.objects.items())
-        }
-        return digest_of(states, self.sessions.state(), self.timers.queue)
+        """Return the digest of all `digest_pieces` as hexadecimal text."""
+        return combined_digest(self.digest_pieces())
 
     def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
         """Call `on_checkpoint` at each entry where replicas are compared; see `Checkpoints`."""

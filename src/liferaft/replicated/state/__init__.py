@@ -9,5 +9,5 @@ Modules:
 - `round_trip`: checks that encoding and decoding do not change a value
 - `field_check`: refuses records with removed fields, or with defaults that differ between nodes
 - `old_layout`: leaves new attributes and fields out of snapshots during an upgrade
-- `digest`: an encoding that is equal for equal states in all processes, and its hash
+- `digest`: an encoding that is equal for equal states in all processes
 """

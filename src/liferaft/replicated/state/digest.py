@@ -7,14 +7,12 @@ of a set is not part of the state, and differs between processes, so sets are so
 These bytes are never decoded. The module `encoding` encodes the state for snapshots.
 """
 
-import hashlib
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from liferaft.cluster.divergence import DIGEST_BYTES
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import Session
 from liferaft.replicated.timers import TimerQueue
@@ -141,17 +139,6 @@ def has_custom_state(instance: object) -> bool:
             "they define the state, so add the missing one or rename the other"
         )
     return not missing
-
-
-def digest_of(
-    states: Mapping[str, bytes], sessions: Mapping[bytes, Session], timers: TimerQueue
-) -> str:
-    """Return the digest of all objects, sessions and timers as hexadecimal text."""
-    digest = hashlib.blake2b(digest_size=DIGEST_BYTES)
-    digest.update(_encode((states, sessions)))
-    for batch in _batches(timers):
-        digest.update(_encode(batch))
-    return digest.hexdigest()
 
 
 def _ordered(value: Any) -> Any:
