@@ -38,7 +38,7 @@ MACHINES = (
     "tests/rpc/protocol/test_session_machine.py",
     "tests/storage/wal/test_log_random_operations.py",
     "tests/check/test_twin.py",
-    "tests/rpc/protocol/test_references.py::test_creating_and_dropping_many_references_leaks_none",
+    "tests/rpc/runtime/test_references.py::test_creating_and_dropping_many_references_leaks_none",
 )
 
 

@@ -17,7 +17,7 @@ export { NdArray } from "./msgpack.mjs";
 export { Stream };
 
 const RESEND_FIRST_MS = 250;
-const RESEND_MAX_MS = 500;
+const BACKOFF_MAX_MS = 500;
 const WORKING_MS = 2_000;
 const TICK_MS = 50;
 const SILENCE_MAX_MS = 3_000;
@@ -191,7 +191,7 @@ export class Connection {
         this.#cancel(call, call.sent ? new DeadlineExceeded(text) : this.#lastError);
       } else if (this.#state === "bound" || (this.#state === "leaving" && call.sent)) {
         if (call.resendAt <= now && this.#isTransferring(now)) call.resendAt = now + call.interval;
-        else if (call.resendAt <= now) this.#sendCall(call, Math.min(2 * call.interval, RESEND_MAX_MS));
+        else if (call.resendAt <= now) this.#sendCall(call, Math.min(2 * call.interval, BACKOFF_MAX_MS));
         for (const stream of call.outgoing) stream.repeat(call.number, (frame) => this.#sendIfBound(frame), now);
       }
     }

@@ -61,8 +61,7 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
-    from liferaft.ops.embedded.node import Node
-    from liferaft.replicated.machine import query
+    from liferaft.ops.embedded.handle import Node
     from liferaft.replicated.object_api import (
         after,
         cancel_timer,
@@ -70,16 +69,17 @@ if TYPE_CHECKING:
         depends_on,
         monotonic,
         now,
+        query,
         random,
         uuid4,
     )
-    from liferaft.replicated.version_gate import version
+    from liferaft.replicated.versions.gate import version
     from liferaft.rpc.client.watch import Watch, watch
-    from liferaft.rpc.protocol.cancellation import cancelled
-    from liferaft.rpc.protocol.deadline import deadline
-    from liferaft.rpc.protocol.incoming import Memory
-    from liferaft.rpc.protocol.reads import Within
-    from liferaft.rpc.protocol.stub import CallerStubCreator
+    from liferaft.rpc.context.cancellation import cancelled
+    from liferaft.rpc.context.deadline import deadline
+    from liferaft.rpc.context.reads import Within
+    from liferaft.rpc.protocol.incoming import MemoryLimits
+    from liferaft.rpc.runtime.stub import CallerStubCreator
     from liferaft.rpc.schema.description import Description
     from liferaft.rpc.schema.generation import interface_class, python_source
     from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises, role
@@ -109,7 +109,7 @@ __all__ = [
     "InvariantViolated",
     "LiferaftError",
     "Limits",
-    "Memory",
+    "MemoryLimits",
     "NoLeader",
     "NoSuchObject",
     "Node",
@@ -175,24 +175,23 @@ _MODULES: Final = {
         ("after", "cancel_timer", "monotonic", "now", "random", "uuid4"),
         "liferaft.replicated.object_api",
     ),
-    **dict.fromkeys(("changed", "depends_on"), "liferaft.replicated.object_api"),
+    **dict.fromkeys(("changed", "depends_on", "query"), "liferaft.replicated.object_api"),
     **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
-    "query": "liferaft.replicated.machine",
-    "version": "liferaft.replicated.version_gate",
+    "version": "liferaft.replicated.versions.gate",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
-    "CallerStubCreator": "liferaft.rpc.protocol.stub",
+    "CallerStubCreator": "liferaft.rpc.runtime.stub",
     "codec": "liferaft.rpc.wire.custom",
     "Limits": "liferaft.rpc.server.server",
-    "Memory": "liferaft.rpc.protocol.incoming",
-    "Node": "liferaft.ops.embedded.node",
+    "MemoryLimits": "liferaft.rpc.protocol.incoming",
+    "Node": "liferaft.ops.embedded.handle",
     "Tls": "liferaft.transport.tls",
     "Tokens": "liferaft.rpc.server.access",
     "new_token": "liferaft.rpc.server.access",
-    "cancelled": "liferaft.rpc.protocol.cancellation",
-    "deadline": "liferaft.rpc.protocol.deadline",
+    "cancelled": "liferaft.rpc.context.cancellation",
+    "deadline": "liferaft.rpc.context.deadline",
     "Description": "liferaft.rpc.schema.description",
     "interface_class": "liferaft.rpc.schema.generation",
-    "Within": "liferaft.rpc.protocol.reads",
+    "Within": "liferaft.rpc.context.reads",
     "python_source": "liferaft.rpc.schema.generation",
 }
 

@@ -5,7 +5,7 @@ forms share one background thread that runs an event loop. The thread ends when 
 closed.
 
 `serve` makes a `CalleeStub` (`rpc.server`). `connect` makes a connection, which chooses the server
-and reconnects, and a stub with the methods of the interface (`rpc.protocol.stub`).
+and reconnects, and a stub with the methods of the interface (`rpc.runtime.stub`).
 """
 
 import functools
@@ -18,16 +18,16 @@ from typing_extensions import TypeForm
 from liferaft.errors import ConfigurationError, InterfaceError
 from liferaft.rpc.client.balancing import Balance, BalancedConnection
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
-from liferaft.rpc.protocol.bridge import Bridge
-from liferaft.rpc.protocol.incoming import Memory
-from liferaft.rpc.protocol.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.protocol.reads import Reads, read_mode_metadata, read_mode_suffix
-from liferaft.rpc.protocol.stub import CallerStubCreator, StubCore, core_of
+from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
+from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.interception import Connection, InterceptedConnection, Interceptor
+from liferaft.rpc.runtime.stub import CallerStubCreator, StubCore, core_of
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.callee_stub import CalleeStub
-from liferaft.rpc.server.directory import DIRECTORY_OBJECT, Directory, read_description
+from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import parse_address, parse_addresses
 from liferaft.transport.base import Network
@@ -48,7 +48,7 @@ def serve(
     interceptors: Sequence[Interceptor] = (),
     callback_interceptors: Sequence[Interceptor] = (),
     limits: Limits | None = None,
-    memory: Memory | None = None,
+    memory: MemoryLimits | None = None,
     tls: Tls | None = None,
     tokens: Tokens | None = None,
     is_insecure: bool = False,
@@ -110,7 +110,7 @@ async def aserve(
     interceptors: Sequence[Interceptor] = (),
     callback_interceptors: Sequence[Interceptor] = (),
     limits: Limits | None = None,
-    memory: Memory | None = None,
+    memory: MemoryLimits | None = None,
     tls: Tls | None = None,
     tokens: Tokens | None = None,
     is_insecure: bool = False,
@@ -336,10 +336,10 @@ async def aconnect_directory(
     token: str = "",
     is_insecure: bool = False,
     network: Network | None = None,
-) -> Directory:
+) -> ObjectDirectory:
     """Connect to a server's directory, the built-in object that lists all served objects."""
     return await aconnect(
-        Directory,
+        ObjectDirectory,
         address,
         name=DIRECTORY_OBJECT,
         timeout=timeout,

@@ -133,20 +133,21 @@ class OutcomeUnknown(LiferaftError):
 
     Detected by a single server:
 
-    - The server is stopping, and cancels the call (`rpc.protocol.workers`) or ends its streams
-      (`rpc.protocol.object_dispatcher`).
+    - The server is stopping, and cancels the call (`rpc.runtime.workers`) or ends its streams
+      (`rpc.runtime.object_dispatcher`).
     - The client resent the call, but the server no longer stores the reply
-      (`rpc.protocol.object_dispatcher`).
+      (`rpc.runtime.object_dispatcher`).
 
     Detected by a node of a cluster:
 
     - The client resent a command whose reply was dropped to free memory, or whose reply the client
       had already acknowledged (`replicated.machine`).
     - An operator skipped the command with `liferaft node --skip-entry` (`replicated.machine`).
-    - The node lost its leadership during a membership change (`cluster.pending`).
-    - The node stopped during a membership change or a leadership transfer (`cluster.pending`).
+    - The node lost its leadership during a membership change (`cluster.engine.pending`).
+    - The node stopped during a membership change or a leadership transfer
+      (`cluster.engine.pending`).
     - The node lost its leadership before a change from `liferaft upgrade` was committed
-      (`cluster.upgrade_coordinator`).
+      (`cluster.upgrades.coordinator`).
     """
 
 

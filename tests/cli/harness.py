@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from liferaft.ops.processes import free_addresses
+from liferaft.ops.local_cluster import free_addresses
 from tests.running import output_of, running
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"

@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import LiferaftError, Overloaded, Unreachable
-from liferaft.ops.processes import free_addresses
+from liferaft.ops.local_cluster import free_addresses
 from liferaft.recipes.todo import AsyncTodo
 from tests.running import output_of, running
 

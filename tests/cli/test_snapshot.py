@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft.cli.exits import ExitStatus
-from liferaft.ops.processes import free_addresses
+from liferaft.ops.local_cluster import free_addresses
 from liferaft.recipes.todo import Todo
 from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node
 

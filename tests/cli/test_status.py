@@ -13,7 +13,7 @@ import liferaft
 from liferaft.cli import main
 from liferaft.cli.status import describe, summarize
 from liferaft.cluster.admin.interface import Member, Membership, NodeStatus, VersionStatus
-from liferaft.ops.processes import free_addresses
+from liferaft.ops.local_cluster import free_addresses
 from tests.docs.pages import wait_until
 from tests.ops.embedded.hosted import Alarm
 

@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
 from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.driver import Halt
-from liferaft.cluster.envelope import LEVEL
+from liferaft.cluster.engine.apply_queue import Halt
+from liferaft.cluster.engine.snapshots import SnapshotPolicy
+from liferaft.cluster.members.envelope import LEVEL
 from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import DamagedSnapshot, NoSuchObject
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Entry, NodeId
-from liferaft.replicated.version_gate import VersionGate
+from liferaft.replicated.versions.gate import VersionGate
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.disk import Disk
 from liferaft.transport.memory import MemoryNetwork
@@ -154,7 +154,7 @@ class NodeCluster:
             node = self.nodes[node_id] = ClusterNode(
                 config,
                 machine,
-                dispatchers=lambda _driver, _addresses: {},
+                dispatchers=lambda *_: {},
                 network=self.network,
                 disk=self.disks[node_id],
                 random=random_module.Random(f"{node_id} {self.lives}"),

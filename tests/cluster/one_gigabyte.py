@@ -23,7 +23,7 @@ import uvloop
 
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.ops.processes import LocalCluster, free_addresses
+from liferaft.ops.local_cluster import LocalCluster, free_addresses
 from liferaft.recipes.kv import AsyncKeyValue
 from tests.cluster.latency_probes import Interval, merged, onlooker
 

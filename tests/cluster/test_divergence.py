@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from liferaft import query
 from liferaft.cluster.divergence import (
     COMPARISON_OBJECT,
     KEPT,
@@ -25,7 +26,6 @@ from liferaft.cluster.divergence import (
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ConfigurationError, InvariantViolated, ReplicaDiverged, Unreachable
 from liferaft.raft.types import Configuration, NodeId
-from liferaft.replicated.machine import query
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import Settings

@@ -10,7 +10,7 @@ from liferaft import OutcomeUnknown
 from liferaft.api import aclose, aconnect
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import DeadlineExceeded, NoLeader, Unreachable
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 
 WORDS = [f"word {number}" for number in range(50)]
 

@@ -7,8 +7,8 @@ from unittest import mock
 import msgspec
 import pytest
 
-from liferaft.cluster.envelope import Delivery, NodeInfo, detach_large_data, encode_envelope
-from liferaft.cluster.member_table import MemberTable
+from liferaft.cluster.members.envelope import Delivery, NodeInfo, detach_large_data, encode_envelope
+from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.peers import (
     ANNOUNCED_MAX,
     PEER_OBJECT,

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.ops.processes import children_of
+from liferaft.ops.local_cluster import children_of
 from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes

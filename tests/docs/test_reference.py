@@ -125,7 +125,7 @@ def test_the_configuration_page_has_every_node_option_variable_and_extra() -> No
 
 
 def test_the_limits_page_has_every_limit() -> None:
-    fields = (*liferaft.Limits.__struct_fields__, *liferaft.Memory.__struct_fields__)
+    fields = (*liferaft.Limits.__struct_fields__, *liferaft.MemoryLimits.__struct_fields__)
 
     assert [] == [name for name in fields if f"`{name}`" not in PAGES["docs/reference/limits.md"]]
 

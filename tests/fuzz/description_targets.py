@@ -27,7 +27,7 @@ _ROUTE = Route(
 
 
 def run_description(data: bytes) -> None:
-    """The input is a result of `Directory.describe`. Its source has only imports and classes."""
+    """The input comes from `ObjectDirectory.describe`. Its source has only imports and classes."""
     try:
         plain = msgspec.msgpack.decode(data)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):

@@ -5,7 +5,7 @@ from random import Random
 
 import msgspec
 
-from liferaft.cluster.envelope import Delivery, NodeInfo, encode_envelope
+from liferaft.cluster.members.envelope import Delivery, NodeInfo, encode_envelope
 from liferaft.cluster.peers import Mailbox
 from liferaft.errors import InvariantViolated
 from liferaft.raft.config import RaftConfig

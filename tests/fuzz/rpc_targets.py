@@ -14,9 +14,9 @@ import numpy as np
 
 from liferaft.errors import InvalidArgument, LiferaftError, ProtocolError
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.driver import read_result
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
+from liferaft.rpc.runtime.driver import read_result
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface, oneway, raises
 from liferaft.rpc.server.server import Server
 from liferaft.rpc.wire import frames as wire

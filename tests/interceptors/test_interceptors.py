@@ -24,7 +24,7 @@ from liferaft.errors import (
 from liferaft.interceptors import log_calls, measure, trace
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
-from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork

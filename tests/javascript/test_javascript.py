@@ -17,7 +17,7 @@ import pytest
 
 import liferaft
 from liferaft.ops.certificates import issue_certificate, make_authority
-from liferaft.rpc.protocol.interception import Invocation, Proceed
+from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork

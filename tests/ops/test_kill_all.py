@@ -6,7 +6,7 @@ import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes.todo import AsyncTodo
 
 pytestmark = pytest.mark.processes

@@ -14,7 +14,7 @@ from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.ops.certificates import issue_certificate, make_authority
-from liferaft.ops.node import NodeOptions, serve_node
+from liferaft.ops.runner import NodeOptions, serve_node
 from liferaft.recipes.todo import AsyncTodo, TodoList
 from liferaft.rpc.server.access import new_token
 from liferaft.transport.tls import Tls

@@ -7,12 +7,13 @@ from collections.abc import Iterable
 import msgspec
 import pytest
 
+from liferaft import query
 from liferaft.errors import ConfigurationError, InterfaceError, InvariantViolated, ProtocolError
 from liferaft.raft.types import Entry, EntryKind
 from liferaft.replicated import machine as machine_module
 from liferaft.replicated import sessions as sessions_module
 from liferaft.replicated.command import CommandKind, pack
-from liferaft.replicated.machine import ReplicatedMachine, query
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import monotonic, now, random, uuid4
 from liferaft.replicated.sessions import REPLIES_MAX, SESSION_IDLE_MAX
 from liferaft.rpc.schema.interface import raises

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 import msgspec
 import pytest
 
+from liferaft import query
 from liferaft.errors import ConfigurationError, DamagedSnapshot, InvariantViolated
-from liferaft.replicated.machine import ReplicatedMachine, query
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import monotonic
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
 from liferaft.replicated.snapshot import SESSIONS_BYTES, SectionKind, read_sections, write_sections

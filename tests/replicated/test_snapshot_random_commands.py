@@ -12,8 +12,9 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from liferaft import query
 from liferaft.raft.types import Entry
-from liferaft.replicated.machine import ReplicatedMachine, query
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.object_api import now, random, uuid4
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
 from liferaft.rpc.schema.interface import raises

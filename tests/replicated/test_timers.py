@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.cluster.active_code import ActiveCode
-from liferaft.cluster.driver import Halt
-from liferaft.cluster.executor import EntryUnfinished
+from liferaft.cluster.engine.apply_queue import Halt
+from liferaft.cluster.engine.executor import EntryUnfinished
+from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import (
     CannotApply,
     ConfigurationError,

@@ -10,7 +10,7 @@ import liferaft
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.errors import ChangeRefused, RemoteError
 from liferaft.replicated.command import LARGE_BYTES, CommandKind
-from liferaft.replicated.proposer import Proposer
+from liferaft.replicated.serving.proposer import Proposer
 from liferaft.sim.environment.loop import WALL_START
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster

@@ -10,7 +10,7 @@ import threading
 from typing import Protocol
 
 import liferaft
-from liferaft.rpc.protocol import deadline
+from liferaft.rpc.context import deadline
 
 BLINK = 0.002
 

@@ -8,9 +8,9 @@ from random import Random
 from typing import Any, Protocol
 
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
-from liferaft.rpc.protocol.incoming import Memory
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.protocol.stub import CallerStubCreator, core_of
+from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.stub import CallerStubCreator, core_of
 from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.transport.address import parse_address, parse_addresses
@@ -91,7 +91,7 @@ class RestartableServer:
         address: str = "memory:host",
         seed: int = 1,
         limits: Limits | None = None,
-        memory: Memory | None = None,
+        memory: MemoryLimits | None = None,
         threads: int = 0,
     ) -> None:
         self._network = network

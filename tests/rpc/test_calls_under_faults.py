@@ -17,7 +17,7 @@ from liferaft.errors import ConnectionLost, DeadlineExceeded, OutcomeUnknown, Re
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
 from liferaft.rpc.client.balancing import Balance
-from liferaft.rpc.protocol.interception import Interceptor
+from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.random_faults import QUIET, leaky, random_faults
 
@@ -55,7 +55,7 @@ class Scene:
         self.inside = MemoryNetwork()
         self.outside = leaky(self.inside, seed, self.random)
         self.limits = liferaft.Limits(in_flight_max=choose((2, 1_000)))
-        self.memory = liferaft.Memory(
+        self.memory = liferaft.MemoryLimits(
             executions_max=choose((3, 1_000)),
             replies_max=choose((2, 1_000)),
             sessions_max=choose((2, 1_000)),

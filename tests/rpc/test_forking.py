@@ -14,9 +14,9 @@ import pytest
 
 import liferaft
 from liferaft.errors import StubClosed
-from liferaft.rpc.protocol import deadline
-from liferaft.rpc.protocol.bridge import Bridge
-from liferaft.rpc.protocol.stub import StubCore
+from liferaft.rpc.context import deadline
+from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.stub import StubCore
 from liferaft.transport import descriptors
 
 pytestmark = pytest.mark.processes

@@ -18,7 +18,7 @@ import pytest
 import liferaft
 from liferaft.errors import DeadlineExceeded, Overloaded, RemoteError, Unreachable
 from liferaft.interceptors.retries import retry
-from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.objects import connection_of

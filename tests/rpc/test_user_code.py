@@ -17,8 +17,9 @@ import pytest
 
 import liferaft
 from liferaft.http import Gateway
-from liferaft.rpc.protocol import call_chain, object_dispatcher, workers
-from liferaft.rpc.protocol.interception import Invocation, Proceed
+from liferaft.rpc.context import call_chain
+from liferaft.rpc.runtime import object_dispatcher, workers
+from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.wire.custom import CODECS, CustomCodec
 from liferaft.transport.memory import MemoryNetwork
 

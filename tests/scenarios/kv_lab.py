@@ -12,15 +12,15 @@ from typing import Final, Protocol
 
 import msgspec
 
+from liferaft import query
 from liferaft.check.history import Operation
 from liferaft.check.linearizability import Outcome, check
 from liferaft.check.models import KeyValue as KeyValueModel
-from liferaft.cluster.snapshots import SnapshotPolicy
+from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import Overloaded
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.configuration import encoded
 from liferaft.raft.types import NodeId
-from liferaft.replicated.machine import query
 from liferaft.sim.environment.network import FAIR, Conditions
 from liferaft.sim.world import DATA, Settings
 from liferaft.testing.simulated import SimulatedCluster

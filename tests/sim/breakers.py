@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from liferaft.cluster.driver import Driver
-from liferaft.cluster.executor import Executor
-from liferaft.cluster.pending import Proposal, Proposals
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.executor import Executor
+from liferaft.cluster.engine.pending import Proposal, Proposals
 from liferaft.raft import commitment, core, election, reads, replication
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Outbox, Persist, ReadReady, Send

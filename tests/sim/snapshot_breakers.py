@@ -5,7 +5,7 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from liferaft.cluster.driver import Driver
+from liferaft.cluster.engine.driver import Driver
 from liferaft.raft.effects import RestoreSnapshot
 from liferaft.replicated.machine import Prepared, ReplicatedMachine
 from liferaft.storage.disk import Disk

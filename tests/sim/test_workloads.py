@@ -4,7 +4,7 @@ import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.recipes.kv import AsyncKeyValue
-from liferaft.rpc.protocol.reads import ReadMode
+from liferaft.rpc.context.reads import ReadMode
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed, simulate
 from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, Client, _key

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.member_table import MemberTable
+from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.node import ClusterNode
 from liferaft.raft.types import Configuration
 from tests.sim.breakers import Breaker

@@ -36,7 +36,7 @@ from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
 from liferaft.recipes.kv import AsyncKeyValue, KeyValue
-from liferaft.replicated.node import replicated_node
+from liferaft.replicated.node_factory import replicated_node
 from liferaft.sim.environment.loop import WALL_START, run_simulated, running_loop
 from liferaft.storage.disk import SystemDisk
 from liferaft.transport.address import Address

@@ -24,7 +24,7 @@ import msgspec
 
 from liferaft.api import aclose, aconnect
 from liferaft.errors import Overloaded
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from tools.bench.load import Offered, measure, offer
 from tools.memory import resident_bytes
 

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 import msgspec
 
 import liferaft
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from tools.memory import resident_bytes
 
 BATCH: Final = 500

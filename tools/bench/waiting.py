@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import liferaft
-from liferaft.ops.processes import LocalCluster
-from liferaft.rpc.protocol.reads import Reads
+from liferaft.ops.local_cluster import LocalCluster
+from liferaft.rpc.context.reads import Reads
 from tools.memory import resident_bytes
 
 OBJECTS: Final = ["Counters=tools.bench.waiting:Counters"]

@@ -21,7 +21,7 @@ import msgspec
 from liferaft import api
 from liferaft.demo.verification import ClientResults, NodeView, find_problems, inspect
 from liferaft.errors import LiferaftError
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import AsyncTodo
 from tools.chaos.loop_disk import LoopDisk, ToolFailed

@@ -21,12 +21,12 @@ from typing_extensions import override
 
 from liferaft import api
 from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.snapshots import SnapshotPolicy
+from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import LiferaftError
-from liferaft.ops.node import new_event_loop
+from liferaft.ops.runner import new_event_loop
 from liferaft.raft.config import RaftConfig
 from liferaft.recipes.todo import AsyncTodo, TodoList
-from liferaft.replicated.node import replicated_node
+from liferaft.replicated.node_factory import replicated_node
 from liferaft.storage.disk import Disk, SystemDisk
 from liferaft.transport.memory import MemoryNetwork
 

@@ -1,6 +1,6 @@
 """Simulation of Raft cores alone, with faults: `python -m tools.core_sim`.
 
-It runs the same `RaftCore` and the same `cluster.executor.Executor` as a real node, on simple
+It runs the same `RaftCore` and the same `cluster.engine.executor.Executor` as a real node, on simple
 models of a disk and a network, without RPC and without an event loop. So it tries many more
 schedules per second than `liferaft sim`. A run depends only on its seed and options.
 

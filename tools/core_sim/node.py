@@ -15,8 +15,8 @@ from math import inf
 from random import Random
 from typing import Any, Final, Protocol
 
-from liferaft.cluster.executor import Executor
-from liferaft.cluster.pending import Proposal, Read, ReadKind
+from liferaft.cluster.engine.executor import Executor
+from liferaft.cluster.engine.pending import Proposal, Read, ReadKind
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import (

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.pending import ReadKind
+from liferaft.cluster.engine.pending import ReadKind
 from liferaft.errors import InvariantViolated
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.configuration import members

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.envelope import NodeInfo, encode_envelope
+from liferaft.cluster.members.envelope import NodeInfo, encode_envelope
 from liferaft.cluster.peers import PEER_OBJECT
 from liferaft.raft.messages import (
     AppendEntries,

@@ -17,7 +17,7 @@ import msgspec
 from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.child import ChildProcess
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import FRAME_BYTES_MAX

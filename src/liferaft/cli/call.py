@@ -11,8 +11,8 @@ from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer, annotation_of, is_stream, read_json
 from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, RemoteError
-from liferaft.rpc.protocol.deadline import deadline
-from liferaft.rpc.protocol.reads import parse_reads
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.context.reads import parse_reads
 from liferaft.rpc.schema.interface import MethodSignature, StreamType
 from liferaft.rpc.wire.values import JsonCodec
 

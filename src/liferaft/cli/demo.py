@@ -11,7 +11,7 @@ from rich.console import Console
 from liferaft.cli.exits import ExitStatus
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, SilentDisplay
 from liferaft.demo.scenario import OBJECT, Demo, DemoOptions, Summary
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 
 _DEFAULTS = DemoOptions()
 

@@ -4,7 +4,7 @@ Each subcommand is imported only when it is used. It returns its exit status, an
 `LiferaftError` on failure. It neither prints errors nor calls `sys.exit`.
 
 To add a subcommand, write a function in a module of this package and add a row to `COMMANDS`. The
-module and the function must have the name of the subcommand.
+module and the function have the name of the subcommand, unless `MODULES` names another module.
 """
 
 import difflib
@@ -44,6 +44,9 @@ COMMANDS: Final = {
     "check": (TESTS, "Check whether a recorded history is linearizable."),
 }
 """Group and summary of each subcommand. Its function has the name of the subcommand."""
+
+MODULES: Final = {"node": "run_node", "transfer": "member"}
+"""The subcommands whose module has another name than the subcommand."""
 
 EXTRAS: Final = {
     "cyclopts": "cli",
@@ -117,7 +120,7 @@ def create_app(command: str) -> "App":
     groups = {name: Group.create_ordered(name) for name in (OBJECTS, CLUSTERS, DATA, TESTS)}
     app["--help"].group = app["--version"].group = Group.create_ordered("Options")
     for name, (group, summary) in COMMANDS.items():
-        module = "member" if name == "transfer" else name
+        module = MODULES.get(name, name)
         app.command(
             f"liferaft.cli.{module}:{name}",
             name=name,

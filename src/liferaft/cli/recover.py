@@ -5,7 +5,7 @@ from collections.abc import Coroutine
 from pathlib import Path
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.cluster.recovery import Survivor, recover_alone, survey
+from liferaft.cluster.members.force_new import Survivor, recover_alone, survey
 from liferaft.storage.disk import SystemDisk
 
 

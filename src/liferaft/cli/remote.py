@@ -17,11 +17,11 @@ import msgspec
 from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
-from liferaft.rpc.protocol.reads import Reads
+from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.generation import interface_class
 from liferaft.rpc.schema.interface import Interface, MethodSignature, StreamType
-from liferaft.rpc.server.directory import DIRECTORY_OBJECT, Directory, read_description
+from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 
 
 class RemoteObject:
@@ -99,7 +99,9 @@ class RemoteServer:
 
     async def names(self) -> list[str]:
         """Return the names of all objects."""
-        directory: Directory = await self._connect(Directory, self.address, name=DIRECTORY_OBJECT)
+        directory: ObjectDirectory = await self._connect(
+            ObjectDirectory, self.address, name=DIRECTORY_OBJECT
+        )
         try:
             return await directory.objects()
         finally:
@@ -107,7 +109,9 @@ class RemoteServer:
 
     async def describe(self, name: str) -> Description:
         """Return the description of an object; raises `NoSuchObject`."""
-        directory: Directory = await self._connect(Directory, self.address, name=DIRECTORY_OBJECT)
+        directory: ObjectDirectory = await self._connect(
+            ObjectDirectory, self.address, name=DIRECTORY_OBJECT
+        )
         try:
             return read_description(await directory.describe(name))
         finally:

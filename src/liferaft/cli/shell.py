@@ -15,8 +15,8 @@ from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus, message_of, one_line
 from liferaft.cli.remote import RemoteObject, RemoteServer, annotation_of, read_literal
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.rpc.protocol.deadline import deadline
-from liferaft.rpc.protocol.reads import parse_reads
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.context.reads import parse_reads
 
 if TYPE_CHECKING:
     from prompt_toolkit import PromptSession

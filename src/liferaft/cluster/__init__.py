@@ -1,33 +1,32 @@
 """One node of a cluster at run time. Only this package uses `raft`, `storage` and `rpc` together.
 
-`node.ClusterNode` is the main class. It opens the data directory, creates the other parts, and
-connects them. `driver.Driver` runs the Raft core, which does no I/O itself.
+`node.ClusterNode` is the main class. It builds the other parts, connects them, and starts and stops
+them. `engine.driver.Driver` runs the Raft core.
 
 A command passes through the package in these steps:
 
-1. A dispatcher (`replicated.dispatcher`) passes the command to `Driver.propose`.
-2. `pending.Proposals` keeps it until the next turn of the driver. The driver then passes all
+1. A dispatcher (`replicated.serving.dispatcher`) passes the command to `Driver.propose`.
+2. `engine.pending.Proposals` keeps it until the next turn of the driver. The driver then passes all
    waiting commands to the core as one event, and carries out the resulting effects.
-3. `peers.Peers` sends the entries to the other nodes, where `peers.Mailbox` and
-   `ClusterNode.receive` pass them to the driver. Meanwhile the log writes the leader's copy, on the
-   event loop or on the disk's thread (see `storage.wal`).
-4. When a majority has stored the entries, the core emits `Apply`. `driver.ApplyQueue` executes them
-   on the state machine, and `Proposals` finds the client that waits for the result.
+3. `peers.Peers` sends the entries to the other nodes, where `peers.Mailbox` and `inbox.Inbox` check
+   them and pass them to the driver. Meanwhile the log writes the leader's copy, on the event loop
+   or on the disk's thread (see `storage.wal`).
+4. When a majority has stored the entries, the core emits `Apply`. `engine.apply_queue` executes
+   them on the state machine, and `Proposals` finds the client that waits for the result.
 
-Modules by topic:
+Subpackages:
 
-- Lifecycle: `config` (settings), `node` (start, stop, received messages), `founding` (which
-  cluster a new node belongs to), `shutdown` (orderly stop), `event_log` (log lines about elections,
-  snapshots and slow disks), `recovery` (after the loss of the majority), `tasks` (cancelling
-  background tasks).
-- Raft: `driver` (event loop, timer, disk), `executor` (one turn of the core), `pending` (commands,
-  reads and membership changes that wait for their outcome).
-- Other nodes: `peers` (connections), `envelope` (message format), `addresses` (which address is
-  valid), `member_table` (disks and feature levels), `rollback` (detects an older copy of the data
-  directory), `peers_option` (warns about a wrong `--peers`).
-- State: `snapshots` (take, fetch, restore), `state_transfer` (when a node cannot apply an entry),
-  `divergence` (comparison of the replicas).
-- Upgrades: `active_code` (which class may execute the log), `upgrade_coordinator` (when that
-  changes).
-- Operators: `admin/` (status, membership changes, backups).
+- `engine`: runs the Raft core
+- `members`: which nodes belong to the cluster, with which disks and addresses
+- `upgrades`: changes of the hosted classes
+- `admin`: the remote object for operators: status, membership changes, backups
+
+Modules:
+
+- Start and stop: `config` (settings), `startup` (recovery from the disk), `shutdown` (orderly
+  stop), `tasks` (cancelling background tasks).
+- Other nodes: `peers` (connections), `inbox` (checks of received messages).
+- Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are
+  equal).
+- `event_log`: log lines about elections, snapshots and slow disks.
 """

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import msgspec
 
 from liferaft.cluster.divergence import COMPARE_INTERVAL
-from liferaft.cluster.snapshots import SnapshotPolicy, checked_policy
+from liferaft.cluster.engine.snapshots import SnapshotPolicy, checked_policy
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.types import Configuration, NodeId

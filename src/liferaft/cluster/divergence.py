@@ -36,7 +36,7 @@ from liferaft.errors import LiferaftError, ReplicaDiverged
 from liferaft.raft.configuration import members
 from liferaft.raft.quorum import VoteResult, vote_result
 from liferaft.raft.types import Configuration, NodeId
-from liferaft.rpc.protocol.deadline import deadline
+from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
 from liferaft.storage.disk import Disk
 

@@ -1,11 +1,8 @@
-"""One node of a cluster, from its data directory to the server that answers clients.
+"""One node of a cluster: builds its parts, connects them, and starts and stops them.
 
-`ClusterNode.start` opens the log and the snapshots, restores the state machine, connects to the
-other nodes, and starts the driver, which runs the Raft core. `ClusterNode.receive` checks the disk
-ids and addresses in the messages of other nodes, and passes the messages to the driver. While it
-runs, the node watches its data directory, reacts to changes of its role and of the members, and
-reports its status. `ClusterNode.wait_failed` returns when the node cannot continue.
-`ClusterNode.prepare_stop`, followed by `ClusterNode.stop`, shuts it down gracefully.
+`ClusterNode.start` recovers the state from the disk (`startup`), connects to the other nodes, and
+starts the driver, which runs the Raft core. `ClusterNode.wait_failed` returns when the node cannot
+continue. `ClusterNode.prepare_stop`, followed by `ClusterNode.stop`, shuts it down gracefully.
 
 The network, the disk and the random generator are parameters, and the monotonic clock is that of
 the event loop. So the simulator runs this class unchanged.
@@ -18,55 +15,52 @@ import random as random_module
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
-from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
-from msgspec.structs import replace
-
-from liferaft.cluster.addresses import Addresses, is_usable, read_stored_peers, write_stored_peers
 from liferaft.cluster.admin.interface import (
     ADMIN_OBJECT,
     NodeAdmin,
     NodeStatistics,
     NodeStatus,
+    QueryCounts,
     StateDigest,
 )
 from liferaft.cluster.admin.service import Admin
 from liferaft.cluster.config import NodeConfig, checked
+from liferaft.cluster.disk_watch import watch_disk
 from liferaft.cluster.divergence import (
     COMPARISON_OBJECT,
     ComparedMachine,
     Comparison,
     ReplicaComparison,
 )
-from liferaft.cluster.driver import Driver, Halt, Observer, StateMachine
-from liferaft.cluster.envelope import LEVEL, Delivery, NodeInfo
-from liferaft.cluster.event_log import EventLog
-from liferaft.cluster.founding import (
-    IDENTITY_OBJECT,
-    ClusterDiscovery,
-    IdentitySource,
-    replacement_advice,
-    wrong_directory_error,
-)
-from liferaft.cluster.member_table import MemberTable
-from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
-from liferaft.cluster.peers_option import PeersOptionCheck
-from liferaft.cluster.rollback import RollbackCheck
-from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
-from liferaft.cluster.snapshots import (
+from liferaft.cluster.engine.apply_queue import Halt
+from liferaft.cluster.engine.driver import Driver, Observer, StateMachine
+from liferaft.cluster.engine.snapshots import (
     SNAPSHOT_OBJECT,
     Position,
     SnapshotProvider,
     Snapshots,
     SnapshotSource,
 )
-from liferaft.cluster.state_transfer import OverridableMachine, StateTransfer
-from liferaft.cluster.upgrade_coordinator import HostedCode, UpgradeCoordinator
+from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.inbox import Inbox
+from liferaft.cluster.members.envelope import LEVEL, NodeInfo
+from liferaft.cluster.members.founding import (
+    IDENTITY_OBJECT,
+    ClusterDiscovery,
+    IdentitySource,
+)
+from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.members.peers_option import PeersOptionCheck
+from liferaft.cluster.members.stale_disk import StaleDiskCheck
+from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
+from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
+from liferaft.cluster.startup import recover_node
+from liferaft.cluster.upgrades.coordinator import HostedCode, UpgradeCoordinator
+from liferaft.cluster.upgrades.state_transfer import OverridableMachine, StateTransfer
 from liferaft.errors import (
     ConfigurationError,
-    DataDirectoryError,
-    DiskFailed,
     LiferaftError,
     Removed,
     ReplicaDiverged,
@@ -76,43 +70,29 @@ from liferaft.errors import (
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import ConfigurationChanged, RoleChanged
-from liferaft.raft.events import Event, Founded, Received
-from liferaft.raft.log import LogSummary
-from liferaft.raft.types import Configuration, EntryId, NodeId, Snapshot
+from liferaft.raft.events import Event, Founded
+from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.rpc.protocol.dispatch import Dispatcher
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens, read_token
 from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Server
 from liferaft.storage.directory import (
-    Directory,
-    Founding,
-    Identity,
-    is_in_place,
-    join_cluster,
-    open_directory,
-    rejoin_advice,
+    DataDirectory,
 )
-from liferaft.storage.disk import NO_DESCRIPTOR, Disk
-from liferaft.storage.snapshots.store import SnapshotStore, open_snapshots
+from liferaft.storage.disk import Disk
 from liferaft.storage.wal.log import WriteAheadLog
-from liferaft.storage.wal.recovery import Recovered
 from liferaft.transport.address import parse_address
 from liferaft.transport.base import Network
 
-WATCH_INTERVAL: Final = 0.5
-"""Seconds between two checks that the data directory is still in place."""
-
-DUPLICATE_LOG_INTERVAL: Final = 60.0
-"""Seconds between two log lines about two nodes with the same name."""
-
 _log = logging.getLogger("liferaft.cluster")
 
-DispatcherMaker = Callable[[Driver, Mapping[NodeId, str]], Mapping[str, Dispatcher]]
+DispatcherMaker = Callable[[Driver, Mapping[NodeId, str], QueryCounts], Mapping[str, Dispatcher]]
 """Makes the dispatchers of the hosted objects, by the objects' names.
 
-Its parameters are the driver and the addresses of all nodes, which change with the members."""
+Its parameters are the driver, the addresses of all nodes, which change with the members, and the
+counters that the dispatchers must update."""
 
 
 class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine, Protocol):
@@ -176,8 +156,7 @@ class ClusterNode:
         self._loop = asyncio.get_running_loop()
         self._event_log = EventLog(config.node_id)
         self._failure: asyncio.Future[LiferaftError] = self._loop.create_future()
-        self._duplicate_logged_at = float("-inf")
-        self._directory: Directory | None = None
+        self._query_counts = QueryCounts()
         self._driver: Driver | None = None
         self._tasks: list[asyncio.Task[None]] = []
         # The components that `stop` shuts down, in reverse order of their registration.
@@ -202,39 +181,17 @@ class ClusterNode:
 
     async def _start(self) -> None:
         config = self.config
-        directory = self._directory = await open_directory(
-            self._disk,
-            config.data,
-            Identity(cluster_id=config.cluster_id, node_id=config.node_id),
-            disk_id=f"{self._random.getrandbits(128):032x}",
+        recovered = await recover_node(
+            config,
+            self._machine,
+            disk=self._disk,
+            random=self._random,
+            level=self._level,
+            event_log=self._event_log,
+            parts=self._parts,
         )
-        self._parts.callback(directory.close)
-        store = self._store = await open_snapshots(self._disk, config.data, config.cluster_id)
-        wal, recovered = await WriteAheadLog.open(
-            self._disk,
-            config.data,
-            base=store.base,
-            segment_bytes=config.segment_bytes,
-            on_blocked=self._event_log.disk_full,
-        )
-        self._parts.push_async_callback(wal.close)
-        if recovered.torn is not None:
-            _log.warning("node %s cut a torn tail off its log: %s", config.node_id, recovered.torn)
-        first = config.configuration if store.newest is None else store.newest.configuration
-        if first.voters == (config.node_id,) and directory.founding is None:
-            directory = self._directory = await self._found_alone(directory)
-        self.member_table = MemberTable(
-            config.node_id,
-            NodeInfo(
-                directory.disk_id,
-                self._level,
-                address=str(parse_address(config.peers[config.node_id])),
-                boot_id=self._random.getrandbits(63),
-            ),
-        )
-        core = await self._recover(directory.founding, recovered, store)
-        peers_before = await self._recover_addresses(dict(core.configuration.addresses))
-        self._check_level(core.configuration)
+        directory, core, first = recovered.directory, recovered.core, recovered.first
+        self._store, self.member_table = recovered.store, recovered.member_table
 
         peers = self._peers = Peers(
             {node: at for node, at in self.addresses.items() if node != config.node_id},
@@ -253,7 +210,7 @@ class ClusterNode:
             redirect_reason=self._describe_reach,
         )
         self._parts.push_async_callback(server.stop)
-        driver = self._make_driver(core, wal, peers)
+        driver = self._make_driver(core, recovered.wal, peers)
         discovery = ClusterDiscovery(
             directory,
             founders=first.voters,
@@ -283,97 +240,19 @@ class ClusterNode:
             config.node_id,
             self._cluster,
             config.peers,
-            peers_before,
+            recovered.peers_before,
             addresses=self.addresses,
             driver=driver,
             reach=peers.reach_identity,
         )
         work = [
-            self._watch_directory(directory, wal, driver),
+            watch_disk(self._disk, recovered, driver, self.prepare_stop),
             check.watch_addresses(),
-            self._rollback.ask_members(),
+            self._stale_disk.ask_members(),
         ]
         if directory.founding is not None:
             work.append(check.run())
         self._tasks = [self._loop.create_task(each) for each in work]
-
-    async def _found_alone(self, directory: Directory) -> Directory:
-        """Create a new cluster whose only member is this node."""
-        founding = Founding.of(
-            self.config.cluster_id,
-            {self.config.node_id: directory.disk_id},
-            origin=directory.origin,
-        )
-        return await join_cluster(self._disk, directory, founding)
-
-    async def _recover(
-        self, founding: Founding | None, recovered: Recovered, store: SnapshotStore
-    ) -> RaftCore:
-        """Restore the state machine, and return the Raft core in the state that the disk holds.
-
-        The founders are the members until the log or a snapshot names others. A node that belongs
-        to no cluster yet has no members, and does not take part until `_joined`.
-
-        Raises `DamagedLog` if a damaged snapshot held entries that are nowhere else on the disk.
-        """
-        first, newest = Configuration(voters=()), store.newest
-        if founding is not None:
-            first = founding.configuration
-            self.member_table.joined(founding)
-        elif newest is not None:
-            newest = replace(newest, configuration=first)
-        core = self._make_core(first, recovered, newest)
-        store.check_nothing_lost(core.state.log.has)
-        if store.newest is not None:
-            state = store.state(store.newest)
-            prepared = await self._disk.run(partial(self._machine.prepare, state))
-            prepared.install()
-        self.member_table.learn(core.configuration)
-        return core
-
-    def _make_core(
-        self, first: Configuration, recovered: Recovered, snapshot: Snapshot | None
-    ) -> RaftCore:
-        log = LogSummary(
-            first=recovered.first,
-            last=recovered.last,
-            runs=recovered.runs,
-            tail=recovered.tail,
-            prior_term=recovered.prior_term,
-            configurations=recovered.configurations,
-        )
-        return RaftCore(
-            self.config.node_id,
-            self.config.raft,
-            first,
-            recovered.hard_state,
-            log,
-            snapshot=snapshot,
-            now=self._loop.time(),
-            random=self._random,
-        )
-
-    async def _recover_addresses(self, log: Mapping[NodeId, str]) -> Mapping[NodeId, str]:
-        """Choose the current addresses, store `--peers`, and return its previous value.
-
-        `log` has the addresses of the latest configuration.
-        """
-        own, directory = self.config.node_id, self.config.data
-        try:
-            before = await self._disk.run(lambda: read_stored_peers(self._disk, directory))
-        except OSError as error:
-            raise DiskFailed(f"the addresses in {directory} could not be read: {error}") from error
-        given = before.changed(self.config.peers, log)
-        if given != before:
-            try:
-                await self._disk.run(lambda: write_stored_peers(self._disk, directory, given))
-            except OSError as error:
-                # The next start then treats --peers as changed once more, which does no harm.
-                _log.warning("node %s could not keep its --peers in %s: %s", own, directory, error)
-        addresses = self.member_table.addresses = Addresses(given)
-        addresses.learn(log)
-        addresses.announce(own, self.member_table.own.address, 0.0)
-        return before.peers
 
     def _make_driver(self, core: RaftCore, wal: WriteAheadLog, peers: Peers) -> Driver:
         def snapshots(
@@ -412,7 +291,12 @@ class ClusterNode:
     def _make_parts(self, driver: Driver, peers: Peers) -> None:
         """Create the components that depend on the driver."""
         config = self.config
-        self._rollback = RollbackCheck(config.data, self.member_table, driver, peers.reach_identity)
+        self._stale_disk = StaleDiskCheck(
+            config.data, self.member_table, driver, peers.reach_identity
+        )
+        self._inbox = Inbox(
+            config.data, self.member_table, driver, peers, self._stale_disk, self._note_sender
+        )
         self._upgrades = UpgradeCoordinator(
             driver,
             self._machine.versions,
@@ -453,7 +337,7 @@ class ClusterNode:
     def _host(self, server: Server, driver: Driver, discovery: ClusterDiscovery) -> None:
         """Serve the internal objects for peers and operators, and the replicated objects."""
         serve_directory(server)
-        mailbox = Mailbox(self._cluster, self.config.node_id, self, discovery.invited)
+        mailbox = Mailbox(self._cluster, self.config.node_id, self._inbox, discovery.invited)
         reserved = {
             PEER_OBJECT: MailboxDispatcher(mailbox),
             IDENTITY_OBJECT: ObjectDispatcher(discovery, Interface.of(IdentitySource)),
@@ -466,7 +350,7 @@ class ClusterNode:
         }
         for name, dispatcher in reserved.items():
             server.host(name, dispatcher, is_reserved=True)
-        for name, each in self._dispatchers(driver, self.addresses).items():
+        for name, each in self._dispatchers(driver, self.addresses, self._query_counts).items():
             server.host(name, each)
 
     # Stop and failure.
@@ -527,44 +411,6 @@ class ClusterNode:
         failure = self._failure
         return failure.result() if failure.done() and not failure.cancelled() else None
 
-    async def _watch_directory(
-        self, directory: Directory, wal: WriteAheadLog, driver: Driver
-    ) -> None:
-        """Stop the node if its data directory or its log was deleted, replaced or moved away."""
-        while not driver.is_stopped:
-            await asyncio.sleep(WATCH_INTERVAL)
-            try:
-                await self._check_directory(directory, wal, driver)
-            except DataDirectoryError as error:
-                driver.fail(error)
-            except OSError as error:
-                if error.errno not in NO_DESCRIPTOR:
-                    driver.fail(DiskFailed(f"{directory.path} cannot be read any more: {error}"))
-
-    async def _check_directory(
-        self, directory: Directory, wal: WriteAheadLog, driver: Driver
-    ) -> None:
-        own = self.config.node_id
-        if not await self._disk.run_concurrently(partial(is_in_place, self._disk, directory)):
-            raise DataDirectoryError(
-                f"{directory.path} was deleted, replaced or moved away while node {own} was"
-                " running, so nothing more can be stored in it. Put the directory back and"
-                f" start the node again, or {replacement_advice(own)}"
-            )
-        if not await wal.is_in_place():
-            if members(driver.core.configuration) == (own,):
-                # This node is the only member, so its memory holds the last copy of the data. Save
-                # it in a snapshot before the node stops.
-                await self.prepare_stop()
-            raise DataDirectoryError(
-                f"files *.log in {directory.path} were deleted or overwritten while node {own} was"
-                " running. They contain its data: exclude them from log rotation and cleanup jobs."
-                f" {rejoin_advice(directory.path)}"
-            )
-        # A halted node must not take a replacement snapshot, because its state may be incomplete.
-        if driver.halt is None:
-            await self._store.replace_deleted()
-
     # The node's view of itself and of the cluster.
 
     @property
@@ -582,7 +428,7 @@ class ClusterNode:
     @property
     def is_in_cluster(self) -> bool:
         """Whether the node has founded or joined a cluster."""
-        return self._directory is not None and self._directory.founding is not None
+        return bool(self._cluster())
 
     @property
     def configuration(self) -> Configuration:
@@ -637,7 +483,7 @@ class ClusterNode:
             problem=self._upgrades.problem() if driver.halt is None else str(driver.halt.error),
             log_time=log_time,
             pending_timers=pending_timers,
-            waiting_queries=driver.waiting_queries,
+            waiting_queries=self._query_counts.waiting,
             disk_problem=self._event_log.disk_problem,
             versions=self._upgrades.status(),
         )
@@ -651,7 +497,7 @@ class ClusterNode:
         driver = self.driver
         return NodeStatistics(
             core=driver.core.statistics(),
-            reads=dict(driver.reads_answered),
+            reads=dict(self._query_counts.answered),
             age=driver.age if math.isfinite(driver.age) else None,
         )
 
@@ -667,84 +513,11 @@ class ClusterNode:
         """Return the identity of the node's cluster, empty while it belongs to none."""
         return self.member_table.cluster
 
-    # Messages of the other nodes.
+    # Events that several parts need.
 
-    def receive(self, delivery: Delivery) -> None:
-        """Pass messages of a member to the Raft core, after checking the disks of both nodes."""
-        source, messages = delivery.source, delivery.messages
-        peer, table, rollback = messages[0].source, self.member_table, self._rollback
-        if self._driver is None or table.is_other_disk(peer, source.disk_id):
-            return
-        if delivery.target_disk and not rollback.verify(delivery.acknowledged):
-            return
-        if source.address != table.addresses.current.get(peer) and source.address:
-            source = self._take_address(peer, source)
-        for node_id, address in delivery.moved.items():
-            if (
-                node_id != self.config.node_id
-                and node_id in self.addresses
-                and is_usable(address, self.addresses[node_id])
-            ):
-                table.addresses.note_forwarded(node_id, address)
-                self._reach(node_id)
-        table.note_stored(peer, source.disk_id, delivery.stored)
-        table.note_acknowledged(source.disk_id, messages)
-        table.note_message(peer, source, self._driver)
-        if source.level:
-            self._upgrades.note_message(peer, source.code)
-            self._shutdown.note_message(peer, source.boot_id)
-        for message in messages:
-            if not (rollback.is_asking and rollback.must_drop(message)):
-                self._driver.post(Received(message))
-
-    def check_own_disk(self, disk_id: str) -> bool:
-        """Return whether `disk_id` is the id of the node's own disk; report a failure if not.
-
-        Each envelope contains the disk id that the cluster has recorded for the receiver. If this
-        node's id differs, it has lost its log and its vote, and must not take part under this name.
-        """
-        if self.member_table.own.disk_id in ("", disk_id):
-            return True
-        self._fail(wrong_directory_error(self.config.data, self.config.node_id, self._cluster()))
-        return False
-
-    def _take_address(self, node_id: NodeId, info: NodeInfo) -> NodeInfo:
-        """Connect to the address that a node announces, if it may be used.
-
-        Returns `info` with the address that is valid now.
-        """
-        addresses = self.member_table.addresses
-        known = addresses.current.get(node_id, "")
-        if not known:
-            if self._peers.reach_announced(node_id, info.address):
-                addresses.announce(node_id, info.address, self._loop.time())
-            return info
-        if not info.level:
-            # Ignore the address in a forwarded message: the forwarding node may know an old one.
-            return info
-        if not is_usable(info.address, known):
-            return replace(info, address=known)
-        is_new = self.member_table.is_new_process(node_id, info.boot_id)
-        if addresses.announce(node_id, info.address, self._loop.time(), is_new_process=is_new):
-            _log.debug("node %s moved from %s to %s", node_id, known, info.address)
-            self._reach(node_id)
-            return info
-        if self._loop.time() >= self._duplicate_logged_at + DUPLICATE_LOG_INTERVAL:
-            self._duplicate_logged_at = self._loop.time()
-            _log.error(
-                "two nodes run as %s of cluster %s, at %s and at %s: stop one of them, and start it"
-                " with another --id and an empty data directory",
-                node_id,
-                self._cluster(),
-                known,
-                info.address,
-            )
-        return replace(info, address=known)
-
-    def _reach(self, node_id: NodeId) -> None:
-        self._peers.reach({node_id: self.addresses[node_id]})
-
-    # Events of the driver.
+    def _note_sender(self, node_id: NodeId, info: NodeInfo) -> None:
+        self._upgrades.note_message(node_id, info.code)
+        self._shutdown.note_message(node_id, info.boot_id)
 
     def _halted(self, _: Halt) -> None:
         self._state_transfer.begin()
@@ -755,11 +528,10 @@ class ClusterNode:
         self._upgrades.role_changed()
         self._shutdown.role_changed()
 
-    def _joined(self, directory: Directory) -> None:
+    def _joined(self, directory: DataDirectory) -> None:
         """Start taking part in Raft, now that the node has founded or joined its cluster."""
         founding = directory.founding
         assert founding is not None
-        self._directory = directory
         self._event_log.joined(founding.cluster, founding.configuration)
         self.member_table.joined(founding)
         if self._driver is not None and founding.disks:
@@ -774,7 +546,7 @@ class ClusterNode:
         if self._driver is not None:
             self._upgrades.check()
         try:
-            self._check_level(configuration)
+            self.member_table.check_level(configuration, self.config.cluster_id)
         except ConfigurationError as error:
             self._fail(error)
         self._peers.reach(
@@ -792,14 +564,3 @@ class ClusterNode:
         if self._driver is None or self._peers is None:
             return f"{self.config.node_id} is stopping"
         return self._peers.describe_reach(self.config.node_id, self.configuration.voters)
-
-    def _check_level(self, configuration: Configuration) -> None:
-        """Raise `ConfigurationError` if the cluster uses features that this program lacks."""
-        own = self.member_table.own.level
-        is_removed = self.config.node_id in configuration.retired
-        if configuration.level > own and not is_removed:
-            raise ConfigurationError(
-                f"cluster {self.config.cluster_id} uses features of level {configuration.level},"
-                f" and this program has level {own}: start node {self.config.node_id}"
-                " with a newer liferaft, as the other nodes are"
-            )

@@ -28,25 +28,25 @@ from typing_extensions import TypeForm, override
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
 from liferaft.cluster.divergence import Reach as ReachReplica
-from liferaft.cluster.envelope import (
+from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
+from liferaft.cluster.members.envelope import (
     Delivery,
     NodeInfo,
     decode_envelope,
     detach_large_data,
     encode_envelope,
 )
-from liferaft.cluster.founding import IDENTITY_OBJECT, IdentitySource
-from liferaft.cluster.member_table import MemberTable
+from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
+from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
-from liferaft.cluster.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
 from liferaft.errors import AddressError, ProtocolError, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.dispatch import Sender, is_allowed
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.outgoing import Timing
-from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface, oneway, role
 from liferaft.rpc.wire.buffers import LARGE_BYTES, encode_without_copy, mark_large_bytes
 from liferaft.rpc.wire.codec import encode

@@ -20,16 +20,16 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
-from liferaft.cluster.driver import Driver
-from liferaft.cluster.snapshots import Reach as ReachSnapshots
-from liferaft.cluster.snapshots import has_applied
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.snapshots import Reach as ReachSnapshots
+from liferaft.cluster.engine.snapshots import has_applied
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, OutcomeUnknown
 from liferaft.raft.configuration import members
 from liferaft.raft.quorum import VoteResult, vote_result
 from liferaft.raft.state import Leader
 from liferaft.raft.types import NodeId
-from liferaft.rpc.protocol.deadline import deadline
+from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
 
 SHUTDOWN_OBJECT: Final = "_shutdown"

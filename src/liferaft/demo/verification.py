@@ -19,7 +19,7 @@ import msgspec
 
 from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.errors import LiferaftError
-from liferaft.ops.processes import POLL_INTERVAL, LocalCluster
+from liferaft.ops.local_cluster import POLL_INTERVAL, LocalCluster
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Item
 

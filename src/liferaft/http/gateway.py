@@ -18,9 +18,9 @@ from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
 from liferaft.http.problems import CONTENT_TYPE, Problem, problem, problem_of, retry_after
 from liferaft.http.route import Route
-from liferaft.rpc.protocol.deadline import deadline
-from liferaft.rpc.protocol.stub import is_stub
-from liferaft.rpc.protocol.threads import ThreadPool
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.runtime.stub import is_stub
+from liferaft.rpc.runtime.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import contains_array_type
 from liferaft.rpc.wire.exceptions import make_printable

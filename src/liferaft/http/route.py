@@ -11,10 +11,10 @@ from typing import Any
 import msgspec
 
 from liferaft.errors import InvalidArgument
-from liferaft.rpc.protocol.deadline import time_left
-from liferaft.rpc.protocol.stub import core_of
-from liferaft.rpc.protocol.threads import CallThread, ThreadIterator, ThreadPool
-from liferaft.rpc.protocol.workers import awaited, runs_on_loop
+from liferaft.rpc.context.deadline import time_left
+from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
+from liferaft.rpc.runtime.workers import awaited, runs_on_loop
 from liferaft.rpc.schema.interface import MethodSignature, StreamType
 from liferaft.rpc.wire.converters import Mismatch
 from liferaft.rpc.wire.values import JsonCodec

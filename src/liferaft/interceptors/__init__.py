@@ -12,7 +12,7 @@ to write one.
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
 from liferaft.interceptors.telemetry import log_calls, measure, trace
-from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 
 __all__ = [
     "Interceptor",

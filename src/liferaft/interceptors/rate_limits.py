@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from liferaft.errors import ConfigurationError, Overloaded
-from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 
 KEYS_MAX: Final = 10_000
 """Limit for the number of buckets. Above the limit, the least recently used bucket is removed. If

@@ -11,8 +11,8 @@ from random import Random
 from typing import Any
 
 from liferaft.errors import ConfigurationError, OutcomeUnknown, Overloaded, Refused, Unreachable
-from liferaft.rpc.protocol import deadline as ambient
-from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 
 
 def retry(

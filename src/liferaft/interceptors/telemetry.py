@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from liferaft.errors import ConfigurationError, RemoteError
-from liferaft.rpc.protocol.interception import Interceptor, Invocation, Proceed
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider

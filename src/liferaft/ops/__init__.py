@@ -1,9 +1,9 @@
-"""Runs nodes and local clusters as processes, and injects network faults into real connections.
+"""Runs nodes and local clusters as processes.
 
-- `node` runs one node in this process; `liferaft node` uses it.
+- `runner` runs one node in this process; `liferaft node` uses it.
 - `embedded` has `liferaft.Node`, with which an application starts its own node.
 - `settings` reads the settings of a node from its configuration file and the environment.
-- `processes.LocalCluster` starts a cluster of `liferaft node` processes on this machine, and kills,
+- `local_cluster` starts a cluster of `liferaft node` processes on this machine, and kills,
   pauses or isolates them. `child` makes sure that no process outlives its parent.
 - `network_control` changes the network faults of a running node from another process.
 - `certificates` makes TLS certificates for development.

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT, NodeConfig, checked, parse_peers
 from liferaft.cluster.divergence import COMPARE_INTERVAL
-from liferaft.cluster.snapshots import SnapshotPolicy
+from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import PROFILES, RaftConfig
 from liferaft.storage.wal.log import SEGMENT_BYTES

@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from liferaft.replicated.machine import query
+from liferaft import query
 
 
 class KeyValue:

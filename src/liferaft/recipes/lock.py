@@ -12,10 +12,10 @@ Log time does not advance while there is no leader, so an election prolongs a le
 from dataclasses import dataclass
 from typing import Protocol
 
-from liferaft.replicated.machine import query
-from liferaft.replicated.object_api import after, cancel_timer, monotonic
-from liferaft.replicated.timers import TIMER_SECONDS_MAX
-from liferaft.rpc.schema.interface import raises
+from liferaft import after, cancel_timer, monotonic, query, raises
+
+LEASE_SECONDS_MAX = 10**10
+"""The longest lease: the limit of `liferaft.after`."""
 
 
 @dataclass(frozen=True)
@@ -167,9 +167,9 @@ class Fence:
 
 
 def _end_of(seconds: float) -> float:
-    if not 0 < seconds <= TIMER_SECONDS_MAX:
+    if not 0 < seconds <= LEASE_SECONDS_MAX:
         raise ValueError(
             f"the lease is {seconds} seconds: it must be a positive number of at most"
-            f" {TIMER_SECONDS_MAX:,}"
+            f" {LEASE_SECONDS_MAX:,}"
         )
     return monotonic() + seconds

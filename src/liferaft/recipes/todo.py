@@ -7,9 +7,7 @@ served by one process or replicated on several nodes.
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from liferaft.replicated.machine import query
-from liferaft.replicated.object_api import now
-from liferaft.rpc.schema.interface import raises
+from liferaft import now, query, raises
 
 
 @dataclass(frozen=True)

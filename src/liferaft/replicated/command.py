@@ -7,7 +7,7 @@
     reading   8 bytes   uint64, the leader's monotonic clock in microseconds, for log time
     seed      8 bytes   uint64, for the command's random numbers
     frame     the rest  kind 2: the client's `Call` frame, unchanged; kind 4, and kind 1 while no
-                        code is active: a `cluster.active_code.ActiveCode` in MessagePack
+                        code is active: a `cluster.upgrades.active_code.ActiveCode` in MessagePack
 
 All numbers are big-endian. The frame is not decoded on its way from the client's socket to the
 disk, the peers and the state machine.

@@ -1,4 +1,4 @@
-"""The functions that a replicated object calls: time, random numbers, timers and wake-ups.
+"""The names that a replicated class uses: `query`, time, random numbers, timers and wake-ups.
 
 If a command reads the clock of its node or draws a random number there, the states of the replicas
 differ. So the leader writes its clock readings and a random seed into each command, and `now`,
@@ -9,6 +9,8 @@ waiting queries.
 
 The functions find the running command or query in `running.context`. A state machine has one
 `CommandContext` and one `QueryContext`, and uses them for all calls.
+
+Clients import this module together with a replicated class, so it does not import the node.
 """
 
 import random as random_module
@@ -17,18 +19,29 @@ import time
 import uuid
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVarTuple
+from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
 
 from liferaft.errors import UsageError
-from liferaft.raft.types import Entry
 from liferaft.replicated.command import unpack
 from liferaft.replicated.log_time import LogTime
-from liferaft.replicated.timers import Timers
 from liferaft.replicated.wakeups import Wakeups, named_keys
 
+if TYPE_CHECKING:
+    from liferaft.raft.types import Entry
+    from liferaft.replicated.timers import Timers
+
 ArgumentsT = TypeVarTuple("ArgumentsT")
+MethodT = TypeVar("MethodT", bound=Callable[..., Any])
+
+QUERY_MARK: Final = "__liferaft_query__"
 
 _outside_generator = random_module.SystemRandom()
+
+
+def query(method: MethodT) -> MethodT:
+    """Mark a method that only reads. It is answered without a log entry, and is linearizable."""
+    setattr(method, QUERY_MARK, True)
+    return method
 
 
 class QueryContext:
@@ -45,7 +58,7 @@ class CommandContext:
     Unit tests have no log entry, and pass a `seed` instead.
     """
 
-    def __init__(self, log_time: LogTime, timers: Timers, seed: int = 0) -> None:
+    def __init__(self, log_time: LogTime, timers: "Timers", seed: int = 0) -> None:
         self.log_time = log_time
         self.timers: Final = timers
         self.wakeups: Final = Wakeups()

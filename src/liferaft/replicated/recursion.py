@@ -1,9 +1,10 @@
 """Makes recursive commands reach the recursion limit at the same depth in every process.
 
-`cluster.driver.RecursionDepth` gives each command the same free stack depth. On Python 3.11 that is
-not enough: a call of a builtin such as `sum` counts towards the limit until the interpreter has
-specialized the calling code, and not afterwards. In one measurement, a function that recursed
-through `sum` raised `RecursionError` at depth 494 on a restarted node and at 497 on the others.
+`cluster.engine.apply_queue.RecursionDepth` gives each command the same free stack depth. On Python
+3.11 that is not enough: a call of a builtin such as `sum` counts towards the limit until the
+interpreter has specialized the calling code, and not afterwards. In one measurement, a function
+that recursed through `sum` raised `RecursionError` at depth 494 on a restarted node and
+at 497 on the others.
 
 The interpreter uses no specialized instructions while a trace function is set. Tracing makes Python
 code several times slower, so a trace function is set only for commands that may recurse.
@@ -16,7 +17,7 @@ from functools import cache
 from types import FrameType
 from typing import Final
 
-from liferaft.replicated.fingerprint import sources_of
+from liferaft.replicated.versions.fingerprint import sources_of
 
 BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
 """Whether calls of builtins count towards the recursion limit. Since Python 3.12 they do not."""

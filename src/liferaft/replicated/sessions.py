@@ -88,7 +88,7 @@ class SessionTable:
         """Open a session if it does not exist yet; return False if the table is full."""
         if self.touch(session_id, log_time) is not None:
             return True
-        self._forget_idle(log_time)
+        self._expire_idle(log_time)
         if len(self._sessions) >= SESSIONS_MAX:
             return False
         self._sessions[session_id] = Session(log_time)
@@ -123,7 +123,7 @@ class SessionTable:
         self._sessions = sessions
         self._reply_bytes = sum(session.reply_bytes for session in sessions.values())
 
-    def _forget_idle(self, log_time: float) -> None:
+    def _expire_idle(self, log_time: float) -> None:
         while self._sessions:
             oldest_id, oldest = next(iter(self._sessions.items()))
             is_full = len(self._sessions) >= SESSIONS_MAX

@@ -33,12 +33,12 @@ from typing import Annotated, Final, TypeVar
 
 import msgspec
 
-from liferaft.cluster.active_code import ActiveCode
+from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.errors import ConfigurationError, DamagedSnapshot
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.sessions import Session
 from liferaft.replicated.state.encoding import ObjectState, Pieces
-from liferaft.replicated.state.round_trip import RoundTrip
+from liferaft.replicated.state.encoding_check import EncodingCheck
 from liferaft.replicated.timers import StoredTimer, TimerQueue
 from liferaft.storage.checksum import checksum
 
@@ -254,10 +254,10 @@ def _sections(
         yield SectionKind.SESSIONS, batch
     for batch in _batches(timers):
         yield SectionKind.TIMERS, batch
-    round_trip = RoundTrip()
+    encoding_check = EncodingCheck()
     for name, state in objects.items():
         yield SectionKind.OBJECT, _encode(_ObjectHead(name, state.names(), state.absent()))
-        for piece in state.pieces(round_trip):
+        for piece in state.pieces(encoding_check):
             yield SectionKind.PIECE, piece
 
 

@@ -21,16 +21,16 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.active_code import ActiveCode, ids_of, with_classes
 from liferaft.cluster.divergence import digested, part_name
-from liferaft.cluster.executor import EntryUnfinished
+from liferaft.cluster.engine.executor import EntryUnfinished
+from liferaft.cluster.upgrades.active_code import ActiveCode, ids_of, with_classes
 from liferaft.errors import ConfigurationError, LiferaftError, StorageError
 from liferaft.raft.types import COMMAND, Entry
 from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
 from liferaft.replicated.loader import load_objects
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import read_machine_head
-from liferaft.replicated.version_gate import change_in
+from liferaft.replicated.versions.gate import change_in
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply

@@ -8,20 +8,22 @@ The subpackages, each of which imports only those before it:
 
 - `wire`: frame types and the encoding of values. No other subpackage handles the byte format.
 - `schema`: interfaces: which methods a class has, with which types, and their descriptions.
-- `protocol`: what both ends need to make calls and to serve them.
+- `context`: what user code sets or reads: deadline, cancellation, read mode, call chain.
+- `protocol`: one conversation, without I/O. Both ends use it to make calls and to serve them.
+- `runtime`: runs the protocol with asyncio and threads: stubs, dispatcher, workers, streams.
 - `client`: connects, reconnects and chooses a server.
 - `server`: listens, limits and checks clients, and serves objects.
 
 How a call `todo.add("milk")` flows:
 
-1. `protocol.stub`: the stub puts the arguments in the order of the signature.
-2. `protocol.driver`: `CallDriver.call` passes the call to `OutgoingCalls`, sends the resulting
+1. `runtime.stub`: the stub puts the arguments in the order of the signature.
+2. `runtime.driver`: `CallDriver.call` passes the call to `OutgoingCalls`, sends the resulting
    frames, and waits for the reply.
 3. `protocol.outgoing`: `OutgoingCalls` numbers the call within its session, encodes it, and sends
    it again until it is answered or its deadline passes.
 4. `protocol.core`: on the server, `RpcProtocol.receive` decodes the frame and passes the call to
    the object's dispatcher.
-5. `protocol.object_dispatcher`: `ObjectDispatcher` looks the number up in the session
+5. `runtime.object_dispatcher`: `ObjectDispatcher` looks the number up in the session
    (`protocol.incoming`). A call that was already answered gets the stored reply. A new call is
-   executed by `protocol.workers`, and its reply is stored and sent.
+   executed by `runtime.workers`, and its reply is stored and sent.
 """

@@ -49,8 +49,8 @@ from liferaft.recipes.kv import AsyncKeyValue, KeyValue
 from liferaft.recipes.todo import AsyncTodo, Item, NoSuchItem, TodoList
 from liferaft.replicated.loader import find_named, load_objects
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.reads import WATCH_MARK
-from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.context.reads import WATCH_MARK
+from liferaft.rpc.runtime.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World

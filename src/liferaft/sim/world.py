@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.divergence import COMPARE_INTERVAL
-from liferaft.cluster.driver import Driver
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.snapshots import SnapshotPolicy
 from liferaft.errors import (
     DataDirectoryError,
     DiskFailed,
@@ -41,9 +41,9 @@ from liferaft.raft.events import Event
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.replicated.node import replicated_node
+from liferaft.replicated.node_factory import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import CallerStubCreator
 from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.membership import MembershipTracker, Programs
 from liferaft.sim.checks.replicas import CheckedMachine, ReplicaChecker
@@ -414,7 +414,7 @@ class World:
             self.marks.hit("a node refuses a damaged disk")
         elif self.disks[node_id].failures and isinstance(failure, DiskFailed):
             self.marks.hit("a node ends because its disk failed")
-        elif isinstance(failure, DataDirectoryError) and self.damage.is_rolled_back(node_id):
+        elif isinstance(failure, DataDirectoryError) and self.damage.is_stale(node_id):
             self.marks.hit("a node detects that its disk is outdated, and ends")
         elif isinstance(failure, Removed) and node_id in self.members.committed.retired:
             self.marks.hit("a removed node is notified, and ends")
@@ -595,7 +595,7 @@ class DiskDamage:
         # The last node that lost its data. Until that node has caught up, no other node may lose
         # data.
         self._last_wiped: NodeId | None = None
-        self._rolled_back: dict[NodeId, None] = {}
+        self._stale: dict[NodeId, None] = {}
 
     @property
     def damaged(self) -> list[NodeId]:
@@ -616,13 +616,13 @@ class DiskDamage:
         for undo in reversed(self._damage.pop(node_id, [])):
             undo()
 
-    def mark_rolled_back(self, node_id: NodeId) -> None:
+    def mark_stale(self, node_id: NodeId) -> None:
         """Record that a node's disk was lost or replaced by an older copy."""
-        self._rolled_back[node_id] = None
+        self._stale[node_id] = None
 
-    def is_rolled_back(self, node_id: NodeId) -> bool:
+    def is_stale(self, node_id: NodeId) -> bool:
         """Return whether a node's disk was ever lost or replaced by an older copy."""
-        return node_id in self._rolled_back
+        return node_id in self._stale
 
     def can_damage(self, node_id: NodeId) -> bool:
         """Return whether a majority of the disks stays undamaged if this one is damaged too."""

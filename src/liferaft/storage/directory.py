@@ -13,7 +13,7 @@ vote a second time in the same term.
 
 The `identity` file is written with the node's name when the directory is created. The cluster's id
 is added to the file when all founding members have contacted each other
-(`liferaft.cluster.founding`). After that it changes only when `liferaft recover` makes a new
+(`cluster.members.founding`). After that it changes only when `liferaft recover` makes a new
 cluster from a surviving node.
 """
 
@@ -88,7 +88,7 @@ class _Version(msgspec.Struct, frozen=True):
 
 
 class _Content(msgspec.Struct, frozen=True):
-    """The content of `identity`; see `Directory` for the fields."""
+    """The content of `identity`; see `DataDirectory` for the fields."""
 
     version: int
     cluster_id: str
@@ -98,7 +98,7 @@ class _Content(msgspec.Struct, frozen=True):
     founding: Founding | None = None
 
 
-class Directory(msgspec.Struct, frozen=True):
+class DataDirectory(msgspec.Struct, frozen=True):
     """A data directory that this process has locked.
 
     `disk_id` is a random name that was drawn when the directory was created; no other directory has
@@ -167,7 +167,9 @@ def lock_path(directory: str) -> str:
 # Opening.
 
 
-async def open_directory(disk: Disk, path: str, identity: Identity, *, disk_id: str) -> Directory:
+async def open_directory(
+    disk: Disk, path: str, identity: Identity, *, disk_id: str
+) -> DataDirectory:
     """Lock a directory for the node `identity`, and create it if it is missing.
 
     A new directory gets the `disk_id`. Raises `DataDirectoryError` when another process uses the
@@ -176,7 +178,7 @@ async def open_directory(disk: Disk, path: str, identity: Identity, *, disk_id: 
     return await disk.run(lambda: _open(disk, path, identity, disk_id))
 
 
-def _open(disk: Disk, path: str, identity: Identity, disk_id: str) -> Directory:
+def _open(disk: Disk, path: str, identity: Identity, disk_id: str) -> DataDirectory:
     try:
         disk.make_directory(path)
         unlock = lock_directory(disk, path)
@@ -202,7 +204,7 @@ def _open(disk: Disk, path: str, identity: Identity, disk_id: str) -> Directory:
     except OSError as error:
         unlock()
         raise DiskFailed(f"the identity of {path} could not be read: {error}") from error
-    return Directory(
+    return DataDirectory(
         path, identity, found.disk_id, found.origin, found.founding, unlock, _file_ids(disk, path)
     )
 
@@ -231,7 +233,7 @@ def lock_directory(disk: Disk, path: str) -> Callable[[], None]:
     return disk.lock(lock_path(path))
 
 
-def is_in_place(disk: Disk, directory: Directory) -> bool:
+def is_in_place(disk: Disk, directory: DataDirectory) -> bool:
     """Return whether a locked directory still has its path, its lock file and its identity.
 
     If the directory is deleted, replaced or moved, writes to its open files still succeed, but the
@@ -249,7 +251,7 @@ def _file_ids(disk: Disk, path: str) -> tuple[object, ...]:
 # Identity.
 
 
-async def join_cluster(disk: Disk, directory: Directory, founding: Founding) -> Directory:
+async def join_cluster(disk: Disk, directory: DataDirectory, founding: Founding) -> DataDirectory:
     """Record the cluster's `Founding` in a data directory that belongs to no cluster yet.
 
     Returns the changed directory once the founding is on stable storage. Raises `DiskFailed`.

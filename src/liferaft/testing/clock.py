@@ -6,12 +6,12 @@ from functools import partial
 from typing import Final, Generic, TypeVar, cast
 
 from liferaft.errors import ConfigurationError, InvalidArgument
+from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.log_time import MICROSECONDS, LogTime
-from liferaft.replicated.machine import ReplicatedObject
 from liferaft.replicated.object_api import CommandContext, QueryContext, running_in
-from liferaft.replicated.proposer import TIMER_RESOLUTION
+from liferaft.replicated.serving.proposer import TIMER_RESOLUTION
 from liferaft.replicated.timers import Timers
-from liferaft.replicated.version_gate import VersionGate
+from liferaft.replicated.versions.gate import VersionGate
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 
 ObjectT = TypeVar("ObjectT")

@@ -43,7 +43,7 @@ def local_cluster(
     test's `tmp_path`. They are stopped at the end of the test. If a command changes the result of a
     waiting query without calling `liferaft.changed`, the node exits and the test fails.
     """
-    from liferaft.replicated.waiting import CHECK_VARIABLE  # noqa: PLC0415 - not at load
+    from liferaft.replicated.serving.waiting import CHECK_VARIABLE  # noqa: PLC0415 - not at load
     from liferaft.testing.local import LocalClusterFactory  # noqa: PLC0415 - not at load
 
     # Pass `sys.path` to the node processes, so that they can import the test's classes.

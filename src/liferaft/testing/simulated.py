@@ -16,8 +16,8 @@ from typing_extensions import TypeForm
 from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, NoLeader
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.reads import Reads, read_mode_metadata, read_mode_suffix
-from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
+from liferaft.rpc.runtime.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.environment.loop import VirtualLoop
@@ -219,7 +219,7 @@ class SimulatedCluster:
         self._crash([node_id], is_power_cut=False)
         self.world.disks[node_id].restore({})
         self.world.safety.disk_lost(node_id)
-        self.world.damage.mark_rolled_back(node_id)
+        self.world.damage.mark_stale(node_id)
 
     async def restart(self, node_id: NodeId) -> None:
         """Start a node with its existing disk; a running node is stopped first."""

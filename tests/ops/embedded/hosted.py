@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 import liferaft
-from liferaft.cluster import snapshots
+from liferaft.cluster.engine import snapshots
 from liferaft.storage import disk
 
 

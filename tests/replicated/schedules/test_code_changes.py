@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator
 from itertools import pairwise
 
-from liferaft.cluster.snapshots import SnapshotPolicy
+from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.raft.config import RaftConfig
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 import liferaft
 from liferaft.replicated.machine import ReplicatedMachine
-from liferaft.rpc.protocol.reads import Reads
+from liferaft.rpc.context.reads import Reads
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on

@@ -10,7 +10,7 @@ import pytest
 
 from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.replicated.state.encoding import CustomState, ObjectState, PlainState, state_of
-from liferaft.replicated.state.round_trip import RoundTrip
+from liferaft.replicated.state.encoding_check import EncodingCheck
 
 
 class Shop:
@@ -46,7 +46,7 @@ class Careful:
 
 
 def pieces_of(state: ObjectState) -> dict[str, bytes]:
-    return dict(zip(state.names(), state.pieces(RoundTrip()), strict=True))
+    return dict(zip(state.names(), state.pieces(EncodingCheck()), strict=True))
 
 
 def move(source: object, target: object) -> None:
@@ -367,10 +367,10 @@ def test_the_result_of_snapshot_may_share_values() -> None:
             self.both = state[0]
 
     state = state_of(twins := Twins())
-    round_trip = RoundTrip()
-    round_trip.note(twins.both, "Bank.it")
+    encoding_check = EncodingCheck()
+    encoding_check.note(twins.both, "Bank.it")
 
-    assert 1 == len(list(state.pieces(round_trip)))
+    assert 1 == len(list(state.pieces(encoding_check)))
 
 
 def test_a_restore_that_fails_later_ends_the_node() -> None:

@@ -17,8 +17,8 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.client.balancing import Balance
-from liferaft.rpc.protocol.interception import Invocation, Proceed
-from liferaft.rpc.protocol.stub import core_of
+from liferaft.rpc.runtime.interception import Invocation, Proceed
+from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork

@@ -22,9 +22,9 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.client.addresses import BACKOFF_FIRST, CONNECT_TIMEOUT_FIRST
-from liferaft.rpc.protocol import driver as driving_module
-from liferaft.rpc.protocol.deadline import deadline
-from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, Memory
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, MemoryLimits
+from liferaft.rpc.runtime import driver as driving_module
 from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Listener, Transport
@@ -483,7 +483,7 @@ async def test_closing_ends_the_calls_in_flight() -> None:
 async def test_a_session_dropped_during_a_disconnection_expires_and_is_replaced() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=3)
-    memory = Memory(sessions_max=1, session_idle_max=5.0)
+    memory = MemoryLimits(sessions_max=1, session_idle_max=5.0)
     object_ = CounterObject()
     async with (
         serving(network, object_, Counter, memory=memory),

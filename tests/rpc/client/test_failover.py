@@ -10,9 +10,9 @@ import pytest
 import liferaft
 from liferaft.errors import NoSuchObject, OutcomeUnknown, StubClosed
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.driver import ThreadWaiter
 from liferaft.rpc.protocol.outgoing import GONE_AFTER
-from liferaft.rpc.protocol.stub import core_of
+from liferaft.rpc.runtime.driver import ThreadWaiter
+from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode

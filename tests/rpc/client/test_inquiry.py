@@ -11,8 +11,8 @@ import pytest
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, Inquirer
 from liferaft.rpc.protocol.dispatch import Redirected
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Server
 from liferaft.rpc.wire.buffers import CallFrame

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.replicated.waiting import WaitingQueries
-from liferaft.rpc.protocol.reads import Reads
+from liferaft.replicated.serving.waiting import WaitingQueries
+from liferaft.rpc.context.reads import Reads
 from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on

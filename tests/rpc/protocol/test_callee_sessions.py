@@ -12,7 +12,7 @@ from liferaft.rpc.protocol.incoming import (
     Action,
     IncomingSession,
     IncomingSessions,
-    Memory,
+    MemoryLimits,
 )
 
 Sessions = IncomingSessions[int]
@@ -32,7 +32,7 @@ def answer(session: IncomingSession[int], number: int, reply: bytes) -> None:
 
 
 def test_acknowledged_replies_use_no_memory() -> None:
-    sessions = Sessions(Memory())
+    sessions = Sessions(MemoryLimits())
     session = admitted(sessions, "a")
     for number in range(1, 10):
         answer(session, number, b"reply")
@@ -43,7 +43,7 @@ def test_acknowledged_replies_use_no_memory() -> None:
 
 
 def test_the_session_with_most_reply_bytes_loses_its_older_half_first() -> None:
-    sessions = Sessions(Memory(reply_bytes_max=100))
+    sessions = Sessions(MemoryLimits(reply_bytes_max=100))
     modest, greedy = admitted(sessions, "modest"), admitted(sessions, "greedy")
     answer(modest, 1, b"x" * 10)
     for number in range(1, 11):
@@ -51,12 +51,12 @@ def test_the_session_with_most_reply_bytes_loses_its_older_half_first() -> None:
     sessions.drop_replies()
 
     assert (10, 50, 60) == (modest.reply_bytes, greedy.reply_bytes, sessions.replies.count)
-    assert Action.FORGOTTEN is greedy.receive(5, 1)
+    assert Action.DROPPED is greedy.receive(5, 1)
     assert Action.REPEAT is greedy.receive(6, 1)
 
 
 def test_an_idle_session_is_evicted_together_with_its_replies() -> None:
-    sessions = Sessions(Memory(sessions_max=1, session_idle_max=60.0))
+    sessions = Sessions(MemoryLimits(sessions_max=1, session_idle_max=60.0))
     answer(admitted(sessions, "idle"), 1, b"reply")
     with pytest.raises(Overloaded):
         admitted(sessions, "early", now=60.0)
@@ -67,7 +67,7 @@ def test_an_idle_session_is_evicted_together_with_its_replies() -> None:
 
 def test_no_limit_makes_a_server_forget_a_session_within_a_minute_of_its_last_call() -> None:
     """Clients rely on this minimum: see `OutgoingCalls`, `_session_expired`."""
-    sessions = Sessions(Memory(sessions_max=1, session_idle_max=5.0))
+    sessions = Sessions(MemoryLimits(sessions_max=1, session_idle_max=5.0))
     answer(admitted(sessions, "idle"), 1, b"reply")
     with pytest.raises(Overloaded):
         admitted(sessions, "early", now=SESSION_KEPT_MIN)
@@ -77,7 +77,7 @@ def test_no_limit_makes_a_server_forget_a_session_within_a_minute_of_its_last_ca
 
 
 def test_a_session_with_a_running_call_is_never_evicted() -> None:
-    sessions = Sessions(Memory(sessions_max=1, session_idle_max=60.0))
+    sessions = Sessions(MemoryLimits(sessions_max=1, session_idle_max=60.0))
     admitted(sessions, "busy").receive(1, 1)
 
     with pytest.raises(Overloaded):
@@ -86,12 +86,12 @@ def test_a_session_with_a_running_call_is_never_evicted() -> None:
 
 def test_an_evicted_session_cannot_be_resumed() -> None:
     with pytest.raises(SessionExpired):
-        Sessions(Memory()).admit(b"x" * 16, is_resumed=True, now=0.0)
+        Sessions(MemoryLimits()).admit(b"x" * 16, is_resumed=True, now=0.0)
 
 
 @given(st.randoms(use_true_random=False))
 def test_the_memory_of_all_sessions_is_counted(chance: random.Random) -> None:
-    memory = Memory(
+    memory = MemoryLimits(
         sessions_max=3,
         session_idle_max=5.0,
         replies_max=4,

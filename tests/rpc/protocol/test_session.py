@@ -8,7 +8,12 @@ from hypothesis import strategies as st
 
 from liferaft.rpc.protocol.incoming import Action, IncomingSession
 from liferaft.rpc.protocol.outgoing import OutgoingSession
-from liferaft.rpc.protocol.retransmission import RESEND_FIRST, RESEND_MAX, RESEND_MIN, RoundTrip
+from liferaft.rpc.protocol.retransmission import (
+    ESTIMATE_MAX,
+    ESTIMATE_MIN,
+    RESEND_FIRST,
+    RoundTripTime,
+)
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.objects import Counter
 
@@ -44,7 +49,7 @@ def test_an_acknowledged_reply_is_dropped_and_its_call_never_runs_again() -> Non
     session.receive(2, 2)
 
     assert 0 == session.reply_bytes
-    assert Action.FORGOTTEN is session.receive(1, 1)
+    assert Action.DROPPED is session.receive(1, 1)
 
 
 def test_a_refused_call_can_be_retried() -> None:
@@ -61,7 +66,7 @@ def test_a_call_whose_reply_was_evicted_is_not_executed_again() -> None:
         session.receive(number, 1)
         session.finish(number, b"answer")
 
-    assert Action.FORGOTTEN is session.receive(1, 1)
+    assert Action.DROPPED is session.receive(1, 1)
     assert Action.REPEAT is session.receive(5, 1)
 
 
@@ -91,7 +96,7 @@ def test_a_stored_reply_keeps_its_referenced_objects_alive(end: str) -> None:
     if end == "acknowledged":
         session.acknowledge(2)
     else:
-        session.forget(0)
+        session.drop_replies(0)
     assert watched() is None
 
 
@@ -154,7 +159,7 @@ def test_a_duplicate_reply_matches_no_pending_call() -> None:
 
 
 def test_the_retransmission_interval_starts_at_a_default_and_follows_the_round_trip_time() -> None:
-    round_trip = RoundTrip()
+    round_trip = RoundTripTime()
     guess = round_trip.interval
     round_trip.measured(0.1)
 
@@ -164,8 +169,8 @@ def test_the_retransmission_interval_starts_at_a_default_and_follows_the_round_t
 
 @given(st.lists(st.floats(0, 1000), min_size=1))
 def test_the_interval_stays_within_its_bounds(samples: list[float]) -> None:
-    round_trip = RoundTrip()
+    round_trip = RoundTripTime()
     for sample in samples:
         round_trip.measured(sample)
 
-        assert RESEND_MIN <= round_trip.interval <= RESEND_MAX
+        assert ESTIMATE_MIN <= round_trip.interval <= ESTIMATE_MAX

@@ -10,7 +10,7 @@ import pytest
 
 import liferaft
 from liferaft import Interface, InterfaceError
-from liferaft.replicated.machine import ReplicatedObject
+from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.rpc.schema.description import describe
 
 

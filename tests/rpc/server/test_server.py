@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.rpc.protocol.incoming import Memory
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import SWEEP_INTERVAL, WARNINGS_MAX, Limits
 from liferaft.rpc.wire import frames as wire
@@ -75,7 +75,7 @@ async def test_repeated_frames_of_the_handshake_are_answered_again() -> None:
 async def test_a_late_copy_of_a_binding_does_not_open_a_forgotten_session_again() -> None:
     """Otherwise a late copy of a call would be executed a second time."""
     network = MemoryNetwork()
-    async with serving(network, CounterObject(), Counter, memory=Memory(sessions_max=1)):
+    async with serving(network, CounterObject(), Counter, memory=MemoryLimits(sessions_max=1)):
         peer, other = await Peer().connect(network), await Peer().connect(network)
         await peer.say(HELLO, BIND)
         await other.say(wire.Hello("liferaft", 1, b"o" * 16), BIND)  # takes the place of the first

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.envelope import LEVEL
+from liferaft.cluster.members.envelope import LEVEL
 from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Configuration
 from liferaft.sim.checks.coverage import MARKS

@@ -3,7 +3,7 @@
 Only the node's process imports this module, when it loads the class.
 """
 
-from liferaft.cluster.driver import Driver
+from liferaft.cluster.engine.driver import Driver
 from liferaft.raft.effects import Persist
 from liferaft.recipes.todo import TodoList
 

@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from liferaft.errors import DeadlineExceeded
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes.todo import Item
 from tools.chaos.loop_disk import LoopDisk
 from tools.chaos.power import PowerCuts, PowerOptions, PowerReport, Writers, cut_power

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 import pytest
 
-from liferaft.cluster.executor import Executor
+from liferaft.cluster.engine.executor import Executor
 from liferaft.raft import core, election, reads, replication
 from liferaft.raft.effects import Outbox, ReadReady, Send
 from liferaft.raft.log import RaftLog

@@ -13,8 +13,8 @@ import pytest
 
 from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.incoming import Memory
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import RESERVED_MAX, Limits, Server
 from liferaft.rpc.wire.codec import encode
@@ -28,7 +28,7 @@ INTERFACE = Interface.of(KeyValue)
 PUT, GET = INTERFACE.methods["put"], INTERFACE.methods["get"]
 CONNECTIONS_MAX = 200
 LIMITS = Limits(connections_max=CONNECTIONS_MAX)
-MEMORY = Memory(sessions_max=500)
+MEMORY = MemoryLimits(sessions_max=500)
 ENOUGH = {
     "silent": 1_500,
     "dribble": 2_000,

@@ -9,7 +9,7 @@ import pytest
 
 from liferaft import api
 from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
-from liferaft.ops.processes import LocalCluster
+from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes.kv import AsyncKeyValue
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table

@@ -8,7 +8,7 @@ from typing import Generic, Protocol, TypeVar, overload
 import liferaft
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
-from liferaft.rpc.protocol.interception import Invocation, Proceed
+from liferaft.rpc.runtime.interception import Invocation, Proceed
 
 T = TypeVar("T")
 

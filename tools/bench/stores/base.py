@@ -15,7 +15,7 @@ from typing import Final, Self
 import msgspec
 
 from liferaft.errors import NoLeader
-from liferaft.ops.processes import children_of, free_addresses
+from liferaft.ops.local_cluster import children_of, free_addresses
 from tools.bench.load import Calls
 from tools.bench.worker import running
 

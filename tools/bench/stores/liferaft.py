@@ -13,7 +13,7 @@ from typing_extensions import override
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.recipes.kv import AsyncKeyValue
-from liferaft.rpc.protocol.reads import Reads, Within
+from liferaft.rpc.context.reads import Reads, Within
 from tools.bench.builds import Build
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.base import KEYS, NODES, Load, Store, until_success

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from liferaft.ops.processes import LocalCluster, NodeDidNotStart
+from liferaft.ops.local_cluster import LocalCluster, NodeDidNotStart
 from liferaft.raft.types import NodeId
 from tools.chaos.client_pool import ClientPool
 from tools.chaos.loop_disk import LoopDisk

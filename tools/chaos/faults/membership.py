@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Final
 
 from liferaft.errors import ChangeRefused, LiferaftError
-from liferaft.ops.processes import NodeDidNotStart
+from liferaft.ops.local_cluster import NodeDidNotStart
 from liferaft.raft.types import NodeId
-from liferaft.rpc.protocol.deadline import deadline
+from liferaft.rpc.context.deadline import deadline
 from tools.chaos.faults.context import Fault, FaultContext, Lane
 from tools.chaos.faults.disk import DAMAGED_STATUS
 

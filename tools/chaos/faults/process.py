@@ -5,9 +5,9 @@ import contextlib
 from typing import Final
 
 from liferaft.errors import LiferaftError
-from liferaft.ops.processes import children_of, has_ended
+from liferaft.ops.local_cluster import children_of, has_ended
 from liferaft.raft.types import NodeId
-from liferaft.rpc.protocol.deadline import deadline
+from liferaft.rpc.context.deadline import deadline
 from tools.chaos.faults.context import Fault, FaultContext, Lane, becomes_true
 
 CHILD_TIMEOUT: Final = 10.0

@@ -1,5 +1,6 @@
 """The interface `NodeAdmin`, through which operators ask for the status and change the members."""
 
+from collections import Counter
 from typing import Final, Literal, Protocol
 
 import msgspec
@@ -82,6 +83,17 @@ class NodeStatistics(msgspec.Struct, frozen=True):
     core: CoreStatistics
     reads: dict[str, int]
     age: float | None
+
+
+class QueryCounts(msgspec.Struct):
+    """Counters that the dispatchers of a node update, for its status and statistics.
+
+    `answered` counts the answered queries by read mode. `waiting` is the number of queries that
+    wait for a change of the state.
+    """
+
+    answered: Counter[str] = msgspec.field(default_factory=Counter)
+    waiting: int = 0
 
 
 class StateDigest(msgspec.Struct, frozen=True):

@@ -21,15 +21,15 @@ from liferaft.cluster.admin.interface import (
     StateDigest,
     TakenSnapshot,
 )
-from liferaft.cluster.driver import Driver
-from liferaft.cluster.pending import Barrier
-from liferaft.cluster.snapshots import SnapshotProvider
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.pending import Barrier
+from liferaft.cluster.engine.snapshots import SnapshotProvider
 from liferaft.errors import AddressError, ChangeRefused, LiferaftError
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.state import FollowerStatistics
 from liferaft.raft.types import Configuration, NodeId, Promotion
-from liferaft.rpc.protocol.deadline import deadline
+from liferaft.rpc.context.deadline import deadline
 from liferaft.transport.address import parse_address
 
 NEW_NODE_SECONDS: Final = 3.0

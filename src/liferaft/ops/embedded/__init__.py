@@ -4,7 +4,7 @@ If the application and the node shared one process, a busy application would del
 cause elections, and the node could not fork safely for snapshots while the application's threads
 hold locks.
 
-- `node` has the public class, which reads the settings and makes stubs.
+- `handle` has the public class, which reads the settings and makes stubs.
 - `process` starts the node's process, receives its reports, and stops it.
 - `main` is the entry point of the node's process.
 - `messages` defines the messages between the two processes, which use a pair of Unix sockets.

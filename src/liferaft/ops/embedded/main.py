@@ -33,7 +33,7 @@ from liferaft.ops.embedded.messages import (
     encode,
 )
 from liferaft.ops.embedded.process import remove_socket
-from liferaft.ops.node import NodeOptions, NodeThread, check_directory, serve_node
+from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.replicated.loader import make_objects
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.memory import MemoryDisk

@@ -6,7 +6,7 @@ Modules:
 
 - `encoding`: `PlainState` and `CustomState` encode and restore these two kinds of state
 - `attribute_types`: finds the declared type of each attribute, which decoding needs
-- `round_trip`: checks that encoding and decoding do not change a value
+- `encoding_check`: checks that encoding and decoding do not change a value
 - `field_check`: refuses records with removed fields, or with defaults that differ between nodes
 - `old_layout`: leaves new attributes and fields out of snapshots during an upgrade
 - `digest`: an encoding that is equal for equal states in all processes

@@ -25,9 +25,9 @@ from liferaft.replicated.state.attribute_types import (
     mutable_class_attributes,
 )
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.state.old_layout import OldLayout
-from liferaft.replicated.state.round_trip import RoundTrip, restore_ints
 from liferaft.rpc.schema.interface import TypeWriter
 from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
 from liferaft.rpc.wire.custom import CODECS
@@ -119,12 +119,12 @@ class PlainState:
         """Return the names of the declared attributes that do not exist at present."""
         return tuple(sorted(self._codecs.keys() - vars(self._instance).keys()))
 
-    def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
+    def pieces(self, encoding_check: EncodingCheck) -> Iterator[bytes]:
         """Yield the encoded pieces in the order of `names`.
 
         Raises `ConfigurationError` if a piece could not be restored.
         """
-        round_trip.note(self._instance, self.class_name)
+        encoding_check.note(self._instance, self.class_name)
         for name in self.names():
             value, where = vars(self._instance)[name], f"{self.class_name}.{name}"
             codec = self._codecs.get(name)
@@ -133,7 +133,7 @@ class PlainState:
                     f"{where} was added after the object was made, and has no declared type: "
                     f"{RESTORE_ADVICE}"
                 )
-            body = _encode_checked(value, codec, where, round_trip)
+            body = _encode_checked(value, codec, where, encoding_check)
             yield _in_old_layout(self.old_layout, body, value, codec, where)
             del body  # Free this piece before the next one is encoded.
 
@@ -195,18 +195,18 @@ class CustomState:
         """Return an empty tuple, because the result of `snapshot()` is never absent."""
         return ()
 
-    def pieces(self, round_trip: RoundTrip) -> Iterator[bytes]:
+    def pieces(self, encoding_check: EncodingCheck) -> Iterator[bytes]:
         """Yield the encoded result of `snapshot()`.
 
         Raises `ConfigurationError` if it could not be restored.
         """
-        round_trip.note(self._instance, self.class_name)
+        encoding_check.note(self._instance, self.class_name)
         try:
             state = self._instance.snapshot()
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
         # Parts of this state may share values: `restore` must recreate the sharing.
-        body = _encode_checked(state, self._codec, self._where, RoundTrip(may_share=True))
+        body = _encode_checked(state, self._codec, self._where, EncodingCheck(may_share=True))
         yield _in_old_layout(self.old_layout, body, state, self._codec, self._where)
 
     def decode(self, name: str, body: bytes) -> object:
@@ -255,14 +255,14 @@ def state_of(instance: object) -> ObjectState:
 
 
 def _encode_initial_state(state: ObjectState) -> dict[str, bytes]:
-    return dict(zip(state.names(), state.pieces(RoundTrip()), strict=True))
+    return dict(zip(state.names(), state.pieces(EncodingCheck()), strict=True))
 
 
 def _codec_for(where: str, hint: Any) -> ValueCodec:
     """Return the codec of a piece.
 
     A piece is stored as a pair: its value, and a map from position to int. The map has the ints
-    that decoding would turn into floats. See `round_trip`.
+    that decoding would turn into floats. See `encoding_check`.
     """
     # `int | float` equals `float | int`, so the cache key includes the `repr` of the type to tell
     # them apart.
@@ -297,13 +297,15 @@ def _no_reference(_writer: TypeWriter, _target: object) -> str:
     raise UnsupportedType("a state has no references")
 
 
-def _encode_checked(value: object, codec: ValueCodec, where: str, round_trip: RoundTrip) -> bytes:
+def _encode_checked(
+    value: object, codec: ValueCodec, where: str, encoding_check: EncodingCheck
+) -> bytes:
     """Return the encoded value, after checking that decoding gives an equal value."""
     try:
         packed, _ = codec.pack((value, {}))
         body = encode((packed, {}))
         after, _ = codec.decode(body)
-        ints = round_trip.compare(value, after, where)
+        ints = encoding_check.compare(value, after, where)
         return encode((packed, ints)) if ints else body
     except ConfigurationError:
         raise

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import UNSET
 from msgspec.structs import force_setattr
 
-from liferaft.cluster.active_code import ClassCode
+from liferaft.cluster.upgrades.active_code import ClassCode
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.wire.converters import Compiler, make_decoder
 from liferaft.rpc.wire.records import Layout

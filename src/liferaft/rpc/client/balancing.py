@@ -12,9 +12,9 @@ import msgspec
 
 from liferaft.errors import OutcomeUnknown, Refused, Unreachable
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol import deadline as ambient
+from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.outgoing import Reassignable
-from liferaft.rpc.protocol.streams import Follow, StartedStream, Tasks, start_deferred
+from liferaft.rpc.runtime.streams import Follow, StartedStream, Tasks, start_deferred
 from liferaft.rpc.schema.interface import MethodSignature
 
 Balance = Literal["failover", "round-robin", "least-pending"]

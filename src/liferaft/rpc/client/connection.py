@@ -6,7 +6,7 @@
   receives its last replies.
 
 Each connection is used on a single event loop. The code that makes the calls is in
-`liferaft.rpc.protocol.driver`.
+`liferaft.rpc.runtime.driver`.
 """
 
 import asyncio
@@ -33,12 +33,7 @@ from liferaft.errors import (
 )
 from liferaft.rpc.client.addresses import AddressBook
 from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, Inquirer, is_silent
-from liferaft.rpc.protocol.bridge import FORKED
-from liferaft.rpc.protocol.callbacks import CALLBACK_SESSION
 from liferaft.rpc.protocol.core import RpcProtocol, Side
-from liferaft.rpc.protocol.driver import CallDriver, ThreadWaiter, Waiter
-from liferaft.rpc.protocol.interception import Interceptor
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.protocol.outgoing import (
     GONE_AFTER,
     Disconnect,
@@ -48,9 +43,14 @@ from liferaft.rpc.protocol.outgoing import (
     Timing,
     copy_error,
 )
-from liferaft.rpc.protocol.references import CLIENT_LEASE
-from liferaft.rpc.protocol.retransmission import RESEND_CAP
-from liferaft.rpc.protocol.streams import StreamedCall
+from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
+from liferaft.rpc.runtime.bridge import FORKED
+from liferaft.rpc.runtime.callbacks import CALLBACK_SESSION
+from liferaft.rpc.runtime.driver import CallDriver, ThreadWaiter, Waiter
+from liferaft.rpc.runtime.interception import Interceptor
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.references import CLIENT_LEASE
+from liferaft.rpc.runtime.streams import StreamedCall
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
@@ -315,8 +315,8 @@ class ClientConnection(CallDriver):
                 self._stopping_callbacks.add(stopping)
                 stopping.add_done_callback(self._stopping_callbacks.discard)
 
-    def _forget_references(self) -> None:
-        super()._forget_references()
+    def _clear_references(self) -> None:
+        super()._clear_references()
         # Discard the stored replies to callbacks. A new server numbers its callbacks from 1 again,
         # so an old reply could match a new callback.
         self._stop_callbacks()
@@ -425,7 +425,7 @@ class ClientConnection(CallDriver):
     async def _close_drained(self) -> None:
         """Close this drained connection while its stub continues on a new connection."""
         assert self._owner is not None
-        self._calls.forget()
+        self._calls.lose_references()
         self._flush()
         self._set_closed("has left its server, which stopped")
         if self._stopping_callbacks:
@@ -469,7 +469,7 @@ class ClientConnection(CallDriver):
             self._book.redirected(found)
             events.end(Unreachable(f"{found} serves the object meanwhile"))
             return
-        await asyncio.sleep(RESEND_CAP)  # a pause before the next inquiry
+        await asyncio.sleep(BACKOFF_MAX)  # a pause before the next inquiry
         self._inquiry = None
 
     async def _find_another(self) -> Address | None:
@@ -726,7 +726,7 @@ class FailoverConnection:
         """Close all connections, and wait until their sockets are closed."""
         await asyncio.gather(*(each.aclose() for each in (self._current, *self._closing)))
 
-    # Methods that `ClientConnection` calls; see `liferaft.rpc.protocol.driver.Successor`.
+    # Methods that `ClientConnection` calls; see `liferaft.rpc.runtime.driver.Successor`.
 
     def replace(self, leaving: ClientConnection, addresses: Sequence[Address]) -> None:
         """Send new calls to the first of the addresses that answers, from now on."""

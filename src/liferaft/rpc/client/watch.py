@@ -1,7 +1,7 @@
 """`watch`: iterates over the results of a query of a replicated object.
 
 Each step of the iteration is one call, which carries the digest of the previous result. The node
-answers as soon as the result has a different digest (`replicated.waiting`). So nodes store nothing
+answers as soon as the result has a different digest (`replicated.serving`). So nodes store nothing
 about a watch between its steps, and the watch can continue on any node. No result is older than the
 previous one, because each call is a linearizable read that starts after the previous call has
 ended.
@@ -23,10 +23,10 @@ from liferaft.errors import (
     Unreachable,
     UsageError,
 )
-from liferaft.rpc.protocol import deadline as ambient
-from liferaft.rpc.protocol.bridge import Bridge
-from liferaft.rpc.protocol.reads import SEEN_KEY, WATCH_MARK, result_digest
-from liferaft.rpc.protocol.stub import StubCore, core_of, is_stub
+from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
+from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.stub import StubCore, core_of, is_stub
 from liferaft.rpc.schema.interface import MethodSignature
 
 ResultT = TypeVar("ResultT")

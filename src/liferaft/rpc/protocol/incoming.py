@@ -5,7 +5,10 @@ with the stored reply and not executed again. `IncomingSessions` has the session
 limits their memory. `Refusals` remembers refused calls, so that a delayed copy of one is not
 executed.
 
-Invariants: `acked_below` and `forgotten_below` only grow. A call that was executed is never
+A reply is *dropped* when it is acknowledged or memory is short. A session *expires* when the server
+removes it.
+
+Invariants: `acked_below` and `dropped_below` only grow. A call that was executed is never
 executed again; if its reply had to be dropped to free memory, the client gets `OutcomeUnknown`.
 """
 
@@ -30,13 +33,13 @@ class Action(enum.Enum):
     EXECUTE = enum.auto()
     WORKING = enum.auto()
     REPEAT = enum.auto()
-    FORGOTTEN = enum.auto()
+    DROPPED = enum.auto()
 
 
 EXECUTE: Final = Action.EXECUTE
 WORKING: Final = Action.WORKING
 REPEAT: Final = Action.REPEAT
-FORGOTTEN: Final = Action.FORGOTTEN
+DROPPED: Final = Action.DROPPED
 # The aliases above exist for speed: in Python 3.11, looking up an enum member is as slow as a
 # function call.
 
@@ -62,7 +65,7 @@ class IncomingSession(Generic[ExecutionT]):
         self, *, replies_max: int, reply_bytes_max: int, total: ReplyBytes | None = None
     ) -> None:
         self.acked_below = 1
-        self.forgotten_below = 1
+        self.dropped_below = 1
         self.reply_bytes = 0
         self.active_at = 0.0
         # Whether the client has said that it will not use this server any more.
@@ -83,24 +86,24 @@ class IncomingSession(Generic[ExecutionT]):
     def is_unused(self) -> bool:
         """Whether no call of this session was ever executed."""
         is_empty = not self.running and not self._replies
-        return is_empty and self.acked_below == self.forgotten_below == 1
+        return is_empty and self.acked_below == self.dropped_below == 1
 
     def receive(self, number: int, acked_below: int) -> Action:
         """Return what to do with call `number`. With EXECUTE, also record the call as running.
 
-        REPEAT: send `reply(number)` again. FORGOTTEN: the call may have been executed; its reply is
+        REPEAT: send `reply(number)` again. DROPPED: the call may have been executed; its reply is
         gone, either because the client acknowledged it or because it was dropped to free memory.
         """
         if acked_below > self.acked_below:
             self.acknowledge(acked_below)
         if number < self.acked_below:
-            return FORGOTTEN
+            return DROPPED
         if number in self.running:
             return WORKING
         if number in self._replies:
             return REPEAT
-        if number < self.forgotten_below:
-            return FORGOTTEN
+        if number < self.dropped_below:
+            return DROPPED
         self.running[number] = None
         return EXECUTE
 
@@ -124,7 +127,7 @@ class IncomingSession(Generic[ExecutionT]):
         self._total.count += size_bytes
         self.reply_bytes = reply_bytes = self.reply_bytes + size_bytes
         if reply_bytes > self._reply_bytes_max or len(replies) > self._replies_max:
-            self.forget(reply_bytes // 2)
+            self.drop_replies(reply_bytes // 2)
 
     def withdraw(self, number: int) -> None:
         """Remove a call that was refused. It was not executed, and the client may send it again."""
@@ -150,7 +153,7 @@ class IncomingSession(Generic[ExecutionT]):
         self.reply_bytes -= dropped_bytes
         self._total.count -= dropped_bytes
 
-    def forget(self, reply_bytes_kept: int) -> None:
+    def drop_replies(self, reply_bytes_kept: int) -> None:
         """Drop the older half of the replies, and more if they still exceed `reply_bytes_kept`."""
         kept = len(self._replies) // 2
         for number in sorted(self._replies):
@@ -160,17 +163,17 @@ class IncomingSession(Generic[ExecutionT]):
             self.reply_bytes -= dropped_bytes
             self._total.count -= dropped_bytes
             self._held.pop(number, None)
-            self.forgotten_below = max(self.forgotten_below, number + 1)
+            self.dropped_below = max(self.dropped_below, number + 1)
 
-    def drop(self) -> None:
-        """Drop all replies, because the server forgets the session."""
+    def expire(self) -> None:
+        """Drop all replies, because the server removes the session."""
         self._total.count -= self.reply_bytes
         self.reply_bytes = 0
         self._replies.clear()
         self._held.clear()
 
 
-class Memory(msgspec.Struct, frozen=True):
+class MemoryLimits(msgspec.Struct, frozen=True):
     """Memory limits for the sessions and calls of clients; in seconds and bytes.
 
     `executions_max` and `execution_bytes_max` limit all running calls, including those of clients
@@ -194,7 +197,7 @@ class Memory(msgspec.Struct, frozen=True):
 class IncomingSessions(Generic[ExecutionT]):
     """The sessions of all clients, by their ids of 16 bytes."""
 
-    def __init__(self, memory: Memory) -> None:
+    def __init__(self, memory: MemoryLimits) -> None:
         self.replies: Final = ReplyBytes()
         self._memory = memory
         self._sessions: dict[bytes, IncomingSession[ExecutionT]] = {}
@@ -215,18 +218,18 @@ class IncomingSessions(Generic[ExecutionT]):
         """Open a session, or let a known one continue.
 
         Raises `SessionExpired` for a session that was open before and is unknown now, and
-        `Overloaded` if the session limit is reached and no other session can be dropped.
+        `Overloaded` if the session limit is reached and no other session can expire.
         """
         known = self._sessions.get(session_id)
         if known is not None:
             known.active_at, known.has_left = now, False
             return
         if is_resumed:
-            raise SessionExpired("the server dropped the session: it was idle for too long")
+            raise SessionExpired("the session has expired: it was idle for too long")
         memory = self._memory
         if len(self._sessions) >= memory.sessions_max:
-            self._drop_idle(now)
-            self._drop_unused()
+            self._expire_idle(now)
+            self._expire_unused()
             if len(self._sessions) >= memory.sessions_max:
                 raise Overloaded("the server has too many sessions", RETRY_AFTER)
         fresh = self._sessions[session_id] = IncomingSession[ExecutionT](
@@ -264,25 +267,25 @@ class IncomingSessions(Generic[ExecutionT]):
         """
         while self.replies.count > self._memory.reply_bytes_max:
             largest = max(self._sessions.values(), key=lambda each: each.reply_bytes)
-            largest.forget(largest.reply_bytes // 2)
+            largest.drop_replies(largest.reply_bytes // 2)
 
-    def _drop_idle(self, now: float) -> None:
+    def _expire_idle(self, now: float) -> None:
         for session_id, session in list(self._sessions.items()):
             idle_max = max(self._memory.session_idle_max, SESSION_KEPT_MIN)
             is_idle = now - session.active_at > idle_max
             if is_idle and not session.is_running:
-                self._sessions.pop(session_id).drop()
+                self._sessions.pop(session_id).expire()
 
-    def _drop_unused(self) -> None:
-        """Drop half of the sessions that never had a call, the longest idle ones first.
+    def _expire_unused(self) -> None:
+        """Let half of the sessions that never had a call expire, the longest idle ones first.
 
-        Dropping an unused session cannot cause a call to be executed twice. Dropping such sessions
-        prevents a client that opens thousands of sessions from locking other clients out.
+        This cannot cause a call to be executed twice. It prevents a client that opens thousands of
+        sessions from locking other clients out.
         """
         unused = [each for each in self._sessions.items() if each[1].is_unused]
         unused.sort(key=lambda each: each[1].active_at)
         for session_id, _ in unused[: len(unused) // 2 + 1]:
-            self._sessions.pop(session_id).drop()
+            self._sessions.pop(session_id).expire()
 
 
 REFUSAL_MEMORY: Final = 2.0

@@ -43,11 +43,11 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.protocol.retransmission import (
+    BACKOFF_MAX,
     LARGE_BYTES,
-    RESEND_CAP,
     RESENT_CALLS_MAX,
     WORKING_INTERVAL,
-    RoundTrip,
+    RoundTripTime,
     travel_time,
 )
 from liferaft.rpc.protocol.stream_delivery import CallStreams
@@ -273,7 +273,7 @@ class WaitingCalls(Generic[WaiterT]):
         deadline = self._deadlines[0][0] if self._deadlines else math.inf
         return min(deadline, self.listed_at + LIST_INTERVAL)
 
-    def expired(self, now: float) -> list[PendingCall[WaiterT]]:
+    def overdue(self, now: float) -> list[PendingCall[WaiterT]]:
         """Return the queries whose deadline has passed since the last call of this method."""
         numbers = []
         while self._deadlines and self._deadlines[0][0] <= now:
@@ -475,7 +475,7 @@ class OutgoingCalls(Generic[WaiterT]):
         self.progressed: list[PendingCall[WaiterT]] = []
         self.session: OutgoingSession[WaiterT] = OutgoingSession(new_session_id())
         self.waiting: Final[WaitingCalls[WaiterT]] = WaitingCalls()
-        self.round_trip = RoundTrip()
+        self.round_trip = RoundTripTime()
         self._liveness: Final = Liveness(timing or Timing())
         self.due: float | None = None
         """When `time_passed` must be called next; the time may be earlier than needed."""
@@ -490,7 +490,7 @@ class OutgoingCalls(Generic[WaiterT]):
         # How many times the server has forgotten all references.
         self.epoch = 0
         # Set whenever `epoch` increases. The driver resets the flag.
-        self.has_forgotten = False
+        self.has_lost_references = False
         self.is_durable = False
         # Unlike `is_durable`, this is also true before the first handshake.
         self.may_be_durable = not calls_back
@@ -672,8 +672,8 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _check_waiting(self, now: float) -> None:
         """Fail the expired waiting queries, and periodically list the others in a ping."""
-        for call in self.waiting.expired(now):
-            self._expire(call)
+        for call in self.waiting.overdue(now):
+            self._time_out(call)
         if self.waiting.listed_at + LIST_INTERVAL <= now:
             self.waiting.listed_at = now
             if not self._liveness.is_congested(now):
@@ -702,7 +702,7 @@ class OutgoingCalls(Generic[WaiterT]):
         arrives_at = max([call.arrives_at for call in pending]) if pending else 0.0
         return self._liveness.deadlines(is_busy=is_busy, arrives_at=arrives_at)
 
-    def _expire(self, call: PendingCall[WaiterT]) -> None:
+    def _time_out(self, call: PendingCall[WaiterT]) -> None:
         self.cancel(call)
         if call.streams is not None and call.sent_count and not self.state.is_bound:
             error: LiferaftError = ConnectionLost(f"{call.method.name}: {self.failure}")
@@ -725,7 +725,7 @@ class OutgoingCalls(Generic[WaiterT]):
             if self._liveness.is_congested(now):
                 call.resend_at = now + call.interval
             else:
-                self._send_call(call, min(2 * call.interval, RESEND_CAP), now)
+                self._send_call(call, min(2 * call.interval, BACKOFF_MAX), now)
         if call.streams is not None:
             self.send_streams(call, now)
 
@@ -782,7 +782,7 @@ class OutgoingCalls(Generic[WaiterT]):
                 # The server refused this copy of the call, but may still execute an earlier copy.
                 # Reporting "not executed" could be wrong, so resend the call instead.
                 call.was_refused = True
-                call.interval = min(2 * call.interval, RESEND_CAP)
+                call.interval = min(2 * call.interval, BACKOFF_MAX)
                 call.resend_at = now + call.interval
                 return
             if self.is_durable:
@@ -901,7 +901,7 @@ class OutgoingCalls(Generic[WaiterT]):
         unconfirmed, later = 0, now + self.round_trip.interval
         for call in list(self.session.pending.values()):
             if call.end(self._liveness.received_at) <= now:
-                self._expire(call)
+                self._time_out(call)
             elif self._is_sending(call):
                 if call.interval < WORKING_INTERVAL and not call.was_refused:
                     unconfirmed += 1
@@ -943,14 +943,14 @@ class OutgoingCalls(Generic[WaiterT]):
                 self.answer(call, Unreachable(f"{name}: {self.failure}"))
         return left
 
-    def forget(self) -> None:
+    def lose_references(self) -> None:
         """Record that the server has forgotten all references.
 
         Calls that were not sent yet continue if they refer only to objects of this side: see
-        `ConnectionReferences.forget`.
+        `ConnectionReferences.clear`.
         """
         self.epoch += 1
-        self.has_forgotten = True
+        self.has_lost_references = True
         for call in list(self.session.pending.values()):
             if not call.sent_count and call.uses_peer_reference:
                 text = f"{call.method.name}: the server changed and has forgotten the references"
@@ -977,7 +977,7 @@ class OutgoingCalls(Generic[WaiterT]):
             frame = wire.Bind(self._asked, self._signatures, is_resumed, self._interface_name)
         self.outgoing.append(encode(frame))
         self._handshake_at = now + self._handshake_interval
-        self._handshake_interval = min(2 * self._handshake_interval, RESEND_CAP)
+        self._handshake_interval = min(2 * self._handshake_interval, BACKOFF_MAX)
         self.due = self._next_due()
 
     # Handlers for the frames that the server sends.
@@ -1001,7 +1001,7 @@ class OutgoingCalls(Generic[WaiterT]):
     def _server_restarted(self) -> None:
         """Fail the sent calls that are unsafe to repeat: the restarted server has lost them."""
         self._bound_incarnation = None
-        self.forget()
+        self.lose_references()
         for call in list(self.session.pending.values()):
             if call.sent_count and not call.may_run_twice:
                 name = call.method.name
@@ -1046,14 +1046,14 @@ class OutgoingCalls(Generic[WaiterT]):
             self._session_expired(frame.message, now)
 
     def _session_expired(self, message: str, now: float) -> None:
-        """Reconnect with a new session, because the server has forgotten the current session.
+        """Reconnect with a new session, because the current session has expired.
 
         A call that was made within the last `CERTAIN_WITHIN` seconds was not executed, and is sent
         again in the new session. Resending would be unsafe if the server could execute one copy of
-        the call, forget the session, and answer a second copy with "expired". That sequence cannot
+        the call, remove the session, and answer a second copy with "expired". That sequence cannot
         happen within `CERTAIN_WITHIN` seconds, because a server keeps a session for
-        `SESSION_KEPT_MIN` seconds after its last call. No copy is executed later either, because a
-        forgotten session is never opened again (`connection_opened`).
+        `SESSION_KEPT_MIN` seconds after its last call. No copy is executed later either, because
+        an expired session is never opened again (`connection_opened`).
 
         A sent call that is older than `CERTAIN_WITHIN` raises `SessionExpired`, because its outcome
         is unknown. If this machine was suspended meanwhile, the age of calls is unknown, so every
@@ -1065,7 +1065,7 @@ class OutgoingCalls(Generic[WaiterT]):
         )
         self.state = State.DOWN
         self.outgoing.clear()
-        self._disconnect(Refused(f"the server has forgotten the session: {message}"))
+        self._disconnect(Refused(f"the server no longer has the session: {message}"))
 
     def _begin_session(self, message: str, *, certain_after: float) -> None:
         """Start a new session, and move the calls that are safe to resend into it.
@@ -1074,7 +1074,7 @@ class OutgoingCalls(Generic[WaiterT]):
         were sent. Streams and references belong to the old session, so calls that use them end with
         it.
         """
-        self.forget()
+        self.lose_references()
         self._stop_waiting()
         expired = self.session
         self.session = OutgoingSession(self._new_session_id())

@@ -8,16 +8,17 @@ from typing import Final
 
 from liferaft.rpc.wire.buffers import CallFrame
 
-RESEND_MIN: Final = 0.05
+ESTIMATE_MIN: Final = 0.05
 """The shortest resend interval, in seconds.
 
 A shorter interval would mistake a delay of the server's scheduler for a lost frame.
 """
-RESEND_MAX: Final = 1.0
+ESTIMATE_MAX: Final = 1.0
+"""The longest wait before the first repetition of a call, in seconds."""
 RESEND_FIRST: Final = 0.25
 """The resend interval in seconds before the first round trip has been measured."""
-RESEND_CAP: Final = 0.5
-"""Maximum interval between repetitions of one call, in seconds.
+BACKOFF_MAX: Final = 0.5
+"""The longest wait between later repetitions of one call, in seconds.
 
 The protocol assumes that frame loss is random and not caused by congestion, so a longer backoff
 does not help. With 30 % loss in each direction, the 99th percentile latency was 4.3 s with a cap of
@@ -41,7 +42,7 @@ def travel_time(frame: CallFrame) -> float:
     return 0.0 if len(frame) <= LARGE_BYTES else len(frame) / LARGE_BYTES_PER_SECOND
 
 
-class RoundTrip:
+class RoundTripTime:
     """An estimate of the time until a reply arrives. Source: RFC 6298, with different limits."""
 
     def __init__(self) -> None:
@@ -62,8 +63,8 @@ class RoundTrip:
         interval = self._smoothed + 4 * self._variation
         # Clamp the interval. This line runs for every reply, so it uses a comparison, which is
         # faster than calling `max`.
-        self.interval = RESEND_MIN if interval < RESEND_MIN else min(interval, RESEND_MAX)
+        self.interval = ESTIMATE_MIN if interval < ESTIMATE_MIN else min(interval, ESTIMATE_MAX)
 
     def was_too_short(self) -> None:
         """Double the resend interval. The next round-trip sample replaces the doubled value."""
-        self.interval = min(2 * self.interval, RESEND_MAX)
+        self.interval = min(2 * self.interval, ESTIMATE_MAX)

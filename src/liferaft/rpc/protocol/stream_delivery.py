@@ -24,7 +24,7 @@ from typing import Final
 import msgspec
 
 from liferaft.errors import ProtocolError
-from liferaft.rpc.protocol.retransmission import LARGE_BYTES_PER_SECOND, RESEND_CAP
+from liferaft.rpc.protocol.retransmission import BACKOFF_MAX, LARGE_BYTES_PER_SECOND
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import Chunk, Credit
 from liferaft.transport.base import BYTES_PER_SECOND_MIN
@@ -134,7 +134,7 @@ class Sender:
     def chunks(self, number: int, channel: int, now: float) -> Iterator[Chunk]:
         """Return the chunks to send now: new ones, and those not acknowledged in time."""
         if self._is_waiting and 0.0 < self._resend_at <= now:
-            self._interval = min(2 * self._interval, RESEND_CAP)
+            self._interval = min(2 * self._interval, BACKOFF_MAX)
             if any(self._large()):
                 # A large chunk may still be in transit. Halve the assumed transfer rate, so that
                 # resent copies do not pile up on a slow connection.

@@ -15,10 +15,10 @@ from typing import Final, Self
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError
-from liferaft.rpc.protocol.bridge import Bridge, LoopRunner, check_process
-from liferaft.rpc.protocol.incoming import Memory
-from liferaft.rpc.protocol.interception import Interceptor
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.bridge import Bridge, LoopRunner, check_process
+from liferaft.rpc.runtime.interception import Interceptor
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.directory import serve_directory
@@ -52,7 +52,7 @@ class CalleeStub:
         interceptors: Sequence[Interceptor] = (),
         callback_interceptors: Sequence[Interceptor] = (),
         limits: Limits | None = None,
-        memory: Memory | None = None,
+        memory: MemoryLimits | None = None,
         tokens: Tokens | None = None,
     ) -> None:
         """Prepare the server. Raises `InterfaceError` if the implementation lacks a method."""

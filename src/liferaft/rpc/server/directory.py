@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from liferaft.errors import ProtocolError
-from liferaft.rpc.protocol.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.description import Description, describe
 from liferaft.rpc.schema.interface import Interface, idempotent
 from liferaft.rpc.server.server import Server
@@ -19,7 +19,7 @@ DIRECTORY_OBJECT: Final = "_directory"
 directory for a client that gives no object name."""
 
 
-class Directory(Protocol):
+class ObjectDirectory(Protocol):
     """The objects of a server, and their interfaces."""
 
     @idempotent
@@ -42,11 +42,11 @@ class ServerDirectory:
         self._server = server
 
     async def objects(self) -> list[str]:
-        """See `Directory`."""
+        """See `ObjectDirectory`."""
         return self._server.object_names
 
     async def describe(self, object: str) -> dict[str, Any]:  # noqa: A002 - as on the wire
-        """See `Directory`."""
+        """See `ObjectDirectory`."""
         name, dispatcher = self._server.find(object)
         described = describe(name, dispatcher.interface)
         plain: dict[str, Any] = msgspec.to_builtins(described, builtin_types=(bytes,))
@@ -55,12 +55,12 @@ class ServerDirectory:
 
 def serve_directory(server: Server) -> None:
     """Add a directory to the server. It also lists objects that are added later."""
-    dispatcher = ObjectDispatcher(ServerDirectory(server), Interface.of(Directory), threads=0)
+    dispatcher = ObjectDispatcher(ServerDirectory(server), Interface.of(ObjectDirectory), threads=0)
     server.host(DIRECTORY_OBJECT, dispatcher)
 
 
 def read_description(plain: dict[str, Any]) -> Description:
-    """Return the `Description` in a result of `Directory.describe`.
+    """Return the `Description` in a result of `ObjectDirectory.describe`.
 
     Raises `ProtocolError` if the description is invalid.
     """

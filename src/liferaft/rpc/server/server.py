@@ -29,6 +29,7 @@ from liferaft.errors import (
     SessionExpired,
     Unauthenticated,
 )
+from liferaft.rpc.context.reads import READ_MODE_MARK
 from liferaft.rpc.protocol.core import RpcProtocol, Side
 from liferaft.rpc.protocol.dispatch import (
     Dispatcher,
@@ -36,7 +37,6 @@ from liferaft.rpc.protocol.dispatch import (
     Roles,
     SessionDispatcher,
 )
-from liferaft.rpc.protocol.reads import READ_MODE_MARK
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
@@ -280,7 +280,7 @@ class Server:
             f"{self.address} has {known}: choose one by name, as in name={example!r}"
         )
 
-    def forget(self, served: "ServedConnection") -> None:
+    def remove(self, served: "ServedConnection") -> None:
         """Remove a closed connection from the lists."""
         self._transports.pop(served, None)
         self._greeting.pop(served, None)
@@ -355,7 +355,7 @@ class Server:
         if oldest is None:
             return False
         self.warn(oldest.transport.peer, "its handshake made room for another connection")
-        self.forget(oldest)
+        self.remove(oldest)
         self._dropped[oldest] = None
         oldest.end(TOO_MANY, is_final=False)
         self._reject(oldest.transport)
@@ -443,7 +443,7 @@ class ServedConnection:
         self._is_ended = True
         self._handshake_timer.cancel()
         self._protocol.close()
-        self._server.forget(self)
+        self._server.remove(self)
 
     def bytes_received(self) -> None:
         """See `Receiver`."""

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from typing_extensions import override
 
-from liferaft.cluster.executor import EntryUnfinished
+from liferaft.cluster.engine.executor import EntryUnfinished
 from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack

@@ -360,7 +360,7 @@ async def _forget(
     world.crash(node_id)
     world.disks[node_id].restore(image(node_id))
     world.safety.disk_lost(node_id)
-    world.damage.mark_rolled_back(node_id)
+    world.damage.mark_stale(node_id)
     if await world.start(node_id):
         world.marks.hit("a node starts after its disk was lost")
     # The other nodes remember this node's acknowledgements until they restart, and make it stop

@@ -20,7 +20,7 @@ from liferaft.raft.effects import ConfigurationChanged, Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import CallerStubCreator
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.fault_log import note
 from liferaft.sim.environment.network import Undo

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import Final
 
-from liferaft.cluster.member_table import COMPLETE_WITHIN
+from liferaft.cluster.members.member_table import COMPLETE_WITHIN
 from liferaft.raft.types import NodeId
 from liferaft.sim.faults.process import restart
 from liferaft.sim.options import FaultStep, SimulationOptions

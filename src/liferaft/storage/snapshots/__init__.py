@@ -1,8 +1,8 @@
 """Snapshot files. For this package, the state in a snapshot is only a sequence of bytes.
 
 `store.SnapshotStore` writes a snapshot under a temporary name, syncs it and renames it, so a crash
-never leaves an incomplete snapshot. `cluster.snapshots` decides when to take or fetch one, and
-`replicated.snapshot` encodes the state.
+never leaves an incomplete snapshot. `cluster.engine.snapshots` decides when to take or fetch one,
+and `replicated.snapshot` encodes the state.
 
 Modules:
 

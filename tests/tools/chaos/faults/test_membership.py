@@ -7,7 +7,7 @@ import pytest
 from typing_extensions import override
 
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.ops.processes import LocalCluster, NodeDidNotStart
+from liferaft.ops.local_cluster import LocalCluster, NodeDidNotStart
 from liferaft.raft.types import NodeId
 from tools.chaos.client_pool import ClientPool
 from tools.chaos.faults.context import FaultContext

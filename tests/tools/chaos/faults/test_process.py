@@ -13,7 +13,7 @@ import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.ops.processes import LocalCluster, children_of, has_ended
+from liferaft.ops.local_cluster import LocalCluster, children_of, has_ended
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.options import ChaosOptions
 from tools.chaos.progress import SilentProgress

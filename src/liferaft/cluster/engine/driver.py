@@ -1,0 +1,552 @@
+"""The event loop side of the Raft core: passes events to it and carries out its effects.
+
+`Driver` collects the events of one event loop iteration, passes them to the core, and carries out
+the resulting effects in their order: writes to the log, messages to other nodes, entries for the
+state machine. One pass is called a turn. Commands that arrive while the disk is busy share the next
+write, and the messages of a turn are sent in one batch per peer. So the batches grow with the load,
+without a timer.
+
+`executor.Executor` is the part of a turn that needs no event loop. This module adds the timer, the
+log, snapshots, and the requests that callers await. `apply_queue.ApplyQueue` applies committed
+entries. If an entry cannot be applied, the driver records a `Halt`. It then keeps storing entries
+and voting, but applies nothing until `resume` is called or a snapshot is restored.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, Protocol
+
+from liferaft.cluster.engine.apply_queue import ApplyQueue, Halt
+from liferaft.cluster.engine.executor import CommandMachine, Deliver, Executor
+from liferaft.cluster.engine.pending import Changes, Proposal, Read, ReadKind
+from liferaft.cluster.engine.snapshots import Position, SnapshotMachine, Snapshots
+from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import ChangeRefused, LiferaftError, StorageError
+from liferaft.raft.core import RaftCore
+from liferaft.raft.effects import (
+    Apply,
+    ChangeAccepted,
+    ChangeRejected,
+    Compact,
+    ConfigurationChanged,
+    Effect,
+    FetchSnapshot,
+    Persist,
+    ReadEntries,
+    Rejected,
+    RestoreSnapshot,
+    RoleChanged,
+    TransferEnded,
+)
+from liferaft.raft.events import (
+    ApplyingHalted,
+    ApplyingResumed,
+    ChangeAsked,
+    EntriesRead,
+    Event,
+    TimePassed,
+    TransferAsked,
+)
+from liferaft.raft.state import Follower
+from liferaft.raft.types import Configuration, Entry, EntryId, HardState, NodeId, Snapshot
+
+SnapshotsMaker = Callable[
+    [Callable[[Event], None], Callable[[], Position], Callable[[], Awaitable[None]]], Snapshots
+]
+"""Makes the `Snapshots` of a driver. It takes three functions: the first posts an event to the
+driver, the second returns the position of the state machine, and the third waits until no entry is
+partly applied."""
+
+BLOCKING_COMMANDS_MAX: Final = 96
+"""A leader with more unanswered commands than this writes on the disk's thread, even if the disk is
+fast. The event loop can then receive and answer other commands during the sync. The value is not
+tuned: on two cores, the two ways differed by less than 5 % with 64 and 256 commands in flight."""
+
+_FOLLOW: Final = ReadKind.FOLLOW  # Looking up a member of an enum is slow in Python 3.11.
+
+TIMER_RESOLUTION: Final = 0.001
+"""uvloop rounds delays to this many seconds. A timer with a shorter delay may fire at once, and
+would be set again in a busy loop until its deadline."""
+
+TIMER_LATE_AFTER: Final = 0.02
+"""If the Raft timer is more than this many seconds late, received messages are processed first."""
+
+TIMER_GRACE: Final = 0.005
+"""Seconds by which a late Raft timer is postponed, so that received messages can be processed."""
+
+
+class Log(Protocol):
+    """The durable log of entries and hard state; see `storage.wal.log.WriteAheadLog`."""
+
+    def start(
+        self, *, on_stored: Callable[[int], None], on_failure: Callable[[StorageError], None]
+    ) -> None:
+        """Start the task that writes queued entries to disk."""
+
+    def append(
+        self,
+        mark: int,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        *,
+        is_deferred: bool,
+    ) -> None:
+        """Queue a write; never blocks."""
+
+    def flush(self, *, may_block: bool) -> int:
+        """Start the writes that were queued with `is_deferred`.
+
+        If this call also completes them, return the sequence number (mark) of the last write.
+        Otherwise return 0.
+        """
+
+    async def read(self, first: int, last: int, bytes_max: int) -> tuple[Entry, ...]:
+        """Return the entries from `first` to `last` that fit in `bytes_max`, at least one."""
+
+    def reset(self, base: EntryId) -> None:
+        """Discard all entries and continue after `base`."""
+
+    def compact(self, covered: int) -> None:
+        """Discard the entries up to `covered`, which are in a stored snapshot."""
+
+    @property
+    def written_bytes(self) -> int:
+        """Bytes that were written since the log was opened."""
+
+
+Observer = Callable[["Driver", Sequence[Event], Sequence[Effect]], None]
+"""Called after each turn. The simulator checks the safety properties of Raft with it."""
+
+
+class StateMachine(CommandMachine, SnapshotMachine, Protocol):
+    """A state machine that executes commands, and writes and restores snapshots."""
+
+
+def _ignore(_: object) -> None:
+    """Do nothing."""
+
+
+class Driver:
+    """Connects the Raft core with the log, the other nodes, the state machine and the clock."""
+
+    def __init__(
+        self,
+        *,
+        core: RaftCore,
+        log: Log,
+        machine: StateMachine,
+        deliver: Deliver,
+        snapshots: SnapshotsMaker,
+        on_failure: Callable[[LiferaftError], None],
+        event_log: EventLog,
+        on_configuration: Callable[[ConfigurationChanged], None] = _ignore,
+        on_halt: Callable[[Halt], None] = _ignore,
+        on_role: Callable[[RoleChanged], None] = _ignore,
+        observer: Observer | None = None,
+        work_clock: Callable[[], float] = time.perf_counter,
+    ) -> None:
+        """Create a driver. Call `start` to run it.
+
+        `work_clock` measures how long applying takes. The event loop's clock is unsuitable for
+        that, because the simulator's virtual time does not advance during an iteration.
+        """
+        self.core: Final = core
+        self._log = log
+        self._on_failure = on_failure
+        self._event_log = event_log
+        self._on_configuration = on_configuration
+        self._on_halt = on_halt
+        self.role_listeners: Final = [on_role]
+        """The functions that are called after each change of the role."""
+        self._refusal_reasons: set[str] = set()
+        self.halt: Halt | None = None
+        """Why the state machine has stopped applying entries; None during normal operation."""
+        self._observer = observer
+        self.after_applying: Callable[[], None] | None = None
+        """Called in each turn after the state may have changed, and before reads are answered."""
+        self._changes = Changes()
+        self._snapshots = snapshots(self.post, self._position, self.wait_between_entries)
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        self._has_deferred_timer = False
+        self._is_scheduled = False
+        self._has_deferred_write = False
+        self._is_stopped = False
+        self._leader_waiters: list[asyncio.Future[None]] = []
+        self._applied_waiters: list[tuple[int, asyncio.Future[None]]] = []
+        self._entry_ended: asyncio.Event | None = None
+        self._disk_reads: set[asyncio.Task[None]] = set()
+        handlers: dict[type, Callable[..., object]] = {
+            Persist: self._persist,
+            Apply: lambda effect: self._applying.take(effect.entries),
+            ReadEntries: self._read_entries,
+            ChangeAccepted: self._changes.accepted,
+            ChangeRejected: self._changes.rejected,
+            ConfigurationChanged: self._configuration_changed,
+            TransferEnded: self._transfer_ended,
+            FetchSnapshot: self._snapshots.fetch,
+            RestoreSnapshot: self._restore_snapshot,
+            Compact: self._compact,
+        }
+        self._executor = Executor(
+            core, machine, deliver=deliver, on_role=self._role_changed, handlers=handlers
+        )
+        self._proposals, self._reads = self._executor.proposals, self._executor.reads
+        self._applying: ApplyQueue = ApplyQueue(self._executor.apply, work_clock)
+
+    @property
+    def applied_index(self) -> int:
+        """The index of the last entry that the state machine has applied."""
+        return self._executor.applied_index
+
+    @property
+    def stored_mark(self) -> int:
+        """The sequence number (`Persist.mark`) of the last write that is on stable storage."""
+        return self._executor.stored_mark
+
+    def start(self) -> None:
+        """Start to process events of the log and timeouts."""
+        self._log.start(on_stored=self._stored, on_failure=self.fail)
+        self._arm_timer(self.core.deadline)
+
+    async def stop(self) -> None:
+        """Stop all work. Clients that wait for a command or a read are sent to another node."""
+        self._is_stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        await self._snapshots.stop()
+        await cancel_and_wait(*self._disk_reads)
+        self._wake_leader_waiters()
+        self._wake_applied_waiters()
+        if self._entry_ended is not None:
+            self._entry_ended.set()
+        self._proposals.take()
+        while self._proposals.is_asked:
+            self._proposals.rejected(Rejected(leader=None))
+        self._proposals.lose_all(None)
+        self._reads.reject_all()
+        self._changes.lose_all()
+
+    async def change(self, target: Configuration) -> None:
+        """Change the configuration to `target`, and return when the change is committed.
+
+        Raises `ChangeRefused` if nothing was changed, and `OutcomeUnknown` if this node stopped
+        leading before the change was committed.
+        """
+        self._check_running()
+        changed = self._changes.ask_change()
+        self.post(ChangeAsked(target))
+        await changed
+
+    async def transfer(self, target: NodeId | None) -> None:
+        """Hand over leadership to `target`, or to the most suitable voter if it is None.
+
+        Returns when this node no longer leads. Raises `ChangeRefused` if it still leads.
+        """
+        self._check_running()
+        transferred = self._changes.ask_transfer(target)
+        self.post(TransferAsked(target))
+        await transferred
+
+    async def take_snapshot(self) -> Snapshot:
+        """Return a stored snapshot of the present state, and take one if there is none.
+
+        Raises `OSError` if it cannot be stored, and `ChangeRefused` if the state is incomplete.
+        """
+        self._check_running()
+        self._check_state_complete()
+        return await self._snapshots.take()
+
+    def _position(self) -> Position:
+        index, core = self.applied_index, self.core
+        return Position(index, core.term_at(index), core.configuration_at(index))
+
+    def _check_running(self) -> None:
+        if self._is_stopped:
+            raise ChangeRefused("this node is stopping: ask another one")
+
+    def post(self, event: Event) -> None:
+        """Queue an event for the next turn."""
+        self._executor.events.append(event)
+        self._schedule()
+
+    def propose(self, commands: Sequence[bytes], proposals: Sequence[Proposal]) -> None:
+        """Queue commands. Each proposal gets the outcome of the command at the same position."""
+        if self._is_stopped or (self._refusal_reasons and self.core.role == "leader"):
+            for proposal in proposals:
+                proposal.rejected(None, is_overloaded=False)
+            return
+        self._proposals.add(commands, proposals)
+        self._schedule()
+
+    def refuse_commands(self, reason: str, *, is_active: bool) -> None:
+        """Add or remove a reason to refuse commands.
+
+        A leader accepts commands only while no reason is active.
+        """
+        if is_active:
+            self._refusal_reasons.add(reason)
+        else:
+            self._refusal_reasons.discard(reason)
+
+    def read(self, read: Read, kind: ReadKind = ReadKind.QUORUM) -> None:
+        """Queue a linearizable read. `read` is called when the state machine may be read."""
+        # A follower that cannot write may never get the entries up to the read index.
+        if self._is_stopped or (kind is _FOLLOW and self._is_stalled_follower()):
+            read.rejected(None)
+            return
+        self._reads.add(read, kind)
+        self._schedule()
+
+    def _is_stalled_follower(self) -> bool:
+        return self.core.is_disk_stalled() and self.core.role != "leader"
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the driver was stopped, or has failed, perhaps in the middle of a turn."""
+        return self._is_stopped
+
+    @property
+    def age(self) -> float:
+        """The maximum age of the state in seconds, measured on this node's clock.
+
+        The state contains every write that was acknowledged more than `age` seconds ago. The age is
+        infinite until a majority has confirmed a read for this node.
+        """
+        return self._loop.time() - self._reads.fresh_as_of
+
+    async def wait_leader(self, seconds: float) -> None:
+        """Wait at most `seconds` until this node knows a leader that sends heartbeats.
+
+        A client that asks during an election waits here. Otherwise the client could only be
+        redirected to another node, which would not know a leader either.
+        """
+        if self._is_stopped or not self._is_leader_silent():
+            return
+        waiting = self._loop.create_future()
+        self._leader_waiters.append(waiting)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await waiting
+
+    async def wait_applied(self, index: int) -> None:
+        """Wait until the entry at `index` is applied, or the node stops."""
+        if self.applied_index < index and not self._is_stopped:
+            waiting = self._loop.create_future()
+            self._applied_waiters.append((index, waiting))
+            await waiting
+
+    async def wait_between_entries(self) -> None:
+        """Wait until no entry is partly applied, so that the state is that of `applied_index`.
+
+        Raises `ChangeRefused` if the node stops or halts while an entry is partly applied.
+        """
+        while self._applying.is_inside_entry:
+            self._check_running()
+            self._entry_ended = self._entry_ended or asyncio.Event()
+            await self._entry_ended.wait()
+            self._check_state_complete()
+
+    def _check_state_complete(self) -> None:
+        if self.halt is not None and self.halt.error.is_state_lost:
+            raise ChangeRefused(f"the state of this node is incomplete: {self.halt.error}")
+
+    def _wake_applied_waiters(self) -> None:
+        waiting, self._applied_waiters = self._applied_waiters, []
+        for index, future in waiting:
+            if index > self.applied_index and not self._is_stopped:
+                self._applied_waiters.append((index, future))
+            elif not future.done():
+                future.set_result(None)
+
+    def _is_leader_silent(self) -> bool:
+        state = self.core.state
+        if self.core.leader is None:
+            return True
+        if not isinstance(state.role, Follower):
+            return False
+        return self._loop.time() > state.role.contact + 3 * state.config.heartbeat_interval
+
+    def _wake_leader_waiters(self) -> None:
+        waiting, self._leader_waiters = self._leader_waiters, []
+        for future in waiting:
+            if not future.done():
+                future.set_result(None)
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled and not self._is_stopped:
+            self._is_scheduled = True
+            self._loop.call_soon(self._run, self._take_turn)
+
+    def _run(self, step: Callable[[], None]) -> None:
+        if self._is_stopped:
+            return
+        try:
+            step()
+        except LiferaftError as error:
+            self.fail(error)
+        except Exception as error:  # noqa: BLE001 - a bug must end the node, never skip an entry
+            failure = LiferaftError(f"the node ends: {type(error).__name__}: {error}")
+            failure.__cause__ = error
+            self.fail(failure)
+
+    def _take_turn(self) -> None:
+        self._is_scheduled = False
+        events, effects = self._executor.run_turn(self._loop.time())
+        # Send the messages first, so that the followers can write their logs while this node
+        # applies entries.
+        self._executor.flush()
+        if self._has_deferred_write and (self.core.role != "leader" or not self._applying):
+            # A follower writes its log before it applies entries, because the leader waits for its
+            # acknowledgement.
+            self._write()
+        if (halt := self._applying.run_slice()) is not None:
+            self._halt(halt)
+        if self.after_applying is not None:
+            self.after_applying()
+        if self._entry_ended is not None and not self._applying.is_inside_entry:
+            # Wake the waiting tasks before the next turn is scheduled, so that they run first.
+            self._entry_ended.set()
+            self._entry_ended = None
+        self._executor.answer_reads()
+        if self._has_deferred_write:
+            # A leader applies committed entries before it writes new ones, because its clients wait
+            # for their replies. The replies leave at the end of this iteration of the event loop.
+            self._loop.call_soon(self._run, self._write)
+        if self._leader_waiters and not self._is_leader_silent():
+            self._wake_leader_waiters()
+        if self._applied_waiters:
+            self._wake_applied_waiters()
+        may_take = self.halt is None
+        self._snapshots.after_turn(self.applied_index, self._log.written_bytes, may_take=may_take)
+        if self._applying:
+            self._schedule()
+        self._arm_timer(self.core.deadline)
+        self._event_log.turn_ended(self.core)
+        if self._observer is not None:
+            self._observer(self, events, effects)
+
+    def _arm_timer(self, at: float) -> None:
+        if self._timer is not None:
+            if self._timer_at <= at:
+                return  # `_time_passed` sets a new timer if the deadline has moved later.
+            self._timer.cancel()
+        self._timer, self._timer_at = self._loop.call_at(at, self._time_passed), at
+
+    def _time_passed(self) -> None:
+        self._timer = None
+        if self._is_stopped:
+            return
+        late = self._loop.time() - self.core.deadline
+        if late < 0:
+            self._arm_timer(max(self.core.deadline, self._loop.time() + TIMER_RESOLUTION))
+            return
+        if late > TIMER_LATE_AFTER and not self._has_deferred_timer:
+            # The event loop was blocked, so heartbeats of a live leader may still be unread.
+            # Postpone the timeout once, to avoid a needless election.
+            self._has_deferred_timer = True
+            self._timer_at = self._loop.time() + TIMER_GRACE
+            self._timer = self._loop.call_at(self._timer_at, self._time_passed)
+            return
+        self._has_deferred_timer = False
+        self.post(TimePassed())
+
+    def _persist(self, effect: Persist) -> None:
+        self._event_log.write_began(effect.mark)
+        self._log.append(effect.mark, effect.hard_state, effect.entries, is_deferred=True)
+        self._has_deferred_write = True
+
+    def _write(self) -> None:
+        self._has_deferred_write = False
+        if mark := self._log.flush(may_block=len(self._proposals) <= BLOCKING_COMMANDS_MAX):
+            self._stored(mark)
+
+    def _stored(self, mark: int) -> None:
+        self._event_log.write_ended(mark)
+        if self._is_stopped:
+            return
+        self._executor.stored(mark)
+        self._executor.flush()
+        # A follower has just sent its acknowledgement, and needs no extra turn. The `Stored` event
+        # stays queued until the next turn, in which the core gets it before any later event.
+        if not isinstance(self.core.state.role, Follower):
+            self._schedule()
+
+    def _halt(self, halt: Halt) -> None:
+        self.halt = halt
+        # Another leader may be able to apply the pending commands. The clients send them again in
+        # the same session, so they are not executed twice.
+        self._proposals.lose_all(None)
+        self.post(ApplyingHalted(self.applied_index))
+        self._on_halt(halt)
+
+    def resume(self) -> None:
+        """Try again to apply the entry that could not be applied, after the cause was removed."""
+        if self.halt is not None:
+            assert not self.halt.error.is_state_lost
+            self.halt = None
+            self.post(ApplyingResumed())
+
+    async def take_state(self, source: NodeId, snapshot: Snapshot) -> None:
+        """Replace the state by that of another member that has applied more entries.
+
+        A failed fetch raises no exception. After a successful fetch, `halt` is None.
+        """
+        # Use `asyncio.wait` instead of awaiting the task directly: if the leader offers another
+        # snapshot meanwhile, the task is cancelled, and that must not cancel the caller.
+        await asyncio.wait([self._snapshots.fetch(FetchSnapshot(source, snapshot))])
+
+    def _read_entries(self, effect: ReadEntries) -> None:
+        task = self._loop.create_task(self._read_from_log(effect))
+        self._disk_reads.add(task)
+        task.add_done_callback(self._disk_reads.discard)
+
+    async def _read_from_log(self, effect: ReadEntries) -> None:
+        try:
+            entries = await self._log.read(effect.first, effect.last, effect.bytes_max)
+        except StorageError as error:
+            self.fail(error)
+        else:
+            self.post(EntriesRead(effect.first, entries))
+
+    def _role_changed(self, effect: RoleChanged) -> None:
+        self._event_log.role_changed()
+        if effect.role != "leader":
+            self._changes.lose_change()
+        for listener in self.role_listeners:
+            listener(effect)
+
+    def _configuration_changed(self, effect: ConfigurationChanged) -> None:
+        self._event_log.configuration_changed(effect)
+        self._on_configuration(effect)
+        self._changes.configuration_changed(effect)
+
+    def _transfer_ended(self, effect: TransferEnded) -> None:
+        self._event_log.transfer_ended(effect)
+        self._changes.transfer_ended(effect)
+
+    def _restore_snapshot(self, effect: RestoreSnapshot) -> None:
+        snapshot = effect.snapshot
+        self._applying.clear()
+        self._snapshots.restore(snapshot)
+        self.halt = None
+        self._executor.applied_index = snapshot.index
+        if not effect.keeps_log:
+            self._log.reset(EntryId(snapshot.term, snapshot.index))
+
+    def _compact(self, effect: Compact) -> None:
+        # Keep the entries after the second-newest snapshot, so that the node can still recover if
+        # the newest snapshot is damaged.
+        self._log.compact(min(effect.index, self._snapshots.store.covered))
+
+    def fail(self, error: LiferaftError) -> None:
+        """Stop all work and report the error. Only the first error is reported."""
+        if not self._is_stopped:
+            self._is_stopped = True
+            if self._entry_ended is not None:
+                self._entry_ended.set()
+            self._on_failure(error)

@@ -1,0 +1,408 @@
+"""Snapshots at run time: when a node takes one, and how it gets one from another node.
+
+`Snapshots` takes, fetches and restores snapshots for the driver. `SnapshotPolicy` decides when one
+is taken. `SnapshotProvider` serves the files of a node to other nodes, in pieces and by ordinary
+calls, and `fetch_pieces` requests them. The receiver sets the pace, and after a lost connection
+resumes at the end of its partial file.
+
+The Raft core decides what a snapshot means for the log. It learns about a snapshot when the file is
+complete and on stable storage. At most one snapshot is taken and one fetched at a time.
+`storage.snapshots.store` has the files, and `replicated.snapshot` their contents.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, aclosing
+from functools import partial
+from typing import Final, Protocol
+
+import msgspec
+
+from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import (
+    ChangeRefused,
+    ConfigurationError,
+    InvariantViolated,
+    LiferaftError,
+    Unreachable,
+)
+from liferaft.raft.effects import FetchSnapshot
+from liferaft.raft.events import Event, SnapshotFetched, SnapshotLost, SnapshotStored
+from liferaft.raft.types import Configuration, NodeId, Snapshot
+from liferaft.rpc.context.deadline import deadline
+from liferaft.rpc.schema.interface import role
+from liferaft.storage.disk import Disk
+from liferaft.storage.snapshots.store import SnapshotStore
+
+
+class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
+    """When a node takes a snapshot, and how fast it fetches one.
+
+    A snapshot is taken when the log after the previous snapshot reaches `entries` or `log_bytes`,
+    and has at least `ratio` times the size of the previous snapshot. The last condition keeps a
+    large state from being rewritten for a few small changes.
+
+    - `entries`: number of log entries; a node applies them again when it starts.
+    - `log_bytes`: size of the log in bytes.
+    - `ratio`: minimum size of the log relative to the previous snapshot.
+    - `fetch_bytes_per_second`: maximum speed at which a node fetches a snapshot from another one.
+    """
+
+    entries: int = 100_000
+    log_bytes: int = 64 * 1024 * 1024
+    ratio: float = 1.0
+    fetch_bytes_per_second: float = 64 * 1024 * 1024
+
+    def is_due(self, entries: int, log_bytes: int, snapshot_bytes: int) -> bool:
+        """Return whether a snapshot must be taken.
+
+        `entries` and `log_bytes` count what was added since the previous snapshot, whose size is
+        `snapshot_bytes`, 0 if there is none.
+        """
+        is_grown = entries >= self.entries or log_bytes >= self.log_bytes
+        return is_grown and log_bytes >= self.ratio * snapshot_bytes
+
+
+def checked_policy(policy: SnapshotPolicy) -> SnapshotPolicy:
+    """Return the policy unchanged, or raise `ConfigurationError`."""
+    for name in ("entries", "log_bytes"):
+        if getattr(policy, name) < 1:
+            raise ConfigurationError(f"{name} must be at least 1, not {getattr(policy, name)}")
+    if not (math.isfinite(policy.ratio) and policy.ratio >= 0):
+        raise ConfigurationError(f"ratio must be at least 0, not {policy.ratio}")
+    if not policy.fetch_bytes_per_second > 0:
+        raise ConfigurationError(
+            f"fetch_bytes_per_second must be above 0, not {policy.fetch_bytes_per_second}"
+        )
+    return policy
+
+
+SNAPSHOT_OBJECT: Final = "_snapshots"
+"""The name of the `SnapshotSource` on every node."""
+
+PIECE_BYTES: Final = 512 * 1024
+"""The size of the pieces in which a snapshot is fetched. It is large enough that the round trip
+between two pieces costs little, and small enough that a piece does not occupy the connection for
+long."""
+
+ANSWER_SECONDS_MAX: Final = 1.0
+"""The timeout in seconds for a `has_applied` request. It is short, so that a stopped node does not
+delay the caller."""
+
+PIECE_SECONDS_MAX: Final = 5.0
+"""The timeout in seconds for fetching one piece of a snapshot, including retries."""
+
+
+@role("peer")
+class SnapshotSource(Protocol):
+    """The remote object through which other nodes fetch this node's snapshots."""
+
+    async def read(
+        self, cluster: str, index: int, term: int, offset: int, length: int
+    ) -> bytes | None:
+        """Return a piece of the file of this snapshot, None if the node no longer has it."""
+
+    async def has_applied(self, cluster: str, index: int) -> bool:
+        """Return whether the state of this node includes the entry at `index`."""
+
+    async def offer(self, cluster: str, index: int) -> Snapshot | None:
+        """Return a snapshot that includes the entry at `index`.
+
+        The node takes a new snapshot if no stored snapshot includes the entry. Returns None if this
+        node has not applied the entry.
+        """
+
+
+class SnapshotProvider:
+    """Implements `SnapshotSource` for one node.
+
+    `cluster` returns the identity of the node's cluster, empty if it has none. `take` takes a
+    snapshot of the present state.
+    """
+
+    def __init__(
+        self,
+        store: SnapshotStore,
+        cluster: Callable[[], str],
+        *,
+        applied_index: Callable[[], int],
+        take: Callable[[], Awaitable[Snapshot]],
+    ) -> None:
+        self._store = store
+        self._cluster = cluster
+        self._applied_index = applied_index
+        self._take = take
+
+    async def has_applied(self, cluster: str, index: int) -> bool:
+        """Return whether the state of this node includes the entry at `index`."""
+        return cluster == self._cluster() != "" and self._applied_index() >= index
+
+    async def offer(self, cluster: str, index: int) -> Snapshot | None:
+        """Return a snapshot that includes the entry at `index`, or None."""
+        if not await self.has_applied(cluster, index):
+            return None
+        newest = self._store.newest
+        if newest is not None and newest.index >= index:
+            return newest
+        # Taking a snapshot is refused if the node is stopping or its state is incomplete.
+        with contextlib.suppress(ChangeRefused):
+            return await self._take()
+        return None
+
+    async def read(
+        self, cluster: str, index: int, term: int, offset: int, length: int
+    ) -> bytes | None:
+        """Return a piece of the file, at most `PIECE_BYTES`."""
+        if cluster != self._cluster() or not cluster:
+            return None
+        return await self.read_own(index, term, offset, length)
+
+    async def read_own(self, index: int, term: int, offset: int, length: int) -> bytes | None:
+        """Like `read`, but without the check of the cluster id. The admin service uses this."""
+        if offset < 0 or length < 1:
+            return None
+        return await self._store.read(index, term, offset, min(length, PIECE_BYTES))
+
+
+Reach = Callable[[NodeId], AbstractAsyncContextManager[SnapshotSource]]
+"""Connects to the `SnapshotSource` of a node."""
+
+
+async def has_applied(reach: Reach, node: NodeId, cluster: str, index: int) -> bool | None:
+    """Ask a node whether its state includes an entry; return None if it does not answer."""
+    try:
+        with deadline(ANSWER_SECONDS_MAX):
+            async with reach(node) as stub:
+                return await stub.has_applied(cluster, index)
+    except (LiferaftError, OSError):
+        return None
+
+
+async def fetch_pieces(
+    reach: Reach,
+    source: NodeId,
+    snapshot: Snapshot,
+    *,
+    cluster: str,
+    offset: int,
+    bytes_per_second: float,
+) -> AsyncGenerator[tuple[int, bytes], None]:
+    """Yield the file of a snapshot from `offset` on, as (offset, piece).
+
+    Raises `Unreachable` if the source no longer has the snapshot. RPC errors propagate.
+    """
+    loop = asyncio.get_running_loop()
+    async with reach(source) as stub:
+        while offset < snapshot.size_bytes:
+            due = loop.time()
+            with deadline(PIECE_SECONDS_MAX):
+                piece = await stub.read(cluster, snapshot.index, snapshot.term, offset, PIECE_BYTES)
+            if not piece:
+                raise Unreachable(f"{source} no longer has the snapshot up to {snapshot.index}")
+            yield offset, piece
+            offset += len(piece)
+            due += len(piece) / bytes_per_second
+            await asyncio.sleep(due - loop.time())
+
+
+TAKE_AGAIN_AFTER = 30.0
+"""Seconds until the next attempt after a snapshot could not be taken: the disk may be full."""
+
+FETCH_AGAIN_AFTER = 0.5
+"""Seconds to wait after a failed fetch before asking the leader to offer a snapshot again."""
+
+
+class Position(msgspec.Struct, frozen=True):
+    """The last entry that the state machine applied, and the configuration at that entry."""
+
+    index: int
+    term: int
+    configuration: Configuration
+
+
+class Prepared(Protocol):
+    """A state that was decoded from a snapshot."""
+
+    def install(self) -> None:
+        """Install this state in the machine. Called once, on the thread that applies entries."""
+
+
+class SnapshotMachine(Protocol):
+    """A state machine that can write and restore its whole state."""
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Yield the whole state in chunks, which are made on demand; changes nothing."""
+
+    def prepare(self, chunks: Iterable[bytes], /) -> Prepared:
+        """Decode a state from chunks, which may be split at any byte.
+
+        May run on another thread, so it must not touch the machine. Raises `DamagedSnapshot`.
+        """
+
+
+class Snapshots:
+    """Takes, fetches and restores the snapshots of one node."""
+
+    def __init__(
+        self,
+        store: SnapshotStore,
+        machine: SnapshotMachine,
+        *,
+        disk: Disk,
+        cluster: Callable[[], str],
+        policy: SnapshotPolicy,
+        reach: Reach,
+        post: Callable[[Event], None],
+        position: Callable[[], Position],
+        wait_between_entries: Callable[[], Awaitable[None]],
+        event_log: EventLog,
+    ) -> None:
+        self.store = store
+        self._machine = machine
+        self._disk = disk
+        self._cluster = cluster
+        self._policy = policy
+        self._reach = reach
+        self._post = post
+        self._position = position
+        self._wait_between_entries = wait_between_entries
+        self._event_log = event_log
+        self._loop = asyncio.get_running_loop()
+        # If a stored snapshot is damaged, take a new one even if the state has not changed. A node
+        # that was fetching the damaged snapshot needs a replacement.
+        store.on_damaged = self._begin
+        self._taking: asyncio.Task[Snapshot] | None = None
+        self._take_after = 0.0
+        self._fetching: asyncio.Task[None] | None = None
+        self._fetched_for: Snapshot | None = None
+        self._fetched: tuple[Snapshot, Prepared] | None = None
+        self._is_fetch_reported = False
+        self._log_bytes_at_last = 0
+
+    async def stop(self) -> None:
+        """Cancel any snapshot that is being taken or fetched."""
+        await cancel_and_wait(self._taking, self._fetching)
+
+    # Taking a snapshot.
+
+    def after_turn(self, applied_index: int, log_bytes: int, *, may_take: bool = True) -> None:
+        """Start to take a snapshot if the policy requires one.
+
+        `log_bytes` is the number of bytes written to the log so far. This method also frees the
+        decoded copy of a fetched snapshot, because the core has decided by now whether to restore
+        that snapshot.
+        """
+        if self._is_fetch_reported:
+            self._fetched, self._is_fetch_reported = None, False
+        if not may_take:
+            return
+        newest = self.store.newest
+        index, size_bytes = (0, 0) if newest is None else (newest.index, newest.size_bytes)
+        grown_bytes = log_bytes - self._log_bytes_at_last
+        if not self._policy.is_due(applied_index - index, grown_bytes, size_bytes):
+            return
+        # A newly added node first applies entries that precede any configuration in its log. A
+        # snapshot at such an entry would list no members.
+        if not self._position().configuration.voters:
+            return
+        if self._taking is None and self._loop.time() >= self._take_after:
+            self._log_bytes_at_last = log_bytes
+            self._begin()
+
+    async def take(self) -> Snapshot:
+        """Return a snapshot that includes every entry applied before this call.
+
+        Raises `OSError` if it cannot be stored.
+        """
+        if self._taking is not None:
+            # The snapshot in progress may have begun before the latest entries were applied.
+            await asyncio.wait([self._taking])
+        newest = self.store.newest
+        if newest is not None and newest.index >= self._position().index:
+            return newest
+        return await asyncio.shield(self._begin())
+
+    def _begin(self) -> "asyncio.Task[Snapshot]":
+        if self._taking is None:
+            self._taking = self._loop.create_task(self._take())
+            self._taking.add_done_callback(self._taken)
+        return self._taking
+
+    async def _take(self) -> Snapshot:
+        began = self._loop.time()
+        await self._disk.prepare_background_write()
+        await self._wait_between_entries()
+        at = self._position()
+        state = self._machine.snapshot()
+        snapshot = await self.store.take(at.index, at.term, at.configuration, state)
+        self._event_log.snapshot_taken(snapshot, self._loop.time() - began)
+        return snapshot
+
+    def _taken(self, taking: "asyncio.Task[Snapshot]") -> None:
+        self._taking = None
+        if taking.cancelled():
+            return
+        error = taking.exception()
+        if error is None:
+            self._post(SnapshotStored(taking.result()))
+            return
+        # Try again later. A failed snapshot loses no data; the log only keeps growing.
+        self._log_bytes_at_last = 0  # the next attempt must not wait for the log to grow again
+        self._take_after = self._loop.time() + TAKE_AGAIN_AFTER
+        self._event_log.snapshot_failed(error, TAKE_AGAIN_AFTER)
+
+    # Fetching and restoring a snapshot.
+
+    def fetch(self, effect: FetchSnapshot) -> "asyncio.Task[None]":
+        """Fetch a snapshot from another node, and cancel the previous fetch."""
+        if self._fetching is not None and self._fetching.cancel():
+            assert self._fetched_for is not None
+            # Report the cancelled fetch, so that the core accepts a new offer of that snapshot.
+            self._post(SnapshotLost(self._fetched_for))
+        self._fetched_for = effect.snapshot
+        self._fetching = self._loop.create_task(self._fetch(effect))
+        return self._fetching
+
+    async def _fetch(self, effect: FetchSnapshot) -> None:
+        snapshot = effect.snapshot
+        began = self._loop.time()
+        try:
+            await self._fetch_file(effect)
+            state = self.store.fetched_state(snapshot)
+            prepared = await self._disk.run_concurrently(partial(self._machine.prepare, state))
+            await self.store.keep_fetched(snapshot)
+        except (LiferaftError, OSError) as error:
+            self._event_log.fetch_failed(snapshot, effect.source, error)
+            await asyncio.sleep(FETCH_AGAIN_AFTER)
+            self._post(SnapshotLost(snapshot))
+        else:
+            self._event_log.snapshot_fetched(snapshot, effect.source, self._loop.time() - began)
+            self._fetched = (snapshot, prepared)
+            self._post(SnapshotFetched(snapshot))
+            self._is_fetch_reported = True
+
+    async def _fetch_file(self, effect: FetchSnapshot) -> None:
+        snapshot, store = effect.snapshot, self.store
+        offset = await store.fetched_bytes(snapshot)
+        pieces = fetch_pieces(
+            self._reach,
+            effect.source,
+            snapshot,
+            cluster=self._cluster(),
+            offset=offset,
+            bytes_per_second=self._policy.fetch_bytes_per_second,
+        )
+        async with aclosing(pieces):
+            async for at, piece in pieces:
+                await store.add_fetched(snapshot, at, piece)
+        await store.verify_fetched(snapshot)
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Replace the state of the machine by the fetched snapshot."""
+        if self._fetched is None or self._fetched[0] != snapshot:
+            raise InvariantViolated(f"{snapshot} cannot be restored, because it was not fetched")
+        _, prepared = self._fetched
+        prepared.install()

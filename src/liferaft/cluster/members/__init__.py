@@ -1,0 +1,13 @@
+"""Which nodes belong to the cluster, with which disks and at which addresses.
+
+Raft's own membership changes are in `raft.membership`. This package adds what Raft assumes: that a
+name always means the same node of the same cluster, with a disk that forgets nothing.
+
+- `founding`: how new nodes create a cluster together, and how a node finds its cluster
+- `member_table`: the disk, the address and the feature level of each member
+- `envelope`: the format of the messages between nodes, which carry these facts
+- `addresses`: which address of a node is valid
+- `peers_option`: warns if `--peers` differs from the members
+- `stale_disk`: stops a node whose data directory is an older copy
+- `force_new`: makes a new cluster from one node after the loss of the majority (`liferaft recover`)
+"""

@@ -1,0 +1,217 @@
+"""The disks, addresses and feature levels of the members, and their storage in the log.
+
+A node that lost its vote may vote twice in a term, and one that lost its log may help to elect a
+leader that lacks acknowledged entries. So each data directory has an id (`disk_id`), and each
+envelope has the ids of the disks of its sender and its receiver. The founding members exchange
+their disk ids when they create the cluster. The leader writes the disk of an added member into the
+configuration when it gets the first message from it. If a node's disk id differs from the recorded
+one, the members ignore its messages and the node stops.
+
+Each node also remembers the last entry that each peer has acknowledged. `stale_disk` uses this to
+detect a data directory that was replaced by an older copy of itself.
+
+The feature level says which features a program has (`envelope.LEVEL`). When all members have a
+higher level, the leader writes it into the configuration. Only then are the new features used, and
+older programs can no longer take part.
+"""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.members.addresses import Addresses, StoredPeers
+from liferaft.cluster.members.envelope import NOTHING, NodeInfo
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import ChangeRefused, ConfigurationError, OutcomeUnknown
+from liferaft.raft.configuration import members
+from liferaft.raft.messages import AppendEntriesReply, Message, RequestVoteReply
+from liferaft.raft.types import Configuration, EntryId, NodeId
+from liferaft.storage.directory import Founding
+
+COMPLETE_WITHIN: Final = 5.0
+"""Seconds that the leader waits for a message from every member before it updates the
+configuration. The wait lets a single log entry record the disk ids and addresses of all members."""
+
+TRY_AGAIN_AFTER: Final = 1.0
+"""Seconds between attempts to update the configuration, which a membership change may block."""
+
+
+class MemberTable:
+    """Tracks each member's disk id, address and feature level. The leader replicates them."""
+
+    def __init__(self, node_id: NodeId, own: NodeInfo) -> None:
+        self.node_id: Final = node_id
+        self.own = own
+        self._founding: Founding | None = None
+        self._disks: Mapping[NodeId, str] = {}
+        self.addresses = Addresses(StoredPeers())
+        self._acknowledged: dict[NodeId, tuple[str, EntryId]] = {}
+        self.stored = NOTHING
+        """The last entry that this node has synced as a leader.
+
+        Peers need this value to detect a stale disk. A leader must send it in its envelopes,
+        because only followers acknowledge entries in replies.
+        """
+        self._infos: dict[NodeId, NodeInfo] = {node_id: own}
+        # The last two boot ids of each node. If two processes use the same name, their messages
+        # alternate, and must not look like repeated restarts.
+        self._boot_ids: dict[NodeId, deque[int]] = {}
+        self._info_changed_at = 0.0
+        # The last configuration that was found to contain every known disk id, address and feature
+        # level. Caching it saves `has_updates` from repeating the comparison for each message.
+        self._complete_configuration: Configuration | None = None
+        self._tried_at = float("-inf")
+        self._writing: asyncio.Task[None] | None = None
+
+    @property
+    def cluster(self) -> str:
+        """The identity of the node's cluster, empty while it has none."""
+        return "" if self._founding is None else self._founding.cluster
+
+    @property
+    def disks(self) -> Mapping[NodeId, str]:
+        """The ids of the members' disks, from the founding and from the configuration."""
+        return self._disks
+
+    def announce_code(self, code: bytes) -> None:
+        """Send this `NodeInfo.code` in all further envelopes."""
+        self.own = self._infos[self.node_id] = replace(self.own, code=code)
+
+    def joined(self, founding: Founding) -> None:
+        """Store the identity of the node's cluster and the disks of its founders."""
+        self._founding = founding
+        self._disks = {**founding.disks, **self._disks}
+
+    def learn(self, configuration: Configuration) -> None:
+        """Update the disk ids from the latest configuration."""
+        founders = {} if self._founding is None else self._founding.disks
+        self._disks = {**founders, **dict(configuration.disks)}
+
+    def check_level(self, configuration: Configuration, cluster_id: str) -> None:
+        """Raise `ConfigurationError` if the cluster uses features that this program lacks."""
+        if configuration.level > self.own.level and self.node_id not in configuration.retired:
+            raise ConfigurationError(
+                f"cluster {cluster_id} uses features of level {configuration.level}, and this"
+                f" program has level {self.own.level}: start node {self.node_id} with a newer"
+                " liferaft, as the other nodes are"
+            )
+
+    def is_other_disk(self, node_id: NodeId, disk_id: str) -> bool:
+        """Return whether `disk_id` differs from the disk id that is recorded for the member."""
+        known = self._disks.get(node_id, "")
+        return bool(known and disk_id and known != disk_id)
+
+    def acknowledged(self, node_id: NodeId) -> EntryId:
+        """Return the latest term and log index that a member is known to have stored.
+
+        The term of a node never decreases. Within a term, a node removes only entries that conflict
+        with those of the leader, and it has confirmed that the returned entry matches. So if a
+        member with an unchanged disk id has a lower term, or a shorter log in this term, its
+        directory is an older copy.
+        """
+        disk_id, stored = self._acknowledged.get(node_id, ("", NOTHING))
+        return stored if disk_id and disk_id == self._disks.get(node_id) else NOTHING
+
+    def note_acknowledged(self, disk_id: str, messages: Sequence[Message]) -> None:
+        """Remember the entries and terms that a node has acknowledged.
+
+        This uses only the replies that a node sends after it has synced its entries or its vote.
+        """
+        for message in messages:
+            if type(message) is AppendEntriesReply and message.is_success:
+                stored = EntryId(message.term, message.match_index)
+            elif type(message) is RequestVoteReply and not message.is_prevote:
+                stored = EntryId(message.term, 0)
+            else:
+                continue
+            self.note_stored(message.source, disk_id, stored)
+
+    def note_stored(self, node_id: NodeId, disk_id: str, stored: EntryId) -> None:
+        """Remember a term and an entry that a node has on stable storage."""
+        known_disk, known = self._acknowledged.get(node_id, ("", NOTHING))
+        # A forwarded message has no disk id.
+        if disk_id and (disk_id != known_disk or stored > known):
+            self._acknowledged[node_id] = (disk_id, stored)
+
+    def note_message(self, node_id: NodeId, info: NodeInfo, driver: Driver) -> None:
+        """Record a node's `NodeInfo`. On the leader, also update the configuration if needed.
+
+        The `NodeInfo` of a forwarded message is incomplete and is ignored. Its `level` is 0.
+        """
+        if not info.level:
+            return
+        if self._infos.get(node_id) != info:
+            if self.is_new_process(node_id, info.boot_id):
+                self._boot_ids.setdefault(node_id, deque(maxlen=2)).append(info.boot_id)
+            self._infos[node_id] = info
+            self._info_changed_at = asyncio.get_running_loop().time()
+            self._complete_configuration = None
+        core = driver.core
+        if core.role == "leader":
+            stable = core.state.log.stable_index
+            # Only a synced entry of the present term proves that the term is synced, too.
+            if stable > self.stored.index and core.state.log.has(stable, core.current_term):
+                self.stored = EntryId(core.current_term, stable)
+            if not self._writing and core.configuration is not self._complete_configuration:
+                self._write_if_due(driver)
+
+    def is_new_process(self, node_id: NodeId, boot_id: int) -> bool:
+        """Return whether a node was restarted since its last messages."""
+        return boot_id not in self._boot_ids.get(node_id, ())
+
+    def has_updates(self, configuration: Configuration) -> bool:
+        """Return whether the configuration lacks a known disk id, address or feature level."""
+        if configuration is self._complete_configuration:
+            return False
+        if self._target(configuration) != configuration:
+            return True
+        self._complete_configuration = configuration
+        return False
+
+    def _write_if_due(self, driver: Driver) -> None:
+        now = asyncio.get_running_loop().time()
+        if now < self._tried_at + TRY_AGAIN_AFTER:
+            return
+        configuration = driver.core.configuration
+        if not self.has_updates(configuration):
+            return
+        target = self._target(configuration)
+        all_members = set(members(configuration))
+        is_complete = all_members <= set(self._infos)
+        if is_complete or now > self._info_changed_at + COMPLETE_WITHIN:
+            self._tried_at = now
+            self._writing = asyncio.get_running_loop().create_task(self._write(driver, target))
+
+    def _target(self, configuration: Configuration) -> Configuration:
+        """Return the configuration with the known disk ids, addresses and feature level added."""
+        all_members = members(configuration)
+        infos = {node_id: info for node_id, info in self._infos.items() if node_id in all_members}
+        disks = {node_id: info.disk_id for node_id, info in infos.items() if info.disk_id}
+        disks |= {node_id: disk for node_id, disk in self._disks.items() if node_id in all_members}
+        addresses = {node_id: info.address for node_id, info in infos.items() if info.address}
+        levels = [info.level for info in infos.values()]
+        level = min(levels) if len(infos) == len(all_members) else 0
+        return replace(
+            configuration,
+            addresses=tuple(sorted({**dict(configuration.addresses), **addresses}.items())),
+            disks=tuple(sorted({**disks, **dict(configuration.disks)}.items())),
+            level=max(level, configuration.level),
+        )
+
+    async def _write(self, driver: Driver, target: Configuration) -> None:
+        try:
+            # The update fails if a membership change is in progress or this node no longer leads.
+            # Ignore the failure: the leader tries again when it receives a later message.
+            with contextlib.suppress(ChangeRefused, OutcomeUnknown):
+                await driver.change(target)
+        finally:
+            self._writing = None
+
+    async def stop(self) -> None:
+        """Cancel the configuration update in progress, if there is one."""
+        await cancel_and_wait(self._writing)

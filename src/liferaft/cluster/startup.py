@@ -1,0 +1,171 @@
+"""Recovery at the start of a node: from its data directory to a Raft core that can run."""
+
+import asyncio
+import logging
+import random as random_module
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.engine.snapshots import SnapshotMachine
+from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.members.addresses import Addresses, read_stored_peers, write_stored_peers
+from liferaft.cluster.members.envelope import NodeInfo
+from liferaft.cluster.members.member_table import MemberTable
+from liferaft.errors import DiskFailed
+from liferaft.raft.core import RaftCore
+from liferaft.raft.log import LogSummary
+from liferaft.raft.types import Configuration, NodeId, Snapshot
+from liferaft.storage.directory import (
+    DataDirectory,
+    Founding,
+    Identity,
+    join_cluster,
+    open_directory,
+)
+from liferaft.storage.disk import Disk
+from liferaft.storage.snapshots.store import SnapshotStore, open_snapshots
+from liferaft.storage.wal.log import WriteAheadLog
+from liferaft.storage.wal.recovery import Recovered
+from liferaft.transport.address import parse_address
+
+_log = logging.getLogger("liferaft.cluster")
+
+
+class RecoveredNode(msgspec.Struct, frozen=True):
+    """The open files of a node, and the state that they hold.
+
+    `first` names the members that found the cluster if it does not exist yet. `peers_before` is the
+    value of `--peers` at the previous start.
+    """
+
+    directory: DataDirectory
+    store: SnapshotStore
+    wal: WriteAheadLog
+    core: RaftCore
+    member_table: MemberTable
+    first: Configuration
+    peers_before: Mapping[NodeId, str]
+
+
+async def recover_node(
+    config: NodeConfig,
+    machine: SnapshotMachine,
+    *,
+    disk: Disk,
+    random: random_module.Random,
+    level: int,
+    event_log: EventLog,
+    parts: AsyncExitStack,
+) -> RecoveredNode:
+    """Open the data directory, and restore `machine` from the newest snapshot.
+
+    `parts` closes the opened files, also if this function raises. `level` is the feature level of
+    this program. Raises `DataDirectoryError` or `DamagedLog` if the directory cannot be used, and
+    `ConfigurationError` if the cluster uses features that this program does not have.
+    """
+    own = config.node_id
+    directory = await open_directory(
+        disk,
+        config.data,
+        Identity(cluster_id=config.cluster_id, node_id=own),
+        disk_id=f"{random.getrandbits(128):032x}",
+    )
+    parts.callback(directory.close)
+    store = await open_snapshots(disk, config.data, config.cluster_id)
+    wal, recovered = await WriteAheadLog.open(
+        disk,
+        config.data,
+        base=store.base,
+        segment_bytes=config.segment_bytes,
+        on_blocked=event_log.disk_full,
+    )
+    parts.push_async_callback(wal.close)
+    if recovered.torn is not None:
+        _log.warning("node %s cut a torn tail off its log: %s", own, recovered.torn)
+
+    first = config.configuration if store.newest is None else store.newest.configuration
+    if first.voters == (own,) and directory.founding is None:
+        # The only member needs no other node to found its cluster.
+        alone = Founding.of(config.cluster_id, {own: directory.disk_id}, origin=directory.origin)
+        directory = await join_cluster(disk, directory, alone)
+    address = str(parse_address(config.peers[own]))
+    table = MemberTable(
+        own, NodeInfo(directory.disk_id, level, address=address, boot_id=random.getrandbits(63))
+    )
+    if directory.founding is not None:
+        table.joined(directory.founding)
+
+    core = _make_core(config, directory.founding, recovered, store.newest, random)
+    store.check_nothing_lost(core.state.log.has)
+    if store.newest is not None:
+        prepared = await disk.run(partial(machine.prepare, store.state(store.newest)))
+        prepared.install()
+    table.learn(core.configuration)
+    peers_before = await _recover_addresses(config, disk, table, dict(core.configuration.addresses))
+    table.check_level(core.configuration, config.cluster_id)
+    return RecoveredNode(directory, store, wal, core, table, first, peers_before)
+
+
+def _make_core(
+    config: NodeConfig,
+    founding: Founding | None,
+    recovered: Recovered,
+    snapshot: Snapshot | None,
+    random: random_module.Random,
+) -> RaftCore:
+    """Return the Raft core in the state that the disk holds.
+
+    The founders are the members until the log or a snapshot names others. A node that belongs to no
+    cluster yet has no members, and does not take part until it has joined one.
+    """
+    first = Configuration(voters=()) if founding is None else founding.configuration
+    if founding is None and snapshot is not None:
+        snapshot = replace(snapshot, configuration=first)
+    log = LogSummary(
+        first=recovered.first,
+        last=recovered.last,
+        runs=recovered.runs,
+        tail=recovered.tail,
+        prior_term=recovered.prior_term,
+        configurations=recovered.configurations,
+    )
+    return RaftCore(
+        config.node_id,
+        config.raft,
+        first,
+        recovered.hard_state,
+        log,
+        snapshot=snapshot,
+        now=asyncio.get_running_loop().time(),
+        random=random,
+    )
+
+
+async def _recover_addresses(
+    config: NodeConfig, disk: Disk, table: MemberTable, log: Mapping[NodeId, str]
+) -> Mapping[NodeId, str]:
+    """Choose the current addresses, store `--peers`, and return its previous value.
+
+    `log` has the addresses of the latest configuration.
+    """
+    own, directory = config.node_id, config.data
+    try:
+        before = await disk.run(lambda: read_stored_peers(disk, directory))
+    except OSError as error:
+        raise DiskFailed(f"the addresses in {directory} could not be read: {error}") from error
+    given = before.changed(config.peers, log)
+    if given != before:
+        try:
+            await disk.run(lambda: write_stored_peers(disk, directory, given))
+        except OSError as error:
+            # The next start then treats --peers as changed once more, which does no harm.
+            _log.warning("node %s could not keep its --peers in %s: %s", own, directory, error)
+    table.addresses = Addresses(given)
+    table.addresses.learn(log)
+    table.addresses.announce(own, table.own.address, 0.0)
+    return before.peers

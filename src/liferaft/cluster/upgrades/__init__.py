@@ -1,0 +1,6 @@
+"""Changes of the hosted classes while the cluster runs. `replicated.versions` checks each entry.
+
+- `active_code`: which class may execute the entries of the log
+- `coordinator`: the leader's decision when the active code changes
+- `state_transfer`: fetches the state of another member when this node cannot apply an entry
+"""

@@ -1,0 +1,122 @@
+"""The active code: the version of each hosted class that executes the entries of the log.
+
+`ActiveCode` is part of the replicated state, and only an entry of the log changes it. A node
+compares each of its own classes with the active one:
+
+- A class with the active fingerprint executes the entries.
+- A class with a higher version executes them too, and must behave like the active version.
+- A class with the active version but a different fingerprint executes no entries.
+- A class with a lower version makes the node exit with an error.
+
+This module has the data types and these rules, without I/O. `upgrade_coordinator` decides when the
+active code changes, and `replicated.versions.gate` applies the change.
+"""
+
+from collections.abc import Mapping
+from typing import TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.errors import ConfigurationError
+
+
+class ClassId(msgspec.Struct, frozen=True, array_like=True):
+    """The `liferaft_version` of a class and its fingerprint (`replicated.versions.fingerprint`)."""
+
+    version: int
+    fingerprint: str
+
+
+ClassIds: TypeAlias = Mapping[str, ClassId]
+"""The classes of the hosted objects, by object name."""
+
+
+class ClassCode(msgspec.Struct, frozen=True, array_like=True):
+    """Describes a class for nodes that run a newer version of it.
+
+    - `path`: the class as `module:name`.
+    - `commands`: a checksum of the signature of each command.
+    - `attributes`: a checksum of the initial value of each attribute, 0 if it has none.
+    - `records`: the fields of the dataclasses and other records in the state, by class name.
+    - `replaced`: the fingerprint of the class that was active before this one.
+    """
+
+    id: ClassId
+    path: str
+    commands: dict[str, int]
+    attributes: dict[str, int]
+    records: dict[str, tuple[str, ...]]
+    replaced: str = ""
+
+
+class ActiveCode(msgspec.Struct, frozen=True, array_like=True):
+    """The active classes by object name, and the settings that belong to them.
+
+    - `revision`: how often the active code has changed. It is 0 until the first client session is
+      opened.
+    - `environment`: the versions of Python and of imported distributions at the last time when they
+      were equal on all members.
+    - `is_mixed`: whether the environments of the members differ now.
+    - `is_held`: whether an operator keeps the versions from rising.
+    """
+
+    revision: int = 0
+    classes: dict[str, ClassCode] = {}
+    environment: dict[str, str] = {}
+    is_mixed: bool = False
+    is_held: bool = False
+
+
+class CodeReport(msgspec.Struct, frozen=True, array_like=True):
+    """Describes the code that a member runs. The member sends it with all its Raft messages.
+
+    `own` are the classes that the member runs, and `environment` is a checksum of its environment.
+    The other fields describe the `ActiveCode` in the member's replicated state.
+    """
+
+    own: dict[str, ClassId] = {}
+    environment: int = 0
+    revision: int = 0
+    active: dict[str, ClassId] = {}
+    replaced: dict[str, str] = {}
+
+
+def ids_of(classes: Mapping[str, ClassCode]) -> dict[str, ClassId]:
+    """Return the version and fingerprint of each class."""
+    return {name: each.id for name, each in classes.items()}
+
+
+def can_execute(own: ClassIds, active: ClassIds) -> bool:
+    """Return whether a node with the classes `own` may execute entries for the active classes."""
+    return own.keys() == active.keys() and all(
+        own[name] == each or own[name].version > each.version for name, each in active.items()
+    )
+
+
+def check_not_lower(own: ClassIds, active: ClassIds) -> None:
+    """Raise `ConfigurationError` if one of the node's classes is older than the active class."""
+    for name, each in active.items():
+        if name in own and own[name].version < each.version:
+            raise ConfigurationError(
+                f"the cluster runs version {each.version} of {name}, and the class on this node has"
+                f" version {own[name].version}. A version cannot be lowered: start the node with"
+                f" the class that has liferaft_version = {each.version}"
+            )
+
+
+def with_classes(active: ActiveCode, own: Mapping[str, ClassCode], *, may_rise: bool) -> ActiveCode:
+    """Return a copy of `active` whose classes are replaced by those in `own`.
+
+    A class with a higher version replaces the active class only if `may_rise` is true.
+    """
+    classes: dict[str, ClassCode] = {}
+    for name, new in own.items():
+        old = active.classes.get(name)
+        if old is None:
+            classes[name] = new
+        elif old.id == new.id or (new.id.version > old.id.version and not may_rise):
+            classes[name] = old
+        else:
+            classes[name] = replace(new, replaced=old.id.fingerprint)
+    return replace(active, classes=classes)

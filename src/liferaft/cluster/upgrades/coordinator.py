@@ -1,0 +1,386 @@
+"""Decides when the active code changes, and keeps leadership on a node that can run that code.
+
+Each member reports its classes with all its Raft messages. The leader acts on these reports:
+
+- It accepts commands only while it can execute the active code, and a quorum of the voters can too.
+  Otherwise it transfers leadership to a voter that runs the same code as a quorum.
+- If a quorum runs a class that was edited without a new version, the leader appends an entry that
+  makes this class active. The leader's state must include all earlier entries first; see
+  `state_transfer`.
+- If every member runs a class with a higher version, the leader appends an entry that raises the
+  version, unless an operator has run `liferaft upgrade --hold`.
+- It records in the log whether the members have different versions of Python or of libraries.
+
+`active_code` has the data types, and the rules for one node.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.cluster.admin.interface import VersionStatus
+from liferaft.cluster.admin.service import member_states
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.pending import Proposal
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.cluster.upgrades.active_code import (
+    ActiveCode,
+    ClassCode,
+    CodeReport,
+    can_execute,
+    with_classes,
+)
+from liferaft.errors import ChangeRefused, ConfigurationError, LiferaftError, OutcomeUnknown
+from liferaft.raft.configuration import members
+from liferaft.raft.quorum import is_quorum
+from liferaft.raft.types import NodeId
+
+RETRY_INTERVAL: Final = 0.1
+"""Seconds between two attempts of a leader to change the active code or to transfer leadership."""
+
+EXPLAIN_INTERVAL: Final = 60.0
+"""Seconds between two log lines about nodes with different code."""
+
+_OTHER_CODE: Final = "other code"
+
+_log: Final = logging.getLogger("liferaft.cluster")
+
+
+class HostedCode(Protocol):
+    """The code of a node's state machine; see `replicated.versions.gate.VersionGate`."""
+
+    own: Mapping[str, ClassCode]
+    environment: dict[str, str]
+    active: ActiveCode
+    report: CodeReport
+    latest: CodeReport
+    is_inactive: bool
+    on_change: Callable[[], None]
+    propose: Callable[[ActiveCode, Proposal], None]
+
+    def note_report(self, report: CodeReport, /) -> None:
+        """Record a member's report. Raises `ConfigurationError` if this node's class is too old."""
+
+
+class _Change:
+    """Waits for an entry that changes the active code. On success, `error` resolves to None."""
+
+    def __init__(self) -> None:
+        loop = asyncio.get_running_loop()
+        self.error: Final[asyncio.Future[LiferaftError | None]] = loop.create_future()
+
+    def applied(self, outcome: bytes) -> None:
+        del outcome
+        self.error.set_result(None)
+
+    def lost(self, leader: NodeId | None) -> None:
+        del leader
+        text = "the leader changed before the setting was committed: repeat the command"
+        self.error.set_result(OutcomeUnknown(text))
+
+    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
+        del leader, is_overloaded
+        text = "this node takes no commands at present, so nothing was changed: try again"
+        self.error.set_result(ChangeRefused(text))
+
+
+class UpgradeCoordinator:
+    """Tracks the code of the members. On the leader, it also changes the active code.
+
+    `announce` sets the encoded `CodeReport` for this node's envelopes. `is_initial` returns True
+    until the first command has run.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        code: HostedCode,
+        *,
+        announce: Callable[[bytes], None],
+        is_initial: Callable[[], bool],
+    ) -> None:
+        self._node_id = driver.core.state.node_id
+        self._driver = driver
+        self._code = code
+        self._announce = announce
+        self._is_initial = is_initial
+        self._loop = asyncio.get_running_loop()
+        self._encoded: dict[NodeId, bytes] = {}
+        self._reports: dict[NodeId, CodeReport] = {self._node_id: code.report}
+        self._leading: asyncio.Task[None] | None = None
+        self._storing: list[asyncio.Task[None]] = []
+        self._hand_over_after = 0.0
+        self._explained_at = float("-inf")
+        code.on_change = self._active_changed
+        announce(msgspec.msgpack.encode(code.report))
+
+    async def stop(self) -> None:
+        """Cancel the background tasks that change the active code or take snapshots."""
+        await cancel_and_wait(self._leading, *self._storing)
+
+    # Events.
+
+    def note_message(self, node_id: NodeId, encoded: bytes) -> None:
+        """Record the `CodeReport` that a member has sent."""
+        if self._encoded.get(node_id, b"") == encoded:
+            return
+        self._encoded[node_id] = encoded
+        try:
+            report = msgspec.msgpack.decode(encoded, type=CodeReport)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            _log.warning("the report of %r about its code cannot be read: %s", node_id, error)
+            report = CodeReport()
+        self._reports[node_id] = report
+        try:
+            self._code.note_report(report)
+        except ConfigurationError as error:
+            self._driver.fail(error)
+        self.check()
+
+    def role_changed(self) -> None:
+        """Decide whether this node accepts commands in its new role."""
+        # A new leader must hear from each member before it gives up leadership, because the report
+        # that it remembers may date from before that member's last restart.
+        election_timeout = self._driver.core.state.config.election_timeout
+        self._hand_over_after = self._loop.time() + 2 * election_timeout
+        self.check()
+
+    def check(self) -> None:
+        """Decide whether this node accepts commands.
+
+        On the leader, also start to change the active code or to transfer leadership, if needed.
+        """
+        self._driver.refuse_commands(_OTHER_CODE, is_active=not self._takes_commands())
+        if self._leading is None and self._has_work():
+            self._leading = self._loop.create_task(self._lead())
+
+    def _active_changed(self) -> None:
+        before, report = self._reports[self._node_id], self._code.report
+        self._reports[self._node_id] = report
+        self._announce(msgspec.msgpack.encode(report))
+        if before.revision and before.active != report.active:
+            shown = ", ".join(
+                f"{name} version {each.version} (fingerprint {each.fingerprint})"
+                for name, each in report.active.items()
+            )
+            _log.info("node %s: the active code is now %s", self._node_id, shown)
+            self._storing.append(self._loop.create_task(self._store_state()))
+        self.check()
+
+    async def _store_state(self) -> None:
+        """Take a snapshot, so that no later start needs the code that was just replaced."""
+        # A snapshot of the initial state would keep the values of the old `__init__`. A snapshot of
+        # a new member that has not applied a configuration yet would list no members.
+        driver = self._driver
+        if self._is_initial() or not driver.core.configuration_at(driver.applied_index).voters:
+            return
+        try:
+            await driver.take_snapshot()
+        except (LiferaftError, OSError) as error:
+            _log.warning("node %s stored no snapshot after the change: %s", self._node_id, error)
+
+    # The code of the members.
+
+    def can_use_leaders_state(self) -> bool:
+        """Return whether this node can execute the latest active code, or has the leader's code."""
+        own, leader = self._code.report.own, self._driver.core.leader
+        return can_execute(own, self._code.latest.active) or leader in self._like(self._node_id)
+
+    def problem(self) -> str:
+        """Return why this node's code could not execute the next command, or "" if it could."""
+        if self._code.is_inactive:
+            return "the cluster runs other code of the hosted classes than this node has"
+        is_first_leader = self._driver.core.role == "leader" and not self._code.latest.revision
+        if is_first_leader and not self._takes_commands():
+            return "no majority of the voters runs the same code of the hosted classes as this node"
+        return ""
+
+    def status(self) -> VersionStatus:
+        """Return the active versions, and the reasons why they do not rise."""
+        code, core = self._code, self._driver.core
+        classes = code.latest.active or code.report.own
+        active = {name: each.version for name, each in classes.items()}
+        reports = self._member_reports() or {self._node_id: code.report}
+
+        def rank(node: NodeId) -> tuple[int, int]:
+            return sum(each.version for each in reports[node].own.values()), len(self._like(node))
+
+        first = max(reports, key=rank)
+        newest = {name: each.version for name, each in reports[first].own.items()}
+        held_back_by: tuple[NodeId, ...] = ()
+        if core.role == "leader" and newest != active:
+            ready = self._answering(self._like(first))
+            held_back_by = tuple(node for node in members(core.configuration) if node not in ready)
+        return VersionStatus(
+            active=active,
+            newest=newest,
+            held_back_by=held_back_by,
+            is_held=code.active.is_held,
+            environment=code.environment,
+            is_environment_mixed=code.active.is_mixed,
+        )
+
+    def _member_reports(self) -> dict[NodeId, CodeReport]:
+        known = members(self._driver.core.configuration)
+        return {node: self._reports[node] for node in known if node in self._reports}
+
+    def _like(self, node_id: NodeId) -> list[NodeId]:
+        """Return the nodes that run the same classes as `node_id`."""
+        own = self._reports[node_id].own
+        return [node for node, report in self._reports.items() if report.own == own]
+
+    def _able(self) -> list[NodeId]:
+        """Return the nodes that can execute the active code."""
+        latest = self._code.latest
+        if not latest.revision:
+            # The first client session makes the leader's code active.
+            return self._like(self._node_id)
+        return [node for node, r in self._reports.items() if can_execute(r.own, latest.active)]
+
+    def _answering(self, nodes: Collection[NodeId]) -> list[NodeId]:
+        """Return those of `nodes` that currently answer this leader.
+
+        A silent node may have been restarted with different code since its last report.
+        """
+        states = member_states(self._driver.core, self._loop.time())
+        return [node for node in nodes if states.get(node) in ("up to date", "behind")]
+
+    def _is_quorum(self, nodes: Collection[NodeId]) -> bool:
+        return is_quorum(nodes, self._driver.core.configuration)
+
+    def _takes_commands(self) -> bool:
+        able = self._able()
+        return self._node_id in able and self._is_quorum(able)
+
+    # The work of the leader.
+
+    async def hold(self, *, is_held: bool) -> None:
+        """Block or allow version upgrades, and return when the setting is committed.
+
+        Raises `ChangeRefused` and `OutcomeUnknown`.
+        """
+        code = self._code
+        while code.active.is_held != is_held:
+            active = code.active
+            if not active.revision:
+                active = ActiveCode(0, dict(code.own), code.environment)
+            # The entry has no effect if another change precedes it in the log. In that case the
+            # loop proposes the entry again.
+            await self._propose(replace(active, is_held=is_held))
+
+    def _has_work(self) -> bool:
+        if self._driver.core.role != "leader" or self._driver.is_stopped:
+            return False
+        return not self._takes_commands() or self._wanted(self._reports) != self._code.active
+
+    def _wanted(self, trusted: Collection[NodeId]) -> ActiveCode:
+        """Return the active code that the cluster should have, given the members' reports.
+
+        The version rises only if all members are `trusted` to still run the code they reported.
+        """
+        code, reports = self._code, self._member_reports()
+        active, everyone = code.active, set(members(self._driver.core.configuration))
+        if not active.revision:
+            return active
+        if any(each.environment != code.report.environment for each in reports.values()):
+            active = replace(active, is_mixed=True)
+        elif everyone <= reports.keys():
+            active = replace(active, is_mixed=False, environment=code.environment)
+        is_unanimous = everyone <= set(self._like(self._node_id)) & set(trusted)
+        # The entry that raises a version also runs the due timers, which needs the active code. So
+        # if another class was edited, a separate entry must make that class active first.
+        may_rise = is_unanimous and can_execute(code.report.own, code.report.active)
+        return with_classes(active, code.own, may_rise=may_rise and not active.is_held)
+
+    async def _lead(self) -> None:
+        try:
+            while self._has_work():
+                # The next iteration repeats a change or a transfer that has failed.
+                with contextlib.suppress(ChangeRefused, OutcomeUnknown):
+                    await self._step()
+                await asyncio.sleep(RETRY_INTERVAL)
+        finally:
+            self._leading = None
+
+    async def _step(self) -> None:
+        driver, core = self._driver, self._driver.core
+        preferred = self._preferred_leaders()
+        if self._node_id not in preferred:
+            if self._loop.time() >= self._hand_over_after:
+                await self._hand_over(preferred)
+            return
+        if self._takes_commands():
+            # Entries of earlier terms may change the active code, for example after
+            # `liferaft upgrade --hold`. Wait for those entries here instead of polling, so that the
+            # first client of a restarted node gets the new version.
+            if driver.halt is None and not self._has_applied_own_term():
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(core.state.config.election_timeout):
+                        await driver.wait_applied(core.last_index)
+            is_ready = self._has_applied_own_term() and self._takes_commands()
+        else:
+            is_ready = driver.applied_index == core.last_index
+        wanted = self._wanted(self._answering(self._reports))
+        if is_ready and wanted != self._code.active:
+            await self._propose(wanted)
+
+    def _has_applied_own_term(self) -> bool:
+        core = self._driver.core
+        return core.term_at(self._driver.applied_index) == core.current_term
+
+    def _preferred_leaders(self) -> list[NodeId]:
+        """Return a quorum that can execute the active code, or else one that runs the same code."""
+        groups = [self._able(), *(self._answering(self._like(node)) for node in self._reports)]
+        return next(filter(self._is_quorum, groups), [])
+
+    async def _propose(self, wanted: ActiveCode) -> None:
+        change, proposal = replace(wanted, revision=wanted.revision + 1), _Change()
+        # Stop refusing commands for this one entry: the leader may be refusing them only because
+        # its code is not active yet. `check` then decides again.
+        self._driver.refuse_commands(_OTHER_CODE, is_active=False)
+        self._code.propose(change, proposal)
+        self.check()
+        error = await asyncio.shield(proposal.error)
+        if error is not None:
+            raise error
+
+    async def _hand_over(self, preferred: list[NodeId]) -> None:
+        core = self._driver.core
+        if not preferred:
+            self._explain()
+        for voter in self._answering(preferred):
+            if voter in core.configuration.voters and core.role == "leader":
+                _log.info(
+                    "node %s: most nodes run other code of the hosted classes, so %s takes over as"
+                    " the leader",
+                    self._node_id,
+                    voter,
+                )
+                # If this voter cannot take over, try the next one.
+                with contextlib.suppress(ChangeRefused, OutcomeUnknown):
+                    await self._driver.transfer(voter)
+
+    def _explain(self) -> None:
+        now = self._loop.time()
+        if now < self._explained_at + EXPLAIN_INTERVAL:
+            return
+        self._explained_at = now
+        configuration, like = self._driver.core.configuration, self._like(self._node_id)
+        voters = sorted({*configuration.voters, *configuration.voters_outgoing})
+        known = self._answering(voters)
+        silent = [voter for voter in voters if voter not in known]
+        _log.error(
+            "node %s: the cluster takes no commands, because no majority of its voters runs the"
+            " same code of the hosted classes: %s as this node, %s other code%s. Start the nodes"
+            " with the same code. During a rolling restart with changed code, this ends when a"
+            " majority has been restarted",
+            self._node_id,
+            ", ".join(voter for voter in known if voter in like),
+            ", ".join(voter for voter in known if voter not in like) or "none",
+            f", unknown: {', '.join(silent)}" if silent else "",
+        )

@@ -1,0 +1,198 @@
+"""Fetches the state of another member when this node cannot apply an entry of the log.
+
+A node cannot apply an entry if the entry was written for a different version of the hosted classes,
+or if there was too little memory for its command. A member that has applied the entry has the
+resulting state, so this node installs a snapshot from that member and continues with the entries
+after the snapshot.
+
+If no member has applied the entry, an operator must decide how to continue: see
+`OverridableMachine`. This node acts on the decision only after a majority, itself included, has
+said that it has not applied the entry. The other nodes then take the state from this one, so all
+replicas stay equal.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from liferaft.cluster.engine.apply_queue import Halt
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.snapshots import Reach, has_applied
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import LiferaftError
+from liferaft.raft.configuration import members
+from liferaft.raft.quorum import is_quorum
+from liferaft.raft.types import NodeId
+from liferaft.rpc.context.deadline import deadline
+
+ASK_INTERVAL: Final = 1.0
+"""The interval in seconds at which a halted node asks the members if they applied the entry."""
+
+DECIDE_AFTER: Final = 3.0
+"""Seconds to wait for another member to apply the entry before an operator's override is used."""
+
+OFFER_SECONDS_MAX: Final = 60.0
+"""The timeout in seconds for `SnapshotSource.offer`, which may have to take a snapshot first."""
+
+EXPLAIN_INTERVAL: Final = 60.0
+"""Seconds between repeated log messages about an entry that cannot be applied."""
+
+_log: Final = logging.getLogger("liferaft.cluster")
+
+
+class OverridableMachine(Protocol):
+    """A state machine that lets an operator force or skip an entry that it cannot apply."""
+
+    def override(self, halt: Halt, last_index: int, /) -> bool:
+        """Prepare to apply the entry as the operator has decided; return False without a decision.
+
+        `last_index` is the last entry of the log. If the operator accepts changed code, that
+        applies to all entries through `last_index`.
+        """
+
+
+class StateTransfer:
+    """Lets a halted state machine continue, with a fetched state or an operator's override.
+
+    `can_use_leaders_state` tells whether this node's code can continue from the leader's state.
+    """
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        cluster: Callable[[], str],
+        driver: Driver,
+        machine: OverridableMachine,
+        *,
+        reach: Reach,
+        can_use_leaders_state: Callable[[], bool],
+    ) -> None:
+        self._node_id = node_id
+        self._cluster = cluster
+        self._driver = driver
+        self._machine = machine
+        self._reach = reach
+        self._can_use_leaders_state = can_use_leaders_state
+        self._task: asyncio.Task[None] | None = None
+        self._storing: list[asyncio.Task[None]] = []
+        self._explained: tuple[int, float] = (0, 0.0)
+
+    def begin(self) -> None:
+        """Start the task that recovers from a halt, unless that task is already running."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._run())
+
+    async def stop(self) -> None:
+        """Cancel the recovery."""
+        await cancel_and_wait(self._task, *self._storing)
+
+    async def _run(self) -> None:
+        loop = asyncio.get_running_loop()
+        since = loop.time()
+        while (halt := self._driver.halt) is not None:
+            if halt.error.is_code and not self._can_use_leaders_state():
+                # Do not fetch a state yet. This node would halt again at the leader's next command,
+                # and its code might not be able to decode the state.
+                self._explain(
+                    halt,
+                    "During a rolling restart with changed code this is expected: restart the next"
+                    " node. Otherwise restart this node with the code that the other nodes run.",
+                )
+            elif await self._end(halt, may_override=loop.time() >= since + DECIDE_AFTER):
+                since = loop.time()
+                continue
+            await asyncio.sleep(ASK_INTERVAL)
+
+    async def _end(self, halt: Halt, *, may_override: bool) -> bool:
+        """Try to get past the entry that cannot be applied; return True on success."""
+        configuration = self._driver.core.configuration
+        others = [each for each in members(configuration) if each != self._node_id]
+        cluster = self._cluster()
+        answers = await asyncio.gather(
+            *(has_applied(self._reach, each, cluster, halt.index) for each in others)
+        )
+        for source, answer in zip(others, answers, strict=True):
+            if answer and await self._take_state(source, halt):
+                return True
+        if any(answers):
+            # A member has applied the entry, but fetching its state failed. Retry the fetch later,
+            # because executing the entry on this node could give a different state.
+            return False
+        if not may_override:
+            return False  # another node may apply the entry in a moment
+        lacking = {self._node_id}
+        lacking |= {each for each, answer in zip(others, answers, strict=True) if answer is False}
+        if not is_quorum(lacking, configuration):
+            self._explain(halt, "It waits until a majority of the nodes can be asked.")
+        elif self._machine.override(halt, self._driver.core.last_index):
+            _log.warning(
+                "node %s continues at entry %d as its options say. Results that clients received"
+                " for this and later entries, up to %d, may not hold any more, and acknowledged"
+                " changes may be missing",
+                self._node_id,
+                halt.index,
+                self._driver.core.last_index,
+            )
+            self._driver.resume()
+            self._storing.append(asyncio.create_task(self._store_decision()))
+            return True
+        elif halt.error.is_code:
+            self._explain(
+                halt,
+                "No other node has executed it either. Start one node with the old code, or restart"
+                " one with --accept-changed-code to execute it with the present code.",
+            )
+        else:
+            self._explain(
+                halt,
+                "No other node has executed it either. Restart the nodes with more memory, or one"
+                f" of them with --skip-entry {halt.index} to leave it out.",
+            )
+        return False
+
+    async def _store_decision(self) -> None:
+        """Take a snapshot once the entries that the operator forced or skipped are applied.
+
+        The next start then needs neither `--accept-changed-code` nor `--skip-entry`.
+        """
+        await self._driver.wait_applied(self._driver.core.commit_index)
+        try:
+            await self._driver.take_snapshot()
+        except (LiferaftError, OSError) as error:
+            _log.warning(
+                "node %s may need the same options at its next start: %s", self._node_id, error
+            )
+
+    async def _take_state(self, source: NodeId, halt: Halt) -> bool:
+        """Fetch and install a snapshot from the member `source`; return True on success."""
+        try:
+            with deadline(OFFER_SECONDS_MAX):
+                async with self._reach(source) as stub:
+                    snapshot = await stub.offer(self._cluster(), halt.index)
+        except (LiferaftError, OSError) as error:
+            _log.warning("node %s did not offer its state: %s", source, error)
+            return False
+        if snapshot is not None:
+            await self._driver.take_state(source, snapshot)
+        if snapshot is None or self._driver.halt is halt:
+            return False
+        _log.info(
+            "node %s took the state up to entry %d from %s and continues from there",
+            self._node_id,
+            snapshot.index,
+            source,
+        )
+        return True
+
+    def _explain(self, halt: Halt, next_step: str) -> None:
+        now = asyncio.get_running_loop().time()
+        index, at = self._explained
+        if index != halt.index or now >= at + EXPLAIN_INTERVAL:
+            self._explained = halt.index, now
+            _log.error(
+                "node %s takes no commands and applies none: %s. %s",
+                self._node_id,
+                halt.error,
+                next_step,
+            )

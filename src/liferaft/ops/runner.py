@@ -1,0 +1,272 @@
+"""Runs one node in this process until it is stopped or fails."""
+
+import asyncio
+import getpass
+import logging
+import os
+import random as random_module
+import select
+import signal
+import socket
+import threading
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from types import FrameType
+from typing import Final, Self
+
+import msgspec
+from typing_extensions import override
+
+from liferaft.api import aserve
+from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.node import ClusterNode
+from liferaft.errors import ConfigurationError
+from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
+from liferaft.ops.settings import NodeSettings
+from liferaft.raft.effects import RoleChanged
+from liferaft.replicated.node_factory import replicated_node
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.memory import MemoryDisk
+from liferaft.transport.address import Address
+from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.transport.system import SystemNetwork
+
+_log: Final = logging.getLogger("liferaft.node")
+
+
+class NodeOptions(msgspec.Struct, frozen=True):
+    """The arguments of `serve_node`.
+
+    `objects` maps names to the objects to serve, in their initial state. `leak` sets the faults for
+    outgoing frames, and `seed` makes them reproducible. `control` is the address of the node's
+    `ConnectionControl`, or empty for none.
+    """
+
+    config: NodeConfig
+    objects: dict[str, object]
+    leak: Leak = Leak()
+    seed: int = 0
+    control: str = ""
+
+    @classmethod
+    def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
+        """Return the options for these settings; raises `ConfigurationError` or `AddressError`."""
+        return cls(
+            settings.node_config(), objects, settings.leak(), settings.seed, settings.control
+        )
+
+
+async def serve_node(
+    options: NodeOptions,
+    *,
+    stop: asyncio.Event,
+    on_listening: Callable[[str], None],
+    on_role: Callable[[RoleChanged], None] | None = None,
+    make_disk: Callable[[], SystemDisk | MemoryDisk] = SystemDisk,
+    socket_path: str = "",
+) -> None:
+    """Run the node until `stop` is set, then stop it cleanly.
+
+    `on_listening` is called with a sentence for the log when the node accepts connections, and
+    `on_role` when its role or its leader changes. With `socket_path`, the node also listens at that
+    Unix socket.
+
+    Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
+    """
+    config = options.config
+    async with _network(options, socket_path) as network, AsyncExitStack() as stack:
+        disk = make_disk()
+        stack.push_async_callback(disk.close)
+        # Do not use the seed here: a restarted node must not use the same session ids again.
+        random = random_module.Random()
+        node = replicated_node(config, options.objects, network=network, disk=disk, random=random)
+        node.on_role = on_role
+        await node.start()
+        stack.push_async_callback(node.stop)
+        on_listening(
+            f"node {config.node_id} of cluster {config.cluster_id} "
+            f"listens on {config.address}, data in {config.data}"
+        )
+        await _wait_stopped_or_failed(node, stop)
+        await node.prepare_stop()
+
+
+async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> None:
+    stopped = asyncio.create_task(stop.wait())
+    failed = asyncio.create_task(node.wait_failed())
+    try:
+        await asyncio.wait((stopped, failed), return_when=asyncio.FIRST_COMPLETED)
+        if failed.done():
+            raise failed.result()
+    finally:
+        stopped.cancel()
+        failed.cancel()
+
+
+@asynccontextmanager
+async def _network(options: NodeOptions, socket_path: str) -> AsyncIterator[Network]:
+    """Yield the node's `Network`, which injects faults only if `options` asks for them."""
+    config = options.config
+    network: Network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    if socket_path and config.address != f"unix:{socket_path}":
+        network = _AlsoListening(network, Address("unix", socket_path))
+    if not options.control and options.leak == Leak():
+        yield network
+        return
+    # Nodes of one cluster share the seed, but each needs different random values.
+    seed = zlib.crc32(f"{options.seed} {config.node_id}".encode())
+    leaky = LeakyNetwork(network, seed=seed, outgoing=options.leak)
+    if not options.control:
+        yield leaky
+        return
+    controller = ConnectionController(leaky)
+    async with await aserve(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
+        yield leaky
+
+
+class _AlsoListening:
+    """A `Network` whose listener accepts connections at a second address, too."""
+
+    def __init__(self, network: Network, second: Address) -> None:
+        self.frame_bytes_max = network.frame_bytes_max
+        self._network = network
+        self._second = second
+
+    async def connect(self, address: Address) -> Transport:
+        return await self._network.connect(address)
+
+    async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
+        first = await self._network.listen(address, accept)
+        try:
+            return _ListenerPair(first, await self._network.listen(self._second, accept))
+        except BaseException:
+            await first.close()
+            raise
+
+
+class _ListenerPair:
+    def __init__(self, first: Listener, second: Listener) -> None:
+        self.address = first.address
+        self._listeners = (first, second)
+
+    async def close(self) -> None:
+        for listener in self._listeners:
+            await listener.close()
+
+
+def check_directory(data: Path) -> None:
+    """Raise `ConfigurationError` if this user cannot create or write to the directory."""
+    existing = next(path for path in (data, *data.absolute().parents) if path.exists())
+    if not existing.is_dir():
+        raise ConfigurationError(f"--data is {data}, but {existing} is not a directory: correct it")
+    if os.access(existing, os.W_OK | os.X_OK):
+        return
+    reason = f"user {_user_name()} cannot write to {existing}, which belongs to {_owner(existing)}"
+    if os.statvfs(existing).f_flag & os.ST_RDONLY:
+        reason = f"{existing} is on a file system that is mounted read-only"
+    if data.exists():
+        raise ConfigurationError(
+            f"--data is {data}, but {reason}. Correct this, and do not start the node with another"
+            " directory: this one contains its votes and its log"
+        )
+    raise ConfigurationError(f"--data is {data}, which cannot be created: {reason}")
+
+
+def _user_name() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return str(os.geteuid())
+
+
+def _owner(path: Path) -> str:
+    try:
+        return f"user {path.owner()}"
+    except KeyError:
+        return f"user {path.stat().st_uid}"
+
+
+class NodeThread(threading.Thread):
+    """Runs the node, while the main thread waits for signals.
+
+    Python runs signal handlers in the main thread, between any two instructions. If commands ran in
+    the main thread, a handler could interrupt a command on one replica and not on the others.
+
+    `serve` is called with an `asyncio.Event`, and must run the node until that event is set.
+    """
+
+    def __init__(self, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
+        super().__init__(name="liferaft-node")
+        self._serve = serve
+        self._is_stop_requested = False
+        self._was_signalled = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._must_stop: asyncio.Event | None = None
+        self._error: BaseException | None = None
+        self._has_ended = False
+        self._wakeup_writer, self._wakeup_reader = socket.socketpair()
+        self._wakeup_writer.setblocking(False)
+
+    def run_until_stopped(self) -> None:
+        """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, self._signalled)
+        # The system may deliver a signal to any thread. A signal for a different thread would not
+        # interrupt join(), so the main thread waits on this socket, to which Python writes at every
+        # signal.
+        signal.set_wakeup_fd(self._wakeup_writer.fileno())
+        self.start()
+        while not self._has_ended:
+            try:
+                select.select([self._wakeup_reader], [], [])
+                self._wakeup_reader.recv(4096)
+            except BaseException:  # noqa: BLE001 - a handler of the application may raise anything
+                _log.exception("a signal handler of the application raised an exception; ignored")
+        self.join()
+        signal.set_wakeup_fd(-1)
+        if self._error is not None:
+            raise self._error
+
+    @override
+    def run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+                runner.run(self._host())
+        except BaseException as error:  # noqa: BLE001 - the main thread raises it
+            self._error = error
+        finally:
+            self._has_ended = True
+            self._wakeup_writer.send(b"\0")
+
+    async def _host(self) -> None:
+        self._must_stop = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        if self._is_stop_requested:  # `request_stop` was called before the event loop existed
+            return
+        await self._serve(self._must_stop)
+
+    def _signalled(self, _number: int, _frame: FrameType | None) -> None:
+        """Stop the node at the first signal, and exit immediately at the second."""
+        if self._was_signalled:
+            os._exit(128 + signal.SIGINT)
+        self._was_signalled = True
+        self.request_stop()
+
+    def request_stop(self) -> None:
+        """Make the node stop gracefully. Any thread may call this."""
+        self._is_stop_requested = True
+        if self._loop is not None and self._must_stop is not None:
+            with suppress(RuntimeError):  # the node has stopped, and its event loop is closed
+                self._loop.call_soon_threadsafe(self._must_stop.set)
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop."""
+    try:
+        import uvloop  # noqa: PLC0415 - not available on Windows
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()

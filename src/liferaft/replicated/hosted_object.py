@@ -1,0 +1,288 @@
+"""One object of the state machine: checks that its class can be replicated, and calls its methods.
+
+The result of a call is the frame that the client gets: a `Reply`, or a `Failure` if the method
+raised an exception. An exception is a result like any other, and is the same on all replicas.
+"""
+
+import inspect
+import logging
+import math
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from liferaft.errors import (
+    ConfigurationError,
+    InterfaceError,
+    InvalidArgument,
+    LiferaftError,
+    NoSuchObject,
+    NotYet,
+    UsageError,
+)
+from liferaft.replicated import object_api
+from liferaft.replicated.object_api import (
+    QUERY_MARK,
+)
+from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
+from liferaft.replicated.state.digest import (
+    CUSTOM_STATE_METHODS,
+    encoded_state,
+)
+from liferaft.replicated.state.encoding import state_of
+from liferaft.replicated.state.field_check import FieldCheck
+from liferaft.replicated.timers import TimerCall, Timers
+from liferaft.rpc.context.reads import READ_MODE_MARK, WATCH_MARK
+from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.members import UPGRADE_METHOD, layers_of
+from liferaft.rpc.wire.buffers import CallFrame, encode_reply
+from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
+from liferaft.rpc.wire.exceptions import ExceptionCodec, make_printable
+from liferaft.rpc.wire.frames import Call, Reply
+from liferaft.rpc.wire.values import ENCODING_ERRORS
+
+_log: Final = logging.getLogger("liferaft.replicated")
+_log.addFilter(make_printable)
+
+_DETERMINISTIC: Final = (
+    object_api.now,
+    object_api.monotonic,
+    object_api.random,
+    object_api.uuid4,
+)
+
+
+LOG_INTERVAL: Final = 1.0
+"""Seconds between two log lines with a traceback for the same exception of the same method."""
+
+
+class _Method(msgspec.Struct, frozen=True):
+    """The data for executing one method, kept together so that a call needs only one lookup."""
+
+    signature: MethodSignature
+    is_query: bool
+    # The `FieldCheck` of a command's arguments, if they need one.
+    check: Callable[[Any], None] | None
+    # Whether the method may recurse, and so must run through `recursion.call_unspecialized`.
+    is_unspecialized: bool
+
+
+class ReplicatedObject:
+    """One hosted object and its interface.
+
+    Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
+    if the state cannot be encoded or restored, or if the name is reserved for read modes.
+    """
+
+    def __init__(self, name: str, instance: object) -> None:
+        if READ_MODE_MARK in name:
+            raise ConfigurationError(
+                f"{name!r} cannot be an object's name: {READ_MODE_MARK} selects a read mode"
+                " (docs/explanation/reads.md)"
+            )
+        self.name: Final = name
+        self.instance: Final = instance
+        self.version = 1
+        """The active version of the class. `VersionGate` sets it."""
+        self.state: Final = state_of(instance)
+        self.interface: Final = _interface_of(type(instance))
+        self.queries: Final = frozenset(
+            method
+            for method in self.interface.methods
+            if any(hasattr(layer, QUERY_MARK) for layer in _layers(instance, method))
+        )
+        self.read_calls: Final = self.queries | {each + WATCH_MARK for each in self.queries}
+        """The method names of the calls that only read: the queries and their watches."""
+        for signature in self.interface.methods.values():
+            is_unsupported = (
+                signature.is_oneway or signature.has_streams or signature.has_references
+            )
+            if signature.is_async or is_unsupported:
+                raise InterfaceError(
+                    f"{type(instance).__qualname__}.{signature.name} cannot be replicated: "
+                    "a command is a plain method that takes and returns values, and is done when it"
+                    " returns"
+                )
+            if any(hasattr(layer, "cache_info") for layer in _layers(instance, signature.name)):
+                raise InterfaceError(
+                    f"{type(instance).__qualname__}.{signature.name} cannot be replicated: its"
+                    " cache is not part of the state, so the nodes would differ; remove the cache"
+                )
+        encoded_state(name, instance)
+        checks = {
+            method: FieldCheck(each.arguments.hint, is_snapshot=False, deterministic=_DETERMINISTIC)
+            for method, each in self.interface.methods.items()
+            if method not in self.queries
+        }
+        needed = {method: each.check for method, each in checks.items() if each.is_needed}
+        cls: type = type(instance)
+        self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
+        self._methods = {
+            method: _Method(
+                signature, method in self.queries, needed.get(method), method in self._unspecialized
+            )
+            for method, signature in self.interface.methods.items()
+        }
+        # Maps (method, exception type) to the time at which that exception was last logged, and the
+        # number of occurrences since then.
+        self._logged: dict[tuple[str, str], tuple[float, int]] = {}
+
+    def execute(self, call: Call) -> CallFrame:
+        """Execute a method and return the encoded reply.
+
+        The reply to a query refers to a large result instead of copying it on the event loop.
+        """
+        method = self._methods.get(call.method)
+        if method is None:
+            missing = NoSuchObject(f"{self.name} has no method {call.method}")
+            return encode_failure(call.number, missing)
+        signature = method.signature
+        result: Any
+        try:
+            arguments = signature.arguments.decode(call.arguments, method.check)
+            function = getattr(self.instance, call.method)
+            if method.is_unspecialized:
+                result = call_unspecialized(signature.prepare(function, arguments))
+            elif signature.keyword_only:
+                result = signature.prepare(function, arguments)()
+            else:
+                result = function(*arguments)
+            try:
+                if type(result) not in signature.result.plain:
+                    result = signature.result.pack(result)
+                if method.is_query:
+                    return encode_reply(call.number, result)
+                return encode(Reply(call.number, result))
+            except ENCODING_ERRORS as error:
+                raise signature.result.error(error) from error
+        except NotYet as error:
+            if call.method in self.queries:
+                raise
+            return self._failure_of(call, _cannot_wait(call, error), ())
+        except BaseException as error:
+            if _is_lack_of_memory(error):
+                # Do not turn this error into a reply: other replicas may have enough memory.
+                raise MemoryError from error
+            return self._failure_of(call, error, signature.declared)
+
+    def execute_timer(self, timers: Timers, timer: TimerCall) -> None:
+        """Execute the method of a timer. No client waits for it, so any exception is logged."""
+        _, name, arguments = timer
+        try:
+            method = timers.bind(timer)
+            if name in self._unspecialized:
+                call_unspecialized(method)
+            else:
+                method()
+        except BaseException as raised:
+            if _is_lack_of_memory(raised):
+                raise MemoryError from raised
+            self._log_exception(name, arguments, raised)
+
+    def upgrade(self, versions: range) -> bytes:
+        """Call `liferaft_upgrade` for each version; return the first failure, or `b""`.
+
+        The version rises even if `liferaft_upgrade` raises an exception, because the method has
+        made the same partial changes on every replica.
+        """
+        method, failure = getattr(self.instance, UPGRADE_METHOD, None), b""
+        for version in versions:
+            self.version = version
+            try:
+                if method is not None:
+                    method(version)
+            except BaseException as raised:
+                if _is_lack_of_memory(raised):
+                    raise MemoryError from raised
+                self._log_exception(UPGRADE_METHOD, encode((version,)), raised)
+                failure = failure or encode_raised(0, raised, (), has_traceback=False)
+        return failure
+
+    def _failure_of(
+        self, call: Call, error: BaseException, declared: Sequence[ExceptionCodec]
+    ) -> bytes:
+        """Return the reply for an exception of a method, and log it unless it is expected."""
+        if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
+            advice = ". If clients should handle this exception, declare it with @liferaft.raises"
+            is_declarable = isinstance(error, Exception) and not isinstance(error, LiferaftError)
+            self._log_exception(call.method, call.arguments, error, advice if is_declarable else "")
+        # Only queries get a traceback. The reply to a command is replicated state, and a traceback
+        # has file paths, which may differ between the nodes.
+        is_query = call.method in self.queries
+        return encode_raised(call.number, error, declared, has_traceback=is_query)
+
+    def _log_exception(
+        self, method: str, encoded: bytes | msgspec.Raw, error: BaseException, advice: str = ""
+    ) -> None:
+        """Log an exception that the interface does not declare, with its traceback.
+
+        If a client causes the same exception again and again, one traceback is logged per
+        `LOG_INTERVAL`.
+        """
+        name, raised = f"{self.name}.{method}", type(error).__name__
+        now = time.monotonic()
+        last, left_out = self._logged.get((name, raised), (-math.inf, 0))
+        if now < last + LOG_INTERVAL:
+            self._logged[name, raised] = last, left_out + 1
+            return
+        self._logged[name, raised] = now, 0
+        more = f" ({left_out} more since the last line like this)" if left_out else ""
+        _log.error("%s raised %s%s%s", name, raised, more, advice, exc_info=error)
+        if _log.isEnabledFor(logging.DEBUG):
+            try:
+                arguments = msgspec.msgpack.decode(encoded)
+            except (msgspec.DecodeError, *ENCODING_ERRORS):
+                # Log the raw bytes. Decoding without types fails if, for example, a dataclass is
+                # used as a dict key.
+                arguments = bytes(encoded)
+            _log.debug("the arguments of %s were %r", name, arguments)
+
+
+def _layers(instance: object, method: str) -> list[Any]:
+    """Return a method as its class defines it, and the functions that it wraps."""
+    return layers_of(inspect.getattr_static(type(instance), method))
+
+
+def _interface_of(cls: type) -> Interface:
+    """Return the interface that clients may call, which excludes `snapshot` and `restore`.
+
+    A client that could call `restore` could replace the whole state.
+    """
+    declared = Interface.of(cls)
+    methods = {
+        name: method
+        for name, method in declared.methods.items()
+        if name not in CUSTOM_STATE_METHODS
+    }
+    interface = Interface(declared.name, declared.cls, methods)
+    # A client may use the class itself as its interface, so the handshake must accept all of its
+    # signatures. The excluded methods still cannot be called, because calls are looked up in
+    # `methods`.
+    interface.signatures = declared.signatures
+    return interface
+
+
+def _cannot_wait(call: Call, cause: NotYet) -> UsageError:
+    """Return the error for a command that raised `NotYet`."""
+    error = UsageError(
+        f"the command {call.object}.{call.method} raised NotYet, but only a query can wait. The"
+        " command was executed up to that point. Wait in a method with @liferaft.query"
+    )
+    error.__cause__ = cause
+    return error
+
+
+def _is_lack_of_memory(error: BaseException) -> bool:
+    """Return whether `error` is a `MemoryError`, was caused by one, or is a group with one."""
+    waiting, seen = [error], set[int]()
+    while waiting:
+        error = waiting.pop()
+        if isinstance(error, MemoryError):
+            return True
+        if id(error) not in seen:
+            seen.add(id(error))
+            waiting += [each for each in (error.__cause__, error.__context__) if each is not None]
+            waiting += error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+    return False

@@ -1,0 +1,143 @@
+"""Makes a node that hosts replicated objects: a `ClusterNode` with a `ReplicatedMachine`."""
+
+import os
+import random as random_module
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from liferaft.cluster.admin.interface import QueryCounts
+from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.engine.driver import Driver, Observer
+from liferaft.cluster.engine.pending import ReadKind
+from liferaft.cluster.members.envelope import LEVEL
+from liferaft.cluster.node import ClusterNode
+from liferaft.raft.types import NodeId
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.serving.admission import WAIT_MIN, Admission
+from liferaft.replicated.serving.dispatcher import (
+    READ_ONLY_MODES,
+    ReadOnlyDispatcher,
+    ReplicatedDispatcher,
+)
+from liferaft.replicated.serving.proposer import Proposer, RunInThread
+from liferaft.replicated.serving.waiting import CHECK_VARIABLE, WaitingQueries
+from liferaft.rpc.context.reads import ReadMode
+from liferaft.rpc.protocol.dispatch import Dispatcher
+from liferaft.storage.disk import Disk
+from liferaft.transport.base import Network
+
+ENVELOPE_BYTES_MAX: Final = 4 * 1024
+"""Bytes that nodes add to a client's frame when they send it to each other."""
+
+
+def replicated_node(
+    config: NodeConfig,
+    objects: Mapping[str, object],
+    *,
+    network: Network,
+    disk: Disk,
+    random: random_module.Random,
+    wall_clock: Callable[[], float] = time.time,
+    observer: Observer | None = None,
+    work_clock: Callable[[], float] = time.perf_counter,
+    level: int = LEVEL,
+    make_machine: Callable[..., ReplicatedMachine] = ReplicatedMachine,
+    checks_changed: bool = False,
+) -> ClusterNode:
+    """Return a node that hosts `objects` by their names; it must still be started.
+
+    Each object must be in its initial state, which must be the same on every node: the log has all
+    later changes. Tests override the feature `level`, and the simulator
+    passes `make_machine` to compare the replicas at each command. With `checks_changed`, or with
+    `CHECK_VARIABLE` in the environment, the node stops with an error if it finds that a command
+    forgot to call `liferaft.changed`.
+
+    Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
+    for one whose state cannot be encoded.
+    """
+    machine = make_machine(
+        objects,
+        accepts_changed_code=config.accepts_changed_code,
+        skipped_entry=config.skipped_entry,
+        wall_clock=wall_clock,
+    )
+    return ClusterNode(
+        config,
+        machine,
+        dispatchers=partial(
+            _dispatchers,
+            machine=machine,
+            random=random,
+            wall_clock=wall_clock,
+            admission=Admission(
+                wait_max=config.wait_max or max(WAIT_MIN, config.raft.election_timeout),
+                queue_bytes_max=config.raft.uncommitted_bytes_max,
+            ),
+            pause_max=config.raft.election_timeout,
+            run_in_thread=disk.run_concurrently,
+            command_bytes_max=network.frame_bytes_max - ENVELOPE_BYTES_MAX,
+            work_clock=work_clock,
+            checks_changed=checks_changed or os.environ.get(CHECK_VARIABLE) == "1",
+        ),
+        network=network,
+        disk=disk,
+        random=random,
+        observer=observer,
+        work_clock=work_clock,
+        level=level,
+    )
+
+
+def _dispatchers(
+    driver: Driver,
+    addresses: Mapping[NodeId, str],
+    counts: QueryCounts,
+    *,
+    machine: ReplicatedMachine,
+    random: random_module.Random,
+    wall_clock: Callable[[], float],
+    admission: Admission,
+    pause_max: float,
+    run_in_thread: RunInThread,
+    command_bytes_max: int,
+    work_clock: Callable[[], float],
+    checks_changed: bool,
+) -> Mapping[str, Dispatcher]:
+    proposer = Proposer(
+        driver,
+        machine,
+        wall_clock=wall_clock,
+        random=random,
+        pause_max=pause_max,
+        run_in_thread=run_in_thread,
+    )
+    waiting = WaitingQueries(
+        machine,
+        driver,
+        addresses,
+        counts=counts,
+        work_clock=work_clock,
+        checks_changed=checks_changed,
+    )
+    dispatchers: dict[str, Dispatcher] = {}
+    for name in machine.objects:
+        for suffix, reads in (("", ReadKind.QUORUM), (ReadMode.LEASE.value, ReadKind.LEASE)):
+            dispatchers[name + suffix] = ReplicatedDispatcher(
+                name,
+                machine=machine,
+                driver=driver,
+                addresses=addresses,
+                proposer=proposer,
+                admission=admission,
+                waiting=waiting,
+                counts=counts,
+                command_bytes_max=command_bytes_max,
+                reads=reads,
+            )
+        for mode in READ_ONLY_MODES:
+            dispatchers[name + mode.value] = ReadOnlyDispatcher(
+                name, mode, machine, driver, waiting, counts
+            )
+    return dispatchers

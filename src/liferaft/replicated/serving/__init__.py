@@ -1,0 +1,7 @@
+"""Answers clients. This code runs only on the node that a client calls, and is not deterministic.
+
+- `dispatcher`: receives the calls for one object, and redirects, refuses or answers them
+- `admission`: which commands a leader accepts when it is overloaded
+- `proposer`: adds the header to commands, and proposes entries that run timers
+- `waiting`: queries that have no answer yet. The client's side of a watch is `rpc.client.watch`
+"""

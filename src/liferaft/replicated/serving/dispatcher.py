@@ -1,0 +1,514 @@
+"""Answers the calls of clients for one replicated object on one node.
+
+`ReplicatedDispatcher` serves the object itself. A command becomes a log entry with the client's
+unchanged frame. A query is answered when the leader has confirmed that it still leads. A node that
+does not lead redirects the client to the leader.
+
+`ReadOnlyDispatcher` serves the read modes that any node may answer (docs/explanation/reads.md). A
+client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
+name is called a *view*.
+
+Both dispatchers pass a query to `waiting.WaitingQueries` if the query raises `NotYet` or is
+watched. A node that cannot execute the cluster's active code (`cluster.upgrades.active_code`)
+redirects all queries to other nodes, because its results could differ.
+
+Stored replies are part of the replicated state. So if a reply is lost, the client gets it from the
+next leader, and the command is not executed twice (Raft dissertation, section 6.3).
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from liferaft.cluster.admin.interface import QueryCounts
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.pending import Barrier, ReadKind
+from liferaft.errors import (
+    InvalidArgument,
+    NoSuchObject,
+    NotYet,
+    Overloaded,
+    PermissionDenied,
+    ReadOnly,
+    Refused,
+    SessionExpired,
+)
+from liferaft.raft.types import NodeId
+from liferaft.replicated.command import LARGE_BYTES, CommandKind
+from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.serving.admission import Admission, Ticket
+from liferaft.replicated.serving.proposer import Proposer
+from liferaft.replicated.serving.waiting import WaitingQueries
+from liferaft.rpc.context.reads import READ_MODE_MARK, WATCH_MARK, ReadMode, bound_of
+from liferaft.rpc.protocol.dispatch import (
+    RETRY_AFTER,
+    BatchDispatcher,
+    Redirected,
+    Request,
+    denial,
+    is_allowed,
+    too_many_in_flight,
+)
+from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.codec import encode, encode_failure
+from liferaft.rpc.wire.frames import Failure
+
+LEADER_WITHIN: Final = 0.5
+"""Seconds that a new client waits for a leader during an election. Most elections take less."""
+
+BATCH_COMMANDS_MAX: Final = 32
+"""The maximum number of commands that share one ticket of `Admission`. A ticket is released only
+after its last command, so larger batches would make the queue look longer than it is."""
+
+READ_ONLY_MODES: Final = (ReadMode.FOLLOWER, ReadMode.WITHIN, ReadMode.STALE)
+
+_CALL: Final = CommandKind.CALL  # Looking up a member of an enum is slow in Python 3.11.
+
+_OVERLOADED: Final = (
+    "the leader refused the command, because its queue is too long or too slow (--wait-max): make"
+    " fewer calls at once, or try again with the interceptor `retry`"
+)
+
+
+def _refusal_of(hosted: ReplicatedObject, request: Request) -> Refused | None:
+    """Return why this client may not call this method, None if it may."""
+    method = hosted.interface.methods.get(request.call.method)
+    if method is None:
+        name = request.call.method
+        method = hosted.interface.methods.get(name.removesuffix(WATCH_MARK))
+        if method is None:
+            return NoSuchObject(f"{hosted.name} has no method {name}")
+        if name not in hosted.read_calls:
+            return NoSuchObject(f"{hosted.name} has no method {name}: {method.name} is a command")
+    if method.roles and not is_allowed(method.roles, request.roles):
+        return PermissionDenied(denial(method.name, method.roles))
+    return None
+
+
+# Commands and linearizable queries.
+
+
+class ReplicatedDispatcher(BatchDispatcher):
+    """Answers commands and linearizable queries.
+
+    `reads` is the way in which the leader confirms queries. If `reads` is `LEASE`, this dispatcher
+    serves the object's view for lease reads. A command that a client sends to the view is written
+    to the log as a command of the object itself, so the log does not depend on the way clients
+    read.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        machine: ReplicatedMachine,
+        driver: Driver,
+        addresses: Mapping[NodeId, str],
+        proposer: Proposer,
+        admission: Admission,
+        waiting: WaitingQueries,
+        counts: QueryCounts,
+        command_bytes_max: int,
+        reads: ReadKind = ReadKind.QUORUM,
+    ) -> None:
+        self._hosted = machine.objects[name]
+        self.interface: Final[Interface] = self._hosted.interface
+        self.is_durable: Final = True
+        self._unrestricted = {
+            name for name, each in self.interface.methods.items() if not each.roles
+        }
+        self._reads = reads
+        self._kind = "lease" if reads is ReadKind.LEASE else "linearizable"
+        self._machine = machine
+        self._driver = driver
+        self._versions = machine.versions
+        self._addresses = addresses
+        self._proposer = proposer
+        self._admission = admission
+        self._waiting = waiting
+        self._counts = counts
+        self._command_bytes_max = command_bytes_max
+        self._loop = asyncio.get_running_loop()
+        # The open commands by session and call number.
+        self._pending: dict[bytes, dict[int, _Command]] = {}
+        # The calls since the last `flush`. They all came over one connection.
+        self._commands: list[Request] = []
+        self._queries: list[Request] = []
+
+    async def admit(
+        self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
+    ) -> None:
+        """Commit a log entry that opens the client's session, unless the session exists.
+
+        Raises `Redirected` if another node must be asked, `SessionExpired` if the session was
+        removed, and `Overloaded` if the log accepts no more commands at present.
+        """
+        del send
+        await self._driver.wait_leader(LEADER_WITHIN)
+        barrier = Barrier(lambda leader: Redirected(self.address_of(leader)))
+        self._driver.read(barrier)
+        await barrier.reached
+        if self._machine.sessions.get(session) is not None:
+            return
+        if is_resumed:
+            raise SessionExpired("the session has expired: it was idle for too long")
+        opening = _Opening(self)
+        code = self._versions.first_code()
+        self._proposer.propose(CommandKind.OPEN_SESSION, opening, session=session, frame=code)
+        await opening.future
+
+    def dispatch(self, request: Request) -> None:
+        """Refuse a call, or keep it for `flush`."""
+        method = request.call.method
+        refusal = None if method in self._unrestricted else _refusal_of(self._hosted, request)
+        if refusal is not None:
+            request.refuse(refusal)
+        elif method not in self._hosted.read_calls:
+            self._commands.append(request)
+        elif request.is_beyond_limit:
+            request.refuse(too_many_in_flight())
+        else:
+            self._queries.append(request)
+
+    def flush(self) -> None:
+        """Propose the collected commands, and ask the driver to confirm the collected queries."""
+        if self._commands:
+            requests, self._commands = self._commands, []
+            if len(requests) == 1:
+                self._propose(requests[0])
+            else:
+                for start in range(0, len(requests), BATCH_COMMANDS_MAX):
+                    batch = requests[start : start + BATCH_COMMANDS_MAX]
+                    if not self._try_propose_batch(batch):
+                        for request in batch:
+                            self._propose(request)
+        if self._queries:
+            requests, self._queries = self._queries, []
+            self._driver.read(_Queries(self, requests), self._reads)
+
+    def address_of(self, leader: NodeId | None) -> str | None:
+        """Return the leader's address for clients, None if it is unknown."""
+        return None if leader is None else self._addresses.get(leader)
+
+    def answer(self, requests: list[Request]) -> None:
+        """Answer queries from the present state, or let them wait."""
+        machine, queries = self._machine, self._hosted.queries
+        if machine.versions.is_inactive:
+            for request in requests:
+                request.redirect(None)
+            return
+        self._counts.answered[self._kind] += len(requests)
+        for request in requests:
+            if request.call.method in queries:
+                try:
+                    request.answer(machine.execute_query(request.call))
+                except NotYet:
+                    self._waiting.add(request, needs_leader=True)
+            else:
+                self._waiting.add(request, needs_leader=True)
+
+    def count_applied(self) -> None:
+        """Count an applied command that is not the last one of its batch.
+
+        If only whole batches were counted, a batch of slow commands would look like a pause of the
+        node, and `Admission` would underestimate the wait.
+        """
+        self._admission.throughput.add(self._loop.time(), 1)
+
+    def release(self, ticket: Ticket, *, is_applied: bool) -> None:
+        """Release a ticket whose last command was applied, rejected or lost."""
+        self._admission.done(ticket, self._loop.time(), is_applied=is_applied)
+        if not self._pending[ticket.session]:
+            del self._pending[ticket.session]
+
+    def _try_propose_batch(self, requests: list[Request]) -> bool:
+        """Propose commands together, unless one of them needs special handling.
+
+        Return False in that case, and change nothing. `_propose` handles all special cases, but
+        takes about three times as long per command.
+        """
+        session, now = requests[0].session, self._loop.time()
+        known = self._machine.sessions.get(session)
+        if known is None or self._versions.differs:
+            return False
+        numbers, frames, name = [], [], self._hosted.name
+        for request in requests:
+            call, deadline = request.call, request.deadline
+            if request.is_beyond_limit or (deadline is not None and deadline <= now):
+                return False
+            numbers.append(call.number)
+            frames.append(request.frame if call.object == name else self._frame_of(request))
+        pending, size_bytes = self._pending.get(session, {}), sum(map(len, frames))
+        has_repeated_call = (
+            len(set(numbers)) < len(numbers)
+            or not known.replies.keys().isdisjoint(numbers)
+            or not pending.keys().isdisjoint(numbers)
+        )
+        if has_repeated_call or size_bytes >= min(LARGE_BYTES, self._command_bytes_max):
+            return False
+        ticket = self._admission.admit_batch(session, len(requests), size_bytes, now)
+        if ticket is None:
+            return False
+        commands = [_Command(self, request, pending) for request in requests]
+        commands[-1].ticket = ticket
+        pending.update(zip(numbers, commands, strict=True))
+        self._pending[session] = pending
+        self._proposer.propose_batch(_CALL, commands, session, frames)
+        return True
+
+    def _frame_of(self, request: Request) -> bytes:
+        """Return the frame for the log, which names the object and not its view."""
+        if READ_MODE_MARK in request.call.object:
+            return encode(replace(request.call, object=self._hosted.name))
+        return request.frame
+
+    def _propose(self, request: Request) -> None:
+        """Propose a command, unless it is a repetition or must be refused.
+
+        Batches skip this method, so each check here needs a condition in `_try_propose_batch`.
+        """
+        session, call = request.session, request.call
+        reply = self._machine.answered(session, call.number)
+        if reply is not None:
+            request.answer(reply)
+            return
+        pending = self._pending.get(session, {})
+        if call.number in pending:
+            # The client has sent the call again, perhaps on a different connection. Send the reply
+            # on the connection that the client used last.
+            pending[call.number].request = request
+            request.working()
+            return
+        if request.is_beyond_limit:
+            request.refuse(too_many_in_flight())
+            return
+        if self._versions.differs and self._is_too_new(request):
+            return
+        size_bytes = len(request.frame)
+        if size_bytes > self._command_bytes_max:
+            # Refuse the command: its log entry would be too large to send to the followers.
+            number, name = request.call.number, request.call.method
+            text = f"the arguments make {size_bytes} bytes; {self._command_bytes_max} are allowed"
+            request.answer(encode_failure(number, InvalidArgument(f"{name}: {text}")))
+            return
+        ticket = self._admission.admit(
+            request.session,
+            size_bytes,
+            now=self._loop.time(),
+            deadline=request.deadline,
+        )
+        if not isinstance(ticket, Ticket):
+            request.refuse(Overloaded(_OVERLOADED, max(RETRY_AFTER, ticket)))
+            return
+        command = pending[call.number] = _Command(self, request, pending, ticket)
+        self._pending[session] = pending
+        self._proposer.propose(_CALL, command, session=session, frame=self._frame_of(request))
+
+    def _is_too_new(self, request: Request) -> bool:
+        """Refuse or redirect a command that the active class lacks; return True in that case."""
+        versions, name, method = self._versions, self._hosted.name, request.call.method
+        if not versions.is_new(name, method):
+            return False
+        core = self._driver.core
+        if core.role == "leader":
+            request.refuse(versions.refusal_of(name, method))
+        else:
+            # The leader may already have activated the new version, and would then accept the
+            # command.
+            request.redirect(self.address_of(core.leader))
+        return True
+
+
+class _Command(msgspec.Struct, eq=False):
+    """A command of a client that waits until its entry is applied."""
+
+    dispatcher: ReplicatedDispatcher
+    request: Request
+    # The open commands of the same session.
+    pending: dict[int, "_Command"]
+    # Only the last command of a batch has the ticket.
+    ticket: Ticket | None = None
+
+    def applied(self, outcome: bytes) -> None:
+        # Like `_abandon`, but the command counts as applied. A shared helper would be slower.
+        del self.pending[self.request.call.number]
+        if self.ticket is not None:
+            self.dispatcher.release(self.ticket, is_applied=True)
+        else:
+            self.dispatcher.count_applied()
+        self.request.answer(outcome)
+
+    def lost(self, leader: NodeId | None) -> None:
+        # The client may safely send the command again: the session table prevents a second
+        # execution.
+        self._abandon()
+        self.request.redirect(self.dispatcher.address_of(leader))
+
+    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
+        self._abandon()
+        if is_overloaded:
+            self.request.refuse(Overloaded(_OVERLOADED, RETRY_AFTER))
+        else:
+            self.request.redirect(self.dispatcher.address_of(leader))
+
+    def _abandon(self) -> None:
+        del self.pending[self.request.call.number]
+        if self.ticket is not None:
+            self.dispatcher.release(self.ticket, is_applied=False)
+
+
+class _Queries(msgspec.Struct, eq=False):
+    """Queries of a client that wait for the leader's confirmation."""
+
+    dispatcher: ReplicatedDispatcher
+    requests: list[Request]
+
+    def ready(self) -> None:
+        self.dispatcher.answer(self.requests)
+
+    def rejected(self, leader: NodeId | None) -> None:
+        for request in self.requests:
+            request.redirect(self.dispatcher.address_of(leader))
+
+
+class _Opening:
+    """Waits until a new session is in the log."""
+
+    def __init__(self, dispatcher: ReplicatedDispatcher) -> None:
+        self._dispatcher = dispatcher
+        self.future: Final = asyncio.get_running_loop().create_future()
+
+    def applied(self, outcome: bytes) -> None:
+        if self.future.done():
+            return
+        if outcome:
+            refusal = msgspec.msgpack.decode(outcome, type=Failure)
+            self.future.set_exception(Overloaded(refusal.message, RETRY_AFTER))
+        else:
+            self.future.set_result(None)
+
+    def lost(self, leader: NodeId | None) -> None:
+        if not self.future.done():
+            self.future.set_exception(Redirected(self._dispatcher.address_of(leader)))
+
+    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
+        if is_overloaded and not self.future.done():
+            self.future.set_exception(Overloaded(_OVERLOADED, RETRY_AFTER))
+        else:
+            self.lost(leader)
+
+
+# Queries that any node may answer.
+
+
+class ReadOnlyDispatcher:
+    """Answers queries for one of `READ_ONLY_MODES` on any node, without sessions.
+
+    This dispatcher executes only queries, which are safe to repeat on any node. So the log contains
+    nothing about these clients, and they can connect when there is no leader.
+
+    Invariant: in `FOLLOWER` mode, a reply reflects all writes that were acknowledged before the
+    call arrived. With `WITHIN` the state may be out of date by at most the client's limit. With
+    `STALE` there is no limit.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        mode: ReadMode,
+        machine: ReplicatedMachine,
+        driver: Driver,
+        waiting: WaitingQueries,
+        counts: QueryCounts,
+    ) -> None:
+        self._hosted = machine.objects[name]
+        self._machine = machine
+        self.interface: Final[Interface] = self._hosted.interface
+        self.is_durable: Final = True
+        self._mode = mode
+        self._waiting = waiting
+        self._counts = counts
+        self._kind = mode.value.removeprefix(READ_MODE_MARK)
+        self._driver = driver
+
+    async def admit(
+        self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
+    ) -> None:
+        """Accept every client. For follower reads, first wait briefly until a leader is known."""
+        del session, is_resumed, send
+        if self._mode is ReadMode.FOLLOWER:
+            await self._driver.wait_leader(LEADER_WITHIN)
+
+    def dispatch(self, request: Request) -> None:
+        """Answer a query now or after the leader's confirmation; refuse a command."""
+        method = request.call.method
+        refusal = _refusal_of(self._hosted, request)
+        if refusal is None and method not in self._hosted.read_calls:
+            refusal = ReadOnly(
+                f"{method} is a command of {self._hosted.name}, and this stub only reads: connect"
+                ' another one for commands, with reads="linearizable" or "lease"'
+            )
+        if refusal is None and request.is_beyond_limit:
+            refusal = too_many_in_flight()
+        if refusal is not None:
+            request.refuse(refusal)
+        elif self._may_answer_at_once(request):
+            self.answer(request)
+        else:
+            self._driver.read(_FollowerQuery(self, self._driver, request), ReadKind.FOLLOW)
+
+    def answer(self, request: Request) -> None:
+        """Answer a query from the present state, or let it wait."""
+        if self._machine.versions.is_inactive:
+            request.redirect(None)
+            return
+        self._counts.answered[self._kind] += 1
+        if request.call.method in self._hosted.queries:
+            try:
+                request.answer(self._machine.execute_query(request.call))
+            except NotYet:
+                self._waiting.add(request, needs_leader=False)
+        elif self._mode is ReadMode.FOLLOWER:
+            self._waiting.add(request, needs_leader=False)
+        else:
+            text = (
+                f"{self._hosted.name} has no method {request.call.method} for a stub that reads"
+                " stale data, because a watch must never yield an older result: connect with"
+                ' reads="linearizable", "lease" or "follower"'
+            )
+            request.refuse(NoSuchObject(text))
+
+    def _may_answer_at_once(self, request: Request) -> bool:
+        if self._driver.is_stopped:
+            # The driver may have stopped in the middle of a command, leaving an incomplete state.
+            return False
+        if self._mode is ReadMode.WITHIN:
+            # Check only now how stale this node's state is, because the process may have been
+            # paused since the call arrived.
+            return self._driver.age <= bound_of(request.call.metadata)
+        return self._mode is ReadMode.STALE
+
+
+class _FollowerQuery:
+    """A query that waits until this node has applied the index that the leader confirmed."""
+
+    __slots__ = ("_dispatcher", "_driver", "_request")
+
+    def __init__(self, dispatcher: ReadOnlyDispatcher, driver: Driver, request: Request) -> None:
+        self._dispatcher = dispatcher
+        self._driver = driver
+        self._request = request
+
+    def ready(self) -> None:
+        self._dispatcher.answer(self._request)
+
+    def rejected(self, leader: NodeId | None) -> None:
+        if leader is None:
+            self._request.redirect(None)  # Another node may have a connection to the leader.
+        else:
+            self._driver.read(self, ReadKind.FOLLOW)  # The leader has changed: ask the new one.

@@ -1,0 +1,184 @@
+"""Proposes commands: adds the header with clocks and seed, and keeps log time up to date."""
+
+import asyncio
+import random as random_module
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.pending import Proposal
+from liferaft.cluster.upgrades.active_code import ActiveCode
+from liferaft.raft.types import NodeId
+from liferaft.replicated.command import LARGE_BYTES, NO_SESSION, CommandKind, pack_batch
+from liferaft.replicated.log_time import MICROSECONDS, LeaderClock
+from liferaft.replicated.machine import ReplicatedMachine
+
+RunInThread = Callable[[Callable[[], bytes]], Awaitable[bytes]]
+"""Runs a function on a worker thread: see `Disk.run_concurrently`."""
+
+TIME_ENTRY_INTERVAL: Final = 5 * MICROSECONDS
+"""The interval, in microseconds, at which an idle leader appends a *time entry*: an entry that only
+advances log time. When the leader fails, the time since its last entry is not added to log time, so
+this interval limits that loss."""
+
+TIMER_RESOLUTION: Final = 0.01
+"""The minimum interval, in seconds, between two entries that the leader appends only to run timers.
+Timers that become due in quick succession share one entry and therefore one disk write."""
+
+
+class Proposer:
+    """Passes the commands of one node to its driver.
+
+    `pause_max` is the election timeout in seconds; see `LeaderClock`.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        machine: ReplicatedMachine,
+        *,
+        wall_clock: Callable[[], float],
+        random: random_module.Random,
+        pause_max: float,
+        run_in_thread: RunInThread,
+    ) -> None:
+        self._driver = driver
+        self._machine = machine
+        self._wall_clock = wall_clock
+        self._random = random
+        self._loop = asyncio.get_running_loop()
+        self._clock = LeaderClock(pause_max, self._loop.time())
+        self._tick_interval = min(pause_max, TIME_ENTRY_INTERVAL / MICROSECONDS) / 2
+        self._is_time_entry_pending = False
+        self._run_in_thread = run_in_thread
+        self._large_proposals: set[asyncio.Task[None]] = set()
+        self._tick_at(self._loop.time() + self._tick_interval)
+        machine.versions.propose = self._propose_code
+        machine.timers.on_first_armed = self._tick_at_next_timer
+        driver.role_listeners.append(lambda _: self._tick_at_next_timer())
+
+    def propose(
+        self,
+        kind: CommandKind,
+        proposal: Proposal,
+        *,
+        session: bytes = NO_SESSION,
+        frame: bytes = b"",
+    ) -> None:
+        """Propose a command; `proposal` receives its outcome."""
+        if len(frame) < LARGE_BYTES:
+            self.propose_batch(kind, [proposal], session, [frame])
+            return
+        (header,) = self._pack(kind, session, [b""])
+        term = self._driver.core.current_term
+        task = self._loop.create_task(self._propose_large(header, frame, proposal, term))
+        self._large_proposals.add(task)
+        task.add_done_callback(self._large_proposals.discard)
+
+    def propose_batch(
+        self, kind: CommandKind, proposals: Sequence[Proposal], session: bytes, frames: list[bytes]
+    ) -> None:
+        """Propose one command for each frame. The frames are copied, so they should be small."""
+        self._driver.propose(self._pack(kind, session, frames), proposals)
+
+    def _pack(self, kind: CommandKind, session: bytes, frames: list[bytes]) -> list[bytes]:
+        return pack_batch(
+            kind,
+            session=session,
+            wall_now=self._wall_clock(),
+            reading=self._clock.read(self._loop.time()),
+            random=self._random,
+            frames=frames,
+        )
+
+    def _propose_code(self, change: ActiveCode, proposal: Proposal) -> None:
+        self.propose(CommandKind.CODE, proposal, frame=msgspec.msgpack.encode(change))
+
+    async def _propose_large(
+        self, header: bytes, frame: bytes, proposal: Proposal, term: int
+    ) -> None:
+        """Join header and frame on another thread, so that the copy does not delay heartbeats."""
+        command = await self._run_in_thread(partial(b"".join, (header, frame)))
+        if self._driver.core.current_term == term:
+            self._driver.propose([command], [proposal])
+        else:
+            # The header has a clock reading from an earlier term. If it became the first reading of
+            # this term, log time would include a period that another leader has already counted,
+            # and leases would end early.
+            proposal.rejected(self._driver.core.leader, is_overloaded=False)
+
+    def _tick(self) -> None:
+        """Append a time entry if one is due.
+
+        Each tick also reads the `LeaderClock`, which would otherwise mistake idle time for a pause.
+        """
+        if self._driver.is_stopped:
+            return
+        self._tick_at(self._loop.time() + self._tick_interval)
+        reading = self._clock.read(self._loop.time())
+        core = self._driver.core
+        if core.role != "leader" or self._is_time_entry_pending:
+            return
+        log_time = self._machine.log_time
+        # Log time advances only with entries, so the idle time after the last entry of a term is
+        # lost. Without time entries, a 24 h lease would last 47 h if the cluster were idle for 23 h
+        # and then held an election. A new leader also writes a time entry, because log time resumes
+        # only at its first entry.
+        is_due = (
+            log_time.term != core.current_term
+            or reading - log_time.reading > TIME_ENTRY_INTERVAL - self._tick_interval * MICROSECONDS
+        )
+        next_due = self._machine.timers.queue.next_due
+        if next_due is None:
+            is_due &= log_time.is_used
+        else:
+            is_due |= next_due <= log_time.at(core.current_term, reading)
+        if is_due:
+            self._is_time_entry_pending = True
+            self.propose(CommandKind.TIME, _TimeEntry(self._time_entry_done))
+        else:
+            self._tick_at_next_timer()
+
+    def _tick_at_next_timer(self) -> None:
+        """On the leader, move the next `_tick` earlier if a timer is due before that tick."""
+        core, next_due = self._driver.core, self._machine.timers.queue.next_due
+        if next_due is None or core.role != "leader":
+            return
+        now, log_time = self._loop.time(), self._machine.log_time
+        left = next_due - log_time.at(core.current_term, self._clock.read(now))
+        if log_time.term != core.current_term:
+            left = 0  # Log time stands still until the first entry of a new leader.
+        at = now + max(left / MICROSECONDS, TIMER_RESOLUTION)
+        if at < self._next_tick_at:
+            self._next_tick.cancel()
+            self._tick_at(at)
+
+    def _tick_at(self, at: float) -> None:
+        self._next_tick_at = at
+        self._next_tick = self._loop.call_at(at, self._tick)
+
+    def _time_entry_done(self) -> None:
+        self._is_time_entry_pending = False
+        self._tick_at_next_timer()
+
+
+class _TimeEntry:
+    """A proposed time entry. If it is lost, the next tick proposes another one."""
+
+    def __init__(self, done: Callable[[], None]) -> None:
+        self._done = done
+
+    def applied(self, outcome: bytes) -> None:
+        assert not outcome, "a time entry has no answer"
+        self._done()
+
+    def lost(self, leader: NodeId | None) -> None:
+        del leader
+        self._done()
+
+    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
+        del leader, is_overloaded
+        self._done()

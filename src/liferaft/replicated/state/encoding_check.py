@@ -1,0 +1,336 @@
+"""Checks that a state is the same after encoding and decoding: values, types, order and sharing.
+
+An encoding loses information. A tuple in a `Sequence` becomes a list, and an object with two
+references becomes two objects. A replica that was restored from such a snapshot would give
+different results from the other replicas. So every snapshot is decoded and compared before it
+replaces a part of the log.
+
+One difference is corrected instead of refused, because it is frequent: an int in an attribute that
+is declared as float, as in `balance: float = 0`. The snapshot contains the positions of such ints
+among all floats of the state. `EncodingCheck` and `_Restorer` count the floats in the same order.
+"""
+
+import dataclasses
+from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import chain
+from operator import attrgetter, itemgetter
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from liferaft.errors import ConfigurationError
+from liferaft.rpc.wire.custom import codec_of
+from liferaft.rpc.wire.records import field_names
+from liferaft.rpc.wire.values import encode_instance
+
+_PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
+"""The types that MessagePack encodes without loss. For values of these types, it is enough to check
+that decoding gives the same type."""
+
+_MISSING: Final = object()
+
+Place: TypeAlias = str | tuple["Place", str, object]
+"""The position of a value in the state. It becomes text only for an error message."""
+
+_ITEM, _KEY, _MEMBER, _FIELD = "{}[{!r}]", "the key {1!r} of {0}", "{1!r} in {0}", "{}.{}"
+
+
+_Records: TypeAlias = Collection[object]
+
+
+class _Kind(NamedTuple):
+    """Describes how to compare the values of one type."""
+
+    fields: tuple[str, ...]
+    is_mutable: bool
+    check: Callable[..., None]
+    """The method of `EncodingCheck` that compares two values of this type."""
+    parts: Callable[[_Records], Iterable[object]] | None
+    """Yields the fields of many records, record by record; None for a type without fields."""
+
+
+class _Kinds:
+    """A cache of the `_Kind` of each type."""
+
+    def __init__(self) -> None:
+        self._known: dict[type, _Kind] = {}
+
+    def of(self, found: type) -> _Kind:
+        """Return the `_Kind` of a type, computing it on first use."""
+        kind = self._known.get(found)
+        if kind is None:
+            fields = field_names(found)
+            check = _check_for(found, fields)
+            parts = _parts_of(found, fields) if check is EncodingCheck.check_fields else None
+            kind = _Kind(fields, _is_mutable(found), check, parts)
+            self._known[found] = kind
+        return kind
+
+
+class EncodingCheck:
+    """Compares the values of one snapshot with the decoded ones.
+
+    Use one `EncodingCheck` per snapshot, so that it finds values that are referenced twice.
+    Decoding would turn such a value into two separate copies. The caller must keep the compared
+    values alive, because they are remembered by `id`. With `may_share`, shared values are
+    permitted, because the class's `restore` method recreates the sharing.
+    """
+
+    def __init__(self, *, may_share: bool = False) -> None:
+        self._may_share = may_share
+        self._seen: set[int] = set()
+        self._kinds = _Kinds()
+        self._floats = 0
+        self._ints: dict[int, int] = {}
+
+    def compare(self, before: object, after: object, place: str) -> dict[int, int]:
+        """Return the ints in `before` that are floats in `after`, by position among the floats.
+
+        Raises `ConfigurationError` if `after`, the decoded copy of `before`, has any other
+        difference.
+        """
+        self._floats, self._ints = 0, {}
+        self._check(before, after, place)
+        return self._ints
+
+    def _check(self, before: object, after: object, place: Place) -> None:
+        found = type(before)
+        if isinstance(before, int) and found is int and type(after) is float:
+            self._ints[self._floats] = before
+            self._floats += 1
+            return
+        if found is not type(after):
+            decoded_type = type(after).__qualname__
+            raise _mismatch(
+                place, f"has the type {found.__qualname__}, and would become {decoded_type}"
+            )
+        if found in _PLAIN:
+            self._floats += found is float
+            return
+        kind = self._kinds.of(found)
+        if kind.is_mutable:
+            self.note(before, place)
+        kind.check(self, before, after, place)
+
+    def note(self, value: object, place: Place) -> None:
+        """Raise `ConfigurationError` if another part of the state has the same mutable value."""
+        if id(value) in self._seen and not self._may_share:
+            raise _mismatch(
+                place,
+                f"is a {type(value).__qualname__} that is also in another part of the state, and "
+                "would become a separate copy",
+            )
+        self._seen.add(id(value))
+
+    def check_dicts(
+        self, before: dict[object, object], after: dict[object, object], place: Place
+    ) -> None:
+        """Compare two dicts."""
+        self._check_elements(tuple(before), tuple(after), place, _KEY)
+        if not self._are_equal(before.values(), after.values()):
+            for (key, one), other in zip(before.items(), after.values(), strict=True):
+                self._check(one, other, (place, _ITEM, key))
+
+    def check_sequences(
+        self, before: Collection[object], after: Collection[object], place: Place
+    ) -> None:
+        """Compare two lists or tuples."""
+        self._check_elements(before, after, place, _ITEM)
+
+    def _check_elements(
+        self, before: Collection[object], after: Collection[object], place: Place, template: str
+    ) -> None:
+        _check_length(before, after, place)
+        if self._are_equal(before, after):
+            return
+        for index, (one, other) in enumerate(zip(before, after, strict=True)):
+            self._check(one, other, (place, template, one if template is _KEY else index))
+
+    def check_sets(
+        self,
+        before: set[object] | frozenset[object],
+        after: set[object] | frozenset[object],
+        place: Place,
+    ) -> None:
+        """Compare two sets."""
+        _check_length(before, after, place)
+        # Sets have no order, so each element is compared with the equal one in the other set.
+        by_value = {each: each for each in after}
+        ints = len(self._ints)
+        for each in before:
+            other = by_value.get(each, _MISSING)
+            if other is _MISSING:
+                raise _mismatch(place, f"would lose {each!r}")
+            self._check(each, other, (place, _MEMBER, each))
+        if len(self._ints) > ints:
+            raise _mismatch(place, "has an int where a float is declared, and a set cannot keep it")
+
+    def check_fields(self, before: object, after: object, place: Place) -> None:
+        """Compare two records."""
+        names = _names_in(self._kinds.of(type(before)), before, after)
+        ones = [getattr(before, name, _MISSING) for name in names]
+        others = [getattr(after, name, _MISSING) for name in names]
+        if self._are_plain(ones, others):
+            return
+        for name, one, other in zip(names, ones, others, strict=True):
+            self._check(one, other, (place, _FIELD, name))
+
+    def check_encodings(self, before: object, after: object, place: Place) -> None:
+        """Compare two values of a class with a codec, which need not support `==`."""
+        if encode_instance(before) != encode_instance(after):
+            raise _mismatch(place, "changes when its codec decodes it and encodes it again")
+
+    def check_texts(self, before: object, after: object, place: Place) -> None:
+        """Compare values by their `repr`, for example dates with time zones, and enum members."""
+        if repr(before) != repr(after):
+            raise _mismatch(place, f"is {before!r}, and would become {after!r}")
+
+    def _are_equal(self, before: Collection[object], after: Collection[object]) -> bool:
+        """Return whether all values are equal, as far as a fast check can tell."""
+        return self._are_plain(before, after) or self._are_plain_records(before, after)
+
+    def _are_plain_records(self, before: _Records, after: _Records) -> bool:
+        found = type(next(iter(before)))
+        kind = self._kinds.of(found)
+        if kind.parts is None or {*map(type, before), *map(type, after)} != {found}:
+            return False
+        seen = set(map(id, before)) if kind.is_mutable else set()
+        if kind.is_mutable and (len(seen) < len(before) or not seen.isdisjoint(self._seen)):
+            return False
+        try:
+            ones, others = [*kind.parts(before)], [*kind.parts(after)]
+        except (AttributeError, KeyError):
+            return False
+        if not self._are_plain(ones, others):
+            return False
+        self._seen |= seen
+        return True
+
+    def _are_plain(self, before: Collection[object], after: Collection[object]) -> bool:
+        """Return whether each value has a type in `_PLAIN` and keeps that type when decoded."""
+        kinds = list(map(type, before))
+        if not _PLAIN.issuperset(kinds) or kinds != list(map(type, after)):
+            return False
+        self._floats += kinds.count(float)
+        return True
+
+
+def restore_ints(value: object, ints: Mapping[int, int]) -> object:
+    """Return the decoded `value` with the floats at the positions in `ints` turned back to ints."""
+    return _Restorer(ints).restored(value) if ints else value
+
+
+class _Restorer:
+    """Walks through a state in the same order as `EncodingCheck`."""
+
+    def __init__(self, ints: Mapping[int, int]) -> None:
+        self._ints = ints
+        self._kinds = _Kinds()
+        self._floats = 0
+
+    def restored(self, value: object) -> object:
+        """Return the corrected value: the same object if it is mutable, otherwise a new one."""
+        if type(value) is float:
+            self._floats += 1
+            original = self._ints.get(self._floats - 1, value)
+            # Restore the int only if it equals the decoded float. The recorded positions are wrong
+            # if a class has gained a float field since the snapshot was taken.
+            return original if float(original) == value else value
+        if self._kinds.of(type(value)).check is EncodingCheck.check_encodings:
+            return value
+        if isinstance(value, dict):
+            keys, values = self._all(value), self._all(value.values())
+            value.clear()
+            value.update(zip(keys, values, strict=True))
+        elif isinstance(value, list):
+            value[:] = self._all(value)
+        elif isinstance(value, tuple):
+            parts = self._all(value)
+            return type(value)._make(parts) if hasattr(value, "_make") else tuple(parts)
+        elif isinstance(value, set | frozenset):
+            # A set needs no correction, but its floats must be counted to keep the positions right.
+            self._all(value)
+        elif self._kinds.of(type(value)).fields:
+            self._restore_fields(value)
+        return value
+
+    def _all(self, values: Collection[object]) -> list[object]:
+        return [self.restored(each) for each in values]
+
+    def _restore_fields(self, value: object) -> None:
+        for name in _names_in(self._kinds.of(type(value)), value):
+            part = self.restored(getattr(value, name))
+            # Changing a frozen record is safe here, because it was just decoded.
+            if isinstance(value, msgspec.Struct):
+                msgspec.structs.force_setattr(value, name, part)
+            else:
+                object.__setattr__(value, name, part)
+
+
+def _mismatch(place: Place, what: str) -> ConfigurationError:
+    return ConfigurationError(
+        f"the state could not be restored from a snapshot: {_describe(place)} {what}"
+    )
+
+
+def _describe(place: Place) -> str:
+    if isinstance(place, str):
+        return place
+    parent, template, part = place
+    return template.format(_describe(parent), part)
+
+
+def _check_length(before: Collection[object], after: Collection[object], place: Place) -> None:
+    if len(before) != len(after):
+        raise _mismatch(place, f"has {len(before)} elements, and would have {len(after)}")
+
+
+def _names_in(kind: _Kind, *values: object) -> tuple[str, ...]:
+    """Return the names of the declared fields and of additional attributes."""
+    extra = {name for value in values for name in getattr(value, "__dict__", ())}
+    extra.difference_update(kind.fields)
+    return (*kind.fields, *sorted(extra)) if extra else kind.fields
+
+
+def _check_for(found: type, fields: tuple[str, ...]) -> Callable[..., None]:
+    if codec_of(found) is not None:
+        return EncodingCheck.check_encodings
+    if issubclass(found, dict):
+        return EncodingCheck.check_dicts
+    if issubclass(found, (list, tuple)):
+        return EncodingCheck.check_sequences
+    if issubclass(found, (set, frozenset)):
+        return EncodingCheck.check_sets
+    return EncodingCheck.check_fields if fields else EncodingCheck.check_texts
+
+
+def _parts_of(found: type, fields: tuple[str, ...]) -> Callable[[_Records], Iterable[object]]:
+    """Return a function that yields the fields of records.
+
+    It raises `AttributeError` or `KeyError` if a record lacks a field or has additional attributes.
+    """
+    if not found.__dictoffset__:
+        get = attrgetter(*fields)
+        return lambda records: _flat(map(get, records), fields)
+    take = itemgetter(*fields)
+
+    def parts(records: _Records) -> Iterable[object]:
+        attributes = [vars(record) for record in records]
+        if {*map(len, attributes)} != {len(fields)}:
+            raise AttributeError("a record has more attributes than fields, or fewer")
+        return _flat(map(take, attributes), fields)
+
+    return parts
+
+
+def _flat(rows: Iterable[Any], fields: tuple[str, ...]) -> Iterable[object]:
+    # For a single field, `attrgetter` and `itemgetter` return the value itself, not a tuple.
+    return rows if len(fields) == 1 else chain.from_iterable(rows)
+
+
+def _is_mutable(found: type) -> bool:
+    if issubclass(found, msgspec.Struct):
+        return not found.__struct_config__.frozen
+    if dataclasses.is_dataclass(found):
+        return not getattr(getattr(found, "__dataclass_params__", None), "frozen", False)
+    return found.__hash__ is None

@@ -1,0 +1,5 @@
+"""Changes of a replicated class. `cluster.upgrades` decides when a new class becomes active.
+
+- `gate`: whether the classes of this node may execute an entry; also `liferaft.version`
+- `fingerprint`: whether the code of a class has changed
+"""

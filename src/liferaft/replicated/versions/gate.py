@@ -1,0 +1,320 @@
+"""Decides whether the classes of this node may execute an entry. Also has `liferaft.version()`.
+
+`VersionGate` compares the classes of this node with the active code (`cluster.upgrades`), and
+tells the machine whether it may execute an entry. A class with a higher `liferaft_version` may
+execute entries for the active class. Until the version rises, its new commands are refused and its
+new attributes stay out of snapshots, so nodes with the old class keep the same state.
+"""
+
+import inspect
+import weakref
+import zlib
+from collections.abc import Callable, Mapping
+from typing import Final, Protocol
+
+import msgspec
+
+from liferaft.cluster.engine.pending import Proposal
+from liferaft.cluster.upgrades.active_code import (
+    ActiveCode,
+    ClassCode,
+    ClassId,
+    CodeReport,
+    can_execute,
+    check_not_lower,
+    ids_of,
+)
+from liferaft.errors import (
+    InterfaceError,
+    InvalidArgument,
+    InvariantViolated,
+    NoSuchObject,
+)
+from liferaft.replicated.object_api import running
+from liferaft.replicated.state.digest import encoded_pieces
+from liferaft.replicated.state.encoding import ObjectState
+from liferaft.replicated.state.old_layout import OldLayout, record_fields
+from liferaft.replicated.versions.fingerprint import class_fingerprint, environment_of
+from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.members import UPGRADE_METHOD
+from liferaft.rpc.wire.frames import Call
+
+VERSION_MAX: Final = 10_000
+"""The highest `liferaft_version`. The limit is needed because a single log entry calls
+`liferaft_upgrade` once for every version up to the new one."""
+
+_VERSION_ATTRIBUTE: Final = "liferaft_version"
+
+
+class HostedObject(Protocol):
+    """The parts of a `machine.ReplicatedObject` that this module uses."""
+
+    version: int
+
+    @property
+    def instance(self) -> object:
+        """The user's object."""
+
+    @property
+    def state(self) -> ObjectState:
+        """The codec that encodes and restores the object's state."""
+
+    @property
+    def interface(self) -> Interface:
+        """The methods that clients may call."""
+
+    @property
+    def queries(self) -> frozenset[str]:
+        """The names of the methods that only read."""
+
+
+_hosted: Final[weakref.WeakValueDictionary[int, HostedObject]] = weakref.WeakValueDictionary()
+"""All hosted objects of this process, under the keys `id(hosted)` and `id(hosted.instance)`."""
+
+
+def version() -> int:
+    """Return the active version of the class whose method is running.
+
+    In a cluster, this is the previous `liferaft_version` until every member runs the new class. In
+    an object that is not replicated, and in `__init__`, it is the class's own `liferaft_version`,
+    which is 1 by default.
+    """
+    # The object is found on the call stack. A context that the machine sets for each command would
+    # slow down all classes, and would be missing in `snapshot()` and in unit tests of the class.
+    frame = inspect.currentframe()
+    while frame is not None:
+        code = frame.f_code
+        if code.co_argcount:
+            owner = frame.f_locals.get(code.co_varnames[0])
+            hosted = _hosted.get(id(owner))
+            if hosted is not None:
+                return hosted.version
+            if running.context is None and hasattr(type(owner), _VERSION_ATTRIBUTE):
+                return declared_version(owner)
+        frame = frame.f_back
+    return 1
+
+
+def declared_version(instance: object) -> int:
+    """Return the `liferaft_version` of an object; raises `InterfaceError` if it is invalid."""
+    found = getattr(instance, _VERSION_ATTRIBUTE, 1)
+    if type(found) is not int or not 1 <= found <= VERSION_MAX:
+        raise InterfaceError(
+            f"{type(instance).__qualname__}.{_VERSION_ATTRIBUTE} is {found!r}: use an integer from"
+            f" 1 to {VERSION_MAX}"
+        )
+    return found
+
+
+def _check_upgrade_method(instance: object) -> None:
+    method = getattr(instance, UPGRADE_METHOD, None)
+    if method is None:
+        return
+    advice = (
+        f"{type(instance).__qualname__}.{UPGRADE_METHOD} must be a plain method: write"
+        f" `def {UPGRADE_METHOD}(self, version: int) -> None`"
+    )
+    try:
+        inspect.signature(method).bind(2)
+    except TypeError as error:
+        raise InterfaceError(advice) from error
+    if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
+        raise InterfaceError(advice)
+
+
+def _code_of(name: str, hosted: HostedObject) -> ClassCode:
+    """Describe the class of an object that is in its initial state."""
+    cls = type(hosted.instance)
+    _check_upgrade_method(hosted.instance)
+    attributes = dict.fromkeys(sorted(hosted.state.shapes), 0)
+    for part, piece in encoded_pieces(name, hosted.instance, {}):
+        attribute = part.removeprefix(f"{name}.").removesuffix("#")
+        attributes[attribute] = zlib.crc32(piece, attributes[attribute])
+    return ClassCode(
+        id=ClassId(declared_version(hosted.instance), class_fingerprint(cls)),
+        path=f"{cls.__module__}:{cls.__qualname__}",
+        commands={
+            method: zlib.crc32(signature.text.encode())
+            for method, signature in hosted.interface.methods.items()
+            if method not in hosted.queries
+        },
+        attributes=attributes,
+        records=record_fields(hosted.state.hints),
+    )
+
+
+def change_in(frame: bytes | memoryview, active: ActiveCode) -> ActiveCode | None:
+    """Return the active code after an entry with this frame, None if the entry has no effect.
+
+    An entry has no effect if its leader wrote it without knowing the previous change. So an entry
+    that raises the version cannot override an earlier entry from `liferaft upgrade --hold`.
+    """
+    try:
+        change = msgspec.msgpack.decode(frame, type=ActiveCode)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise InvariantViolated(f"an entry contains no valid change of code: {error}") from error
+    return change if change.revision == active.revision + 1 else None
+
+
+class VersionGate:
+    """The classes of one machine, and the active code in its state.
+
+    `environment` replaces the versions of Python and of the distributions; the simulator passes it.
+    Raises `InterfaceError` for an invalid `liferaft_version` or `liferaft_upgrade`.
+    """
+
+    active: ActiveCode
+
+    report: CodeReport
+    """The description of this node's code that is sent to the other members."""
+
+    propose: Callable[[ActiveCode, Proposal], None]
+    """Appends a change of the active code to the log. The node's `Proposer` sets it."""
+
+    differs: bool
+    """Whether any class of this node differs from the cluster's active class. If none differs,
+    entries are applied without a compatibility check."""
+
+    is_inactive: bool
+    """Whether this node's classes are incompatible with the cluster's active code. The node then
+    answers no queries, and its objects are not compared with those of other nodes."""
+
+    def __init__(
+        self, objects: Mapping[str, HostedObject], environment: dict[str, str] | None = None
+    ) -> None:
+        self._objects = objects
+        self.own: Mapping[str, ClassCode] = {
+            name: _code_of(name, objects[name]) for name in sorted(objects)
+        }
+        if environment is None:
+            environment = environment_of([type(each.instance) for each in objects.values()])
+        self.environment = environment
+        self.latest = CodeReport()
+        """The report with the most recent active code, from this node or another member."""
+        self.on_change: Callable[[], None] = lambda: None
+        for hosted in objects.values():
+            _hosted[id(hosted)] = _hosted[id(hosted.instance)] = hosted
+        self.activate(ActiveCode())
+
+    def activate(self, active: ActiveCode) -> None:
+        """Set the active code, from an entry or a snapshot."""
+        self.active = active
+        self.report = CodeReport(
+            own=ids_of(self.own),
+            environment=zlib.crc32(msgspec.msgpack.encode(self.environment)),
+            revision=active.revision,
+            active=ids_of(active.classes),
+            replaced={name: e.replaced for name, e in active.classes.items() if e.replaced},
+        )
+        self.differs = active.revision > 0 and self.report.own != self.report.active
+        self.note_report(self.report)
+        for name, hosted in self._objects.items():
+            own = self.own[name]
+            old = active.classes.get(name, own)
+            hosted.version = old.id.version
+            hosted.state.old_layout = None if old.id == own.id else OldLayout(old, own)
+        self.on_change()
+
+    def note_report(self, report: CodeReport) -> None:
+        """Record a member's report. Raises `ConfigurationError` if this node's class is too old."""
+        check_not_lower(self.report.own, report.active)
+        if report.revision > self.latest.revision:
+            self.latest = report
+        self.is_inactive = self.differs and not self._can_execute(self.active)
+
+    def check_not_lower(self, active: ActiveCode) -> None:
+        """Raise `ConfigurationError` if a class of this node is older than that in `active`."""
+        check_not_lower(self.report.own, ids_of(active.classes))
+
+    # Entries that change the active code.
+
+    def first_code(self) -> bytes:
+        """Return the payload for a log entry that opens a session.
+
+        If the cluster has no active code yet, the payload describes this node's code. Otherwise the
+        payload is empty.
+
+        Every command needs a session, so the log names the code before the first command.
+        """
+        if self.active.revision:
+            return b""
+        return msgspec.msgpack.encode(ActiveCode(1, dict(self.own), self.environment))
+
+    def rises_in(self, change: ActiveCode | None) -> dict[str, range]:
+        """Return the new versions of each hosted object whose version `change` raises."""
+        old = self.report.active
+        return {
+            name: range(old[name].version + 1, new.version + 1)
+            for name, new in ids_of({} if change is None else change.classes).items()
+            if name in old and new.version > old[name].version
+        }
+
+    # Which entries this node may execute.
+
+    def _can_execute(self, active: ActiveCode) -> bool:
+        """Return whether this node's classes behave like the classes in `active`."""
+        own, classes, latest = self.report.own, ids_of(active.classes), self.latest
+        if not can_execute(own, classes):
+            return False
+        if latest.revision <= active.revision:
+            return True
+        # A class with a higher version is compatible only with the class that it directly replaces.
+        # The log may still have entries for earlier classes. For example, version 2 cannot execute
+        # entries from before an edit of version 1. And an edited version 2 may have lost its
+        # branches for version 1.
+        return all(
+            each in (own[name], latest.active.get(name))
+            or (latest.active.get(name), latest.replaced.get(name)) == (own[name], each.fingerprint)
+            for name, each in classes.items()
+        )
+
+    def obstacle(self, active: ActiveCode, name: str, method: str, *, is_initial: bool) -> str:
+        """Return why this node must not call a method for the code `active`, or "" if it may."""
+        if active is self.active and not self.differs:
+            return ""
+        hosted = self._objects.get(name)
+        if hosted is None or not (method == UPGRADE_METHOD or hasattr(hosted.instance, method)):
+            return "which this node does not have: it needs the class that the other nodes run"
+        if self.is_inactive if active is self.active else not self._can_execute(active):
+            return "and was written for other code of the hosted classes than this node has"
+        if is_initial and not all(
+            each.id == self.own[key].id
+            or each.attributes.items() <= self.own[key].attributes.items()
+            for key, each in active.classes.items()
+        ):
+            return "and was written for a class whose __init__ sets other values"
+        return ""
+
+    def obstacle_to_call(self, call: Call, *, is_initial: bool) -> str:
+        """Return why this node must not execute a client's command, or "" if it may."""
+        name, method = call.object, call.method
+        found = self.obstacle(self.active, name, method, is_initial=is_initial)
+        if found or not self.differs or not self.is_new(name, method):
+            return found
+        if (
+            method not in self.active.classes[name].commands
+            or method not in self.own[name].commands
+        ):
+            return "which is a command in only one of the active class and this node's class"
+        try:
+            self._objects[name].interface.methods[method].arguments.decode(call.arguments, None)
+        except InvalidArgument:
+            return "with arguments that do not fit the signature in this node's class"
+        return ""
+
+    def is_new(self, name: str, method: str) -> bool:
+        """Return whether a higher version has added a command, or has changed its signature."""
+        own, active = self.own[name], self.active.classes.get(name)
+        return (
+            active is not None
+            and own.id.version > active.id.version
+            and own.commands.get(method) != active.commands.get(method)
+        )
+
+    def refusal_of(self, name: str, method: str) -> NoSuchObject:
+        """Return the error for a client that calls a command for which `is_new` is true."""
+        return NoSuchObject(
+            f"{name}.{method} is new or has a new signature in version {self.own[name].id.version},"
+            f" and the cluster still runs version {self._objects[name].version}. Nothing was"
+            " executed. Call it when the version has risen; `liferaft upgrade` shows the progress"
+        )

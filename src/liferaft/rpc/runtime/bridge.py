@@ -1,0 +1,293 @@
+"""Lets blocking code run work on an event loop.
+
+Connections live on an event loop. `LoopRunner` lets other threads use such a loop, and `Bridge` is
+the background loop for `liferaft.serve` and `liferaft.connect`. If the loop can never run the work,
+for example because it is closed, both classes raise an error instead of hanging.
+"""
+
+import asyncio
+import concurrent.futures
+import contextlib
+import logging
+import os
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, ClassVar, Final, TypeVar
+
+from typing_extensions import override
+
+from liferaft.errors import ConfigurationError, StubClosed, UsageError
+from liferaft.rpc.runtime.threads import complete
+
+logger = logging.getLogger("liferaft.rpc")
+
+ResultT = TypeVar("ResultT")
+
+FORKED: Final = "belongs to the parent of this forked process: connect again in this process"
+_CLOSED: Final = "the stub is closed"
+
+
+def check_process() -> None:
+    """Raise an error if this process cannot start a connection or a server.
+
+    Raises `UsageError` while the interpreter exits, and `ConfigurationError` under gevent.
+    """
+    _check_real_threads()
+    main = threading.main_thread()
+    # `is_alive()` is False for the main thread while it runs the `atexit` functions.
+    if sys.is_finalizing() or (threading.current_thread() is main and not main.is_alive()):
+        raise UsageError(
+            "cannot connect or serve while the interpreter exits; nothing was sent. Connect"
+            " earlier: an existing stub still works in an atexit function"
+        )
+
+
+def _check_real_threads() -> None:
+    if threading.get_ident.__module__ != "_thread":
+        raise ConfigurationError(
+            "liferaft needs real threads, but the monkey patching of gevent or eventlet has"
+            " replaced them; nothing was sent. Use gevent.monkey.patch_all(thread=False,"
+            " queue=False), or a process without monkey patching"
+        )
+
+
+def check_running_loop(loop: asyncio.AbstractEventLoop, subject: str) -> None:
+    """Raise `ConfigurationError` unless `loop` is the running event loop.
+
+    `subject` names the stub or stream in the error message.
+    """
+    if loop is not asyncio.get_running_loop():
+        state = ", which is closed" if loop.is_closed() else ""
+        raise ConfigurationError(
+            f"{subject} belongs to another event loop{state}; nothing was sent. Call"
+            " liferaft.aconnect on the loop that makes the calls; each asyncio.run has a new loop"
+        )
+
+
+class LoopRunner:
+    """Runs work on an event loop for other threads. It is created on the loop's thread.
+
+    All methods that pass work to the loop raise `StubClosed` if the loop has ended.
+    """
+
+    _fork_count: ClassVar[int] = 0
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop: Final = loop
+        self._thread_id: int | None = threading.get_ident()
+        self._forks_before = LoopRunner._fork_count
+        self._is_ending = False
+
+    @property
+    def is_forked(self) -> bool:
+        """Whether the loop belongs to the parent of this process."""
+        return self._forks_before != LoopRunner._fork_count
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the loop can never run again."""
+        # Check `is_finalizing` too: at exit, the interpreter stops the loop's thread before it runs
+        # the last finalizers.
+        return self.is_forked or self._is_ending or sys.is_finalizing() or self.loop.is_closed()
+
+    @property
+    def is_own_thread(self) -> bool:
+        """Whether the current thread is the event loop's thread."""
+        return threading.get_ident() == self._thread_id
+
+    def check(self) -> None:
+        """Raise `StubClosed` or `ConfigurationError` if this thread cannot wait for the loop."""
+        if self.is_gone:
+            raise StubClosed(f"the stub {FORKED}" if self.is_forked else _CLOSED)
+        if self.is_own_thread:
+            raise ConfigurationError(
+                "a blocking call on the thread of its event loop would wait for itself; nothing was"
+                " sent. Use an `async def` interface, or make the call with asyncio.to_thread"
+            )
+        _check_real_threads()
+
+    def run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        """Run a coroutine on the loop and wait for its result. An interrupt cancels it."""
+        try:
+            future = self.submit(_carrying(work))
+        except (StubClosed, ConfigurationError):
+            work.close()
+            raise
+        try:
+            return future.result()
+        except Raised as raised:
+            error = raised.error
+        finally:
+            future.cancel()  # has an effect only after a KeyboardInterrupt in this thread
+        raise error
+
+    async def arun(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
+        """Run a coroutine on the loop, and await its result on any loop."""
+        if self.loop is asyncio.get_running_loop():
+            return await work
+        try:
+            future = self.submit(_carrying(work))
+        except (StubClosed, ConfigurationError):
+            work.close()
+            raise
+        try:
+            return await asyncio.wrap_future(future)
+        except Raised as raised:
+            error = raised.error
+        raise error
+
+    def submit(self, work: Coroutine[Any, Any, ResultT]) -> concurrent.futures.Future[ResultT]:
+        """Start a coroutine on the loop, from another thread."""
+        with contextlib.ExitStack() as on_error:
+            on_error.callback(work.close)
+            self.check()
+            try:
+                future = asyncio.run_coroutine_threadsafe(work, self.loop)
+            except RuntimeError as error:
+                raise StubClosed(_CLOSED) from error
+            on_error.pop_all()
+        self._check_not_ending()
+        return future
+
+    def call_soon(self, function: Callable[..., object], *arguments: Any) -> None:
+        """Call a function on the loop, without waiting for it."""
+        try:
+            self.loop.call_soon_threadsafe(function, *arguments)
+        except RuntimeError as error:
+            raise StubClosed(_CLOSED) from error
+        self._check_not_ending()
+
+    def do(self, function: Callable[[], None]) -> None:
+        """Call a function on the loop and wait for it, from any thread; raises its exception."""
+        if self.is_own_thread and not self.is_gone:
+            function()
+            return
+        self.check()
+        future: concurrent.futures.Future[None] = concurrent.futures.Future()
+        self.call_soon(complete, function, future)
+        future.result()
+
+    def release(self) -> None:
+        """Declare that a stub no longer needs the loop.
+
+        This base class does nothing, because the application owns the loop.
+        """
+
+    def _check_not_ending(self) -> None:
+        """Raise `StubClosed` if the loop is ending and may never run the work just submitted."""
+        if self._is_ending:
+            raise StubClosed(_CLOSED)
+
+
+class Raised(Exception):
+    """Wraps an exception, such as `SystemExit`, that tasks or futures do not pass on normally."""
+
+    def __init__(self, error: BaseException) -> None:
+        super().__init__(error)
+        self.error = error
+
+
+async def _carrying(work: Coroutine[Any, Any, ResultT]) -> ResultT:
+    # Wrap exceptions in `Raised` for two reasons. SystemExit and KeyboardInterrupt would end the
+    # loop. `concurrent.futures.Future` would ignore an exception whose truth value is False, such
+    # as an empty list of validation errors.
+    try:
+        return await work
+    except (Exception, SystemExit, KeyboardInterrupt) as error:
+        raise Raised(error) from error
+
+
+class Bridge(LoopRunner):
+    """The background event loop of this process, for code that has no event loop.
+
+    The first `acquire` starts its thread, and the last `release` ends it. A forked process has no
+    such thread: there the old bridge raises `StubClosed`, and `acquire` creates a new one.
+    """
+
+    _shared: ClassVar["Bridge | None"] = None
+    _lock: ClassVar[threading.Lock] = threading.Lock()
+    # Bridges inherited through `fork()`. They must not be garbage-collected, because closing their
+    # loops in the child would change the parent's epoll instance.
+    _inherited: ClassVar[list["Bridge | None"]] = []
+
+    def __init__(self) -> None:
+        super().__init__(_new_loop())
+        self._users = 0
+        self._released: asyncio.Future[None] = self.loop.create_future()
+        self._thread = threading.Thread(target=self._run, name="liferaft-loop", daemon=True)
+        self._thread.start()
+        self._thread_id = self._thread.ident
+
+    @classmethod
+    def acquire(cls) -> "Bridge":
+        """Return the running bridge. Call `release` once for each `acquire`.
+
+        Raises the exceptions of `check_process`.
+        """
+        check_process()
+        with cls._lock:
+            if cls._shared is None:
+                cls._shared = cls()
+            bridge = cls._shared
+            bridge._users += 1  # noqa: SLF001 - an instance of this class
+            return bridge
+
+    @classmethod
+    def after_fork(cls) -> None:
+        """Mark all existing loops as unusable in a forked child; they belong to the parent."""
+        LoopRunner._fork_count += 1  # noqa: SLF001 - the base class
+        cls._lock = threading.Lock()  # a thread of the parent may have held the old lock
+        cls._inherited.append(cls._shared)
+        cls._shared = None
+
+    @override
+    def release(self) -> None:
+        """Release the bridge. The last release waits until the thread has ended."""
+        if self.is_gone:
+            return
+        with self._lock:
+            self._users -= 1
+            if self._users:
+                return
+            Bridge._shared = None
+        self.loop.call_soon_threadsafe(self._released.set_result, None)
+        if not self.is_own_thread:
+            self._thread.join()
+
+    def _run(self) -> None:
+        loop = self.loop
+        asyncio.set_event_loop(loop)
+        try:
+            self._released.add_done_callback(lambda _: loop.stop())
+            while not self._released.done():
+                try:
+                    loop.run_forever()
+                except (SystemExit, KeyboardInterrupt):
+                    # asyncio raises SystemExit and KeyboardInterrupt out of `run_forever` if any
+                    # task raises them, even a task that user code started.
+                    logger.exception("a task on liferaft's event loop raised; the loop continues")
+            # Refuse new work, and run the loop once more to start the work already submitted.
+            self._is_ending = True
+            loop.run_until_complete(asyncio.sleep(0))
+            left = asyncio.all_tasks(loop)
+            for task in left:
+                task.cancel()
+            if left:
+                loop.run_until_complete(asyncio.wait(left))
+            loop.run_until_complete(loop.shutdown_asyncgens())
+        finally:
+            asyncio.set_event_loop(None)
+            loop.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=Bridge.after_fork)
+
+
+def _new_loop() -> asyncio.AbstractEventLoop:
+    try:
+        import uvloop  # noqa: PLC0415 - it does not exist on Windows
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()

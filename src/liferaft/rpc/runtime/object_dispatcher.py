@@ -1,0 +1,599 @@
+"""Serves the calls of one plain object: each call is executed at most once.
+
+`ObjectDispatcher` finds the session of a call, checks limits and roles, passes the arguments to the
+method, and stores the reply. Its sessions are in memory and end with the process. The dispatcher
+does not handle connections: on both ends, `core.RpcProtocol` passes the calls to it.
+"""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+
+from liferaft.errors import (
+    ConfigurationError,
+    DeadlineExceeded,
+    InvalidArgument,
+    NoSuchObject,
+    OutcomeUnknown,
+    Overloaded,
+    PermissionDenied,
+    Refused,
+    UsageError,
+)
+from liferaft.rpc.context import call_chain, cancellation
+from liferaft.rpc.protocol.dispatch import (
+    RETRY_AFTER,
+    Request,
+    Sender,
+    denial,
+    is_allowed,
+    too_many_in_flight,
+)
+from liferaft.rpc.protocol.incoming import (
+    EXECUTE,
+    REPEAT,
+    WORKING,
+    IncomingSession,
+    IncomingSessions,
+    MemoryLimits,
+)
+from liferaft.rpc.protocol.stream_delivery import WINDOW, WINDOW_FIRST
+from liferaft.rpc.runtime.callbacks import SessionReferences
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, chained
+from liferaft.rpc.runtime.references import ReferenceTable, Target
+from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
+from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited, runs_on_loop
+from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.buffers import CallFrame, encode_reply
+from liferaft.rpc.wire.codec import (
+    encode,
+    encode_expired,
+    encode_failure,
+    encode_raised,
+)
+from liferaft.rpc.wire.exceptions import make_printable
+from liferaft.rpc.wire.frames import Chunk, Credit, Notify, Reply
+from liferaft.rpc.wire.values import ENCODING_ERRORS
+
+logger = logging.getLogger("liferaft.rpc")
+logger.addFilter(make_printable)
+
+BLOCKED_THREADS_MAX: Final = 256
+"""The number of stream threads allowed beyond `MemoryLimits.streams_max`. A blocked generator
+keeps its thread even after the client has cancelled the stream."""
+
+
+class ServedInterceptors:
+    """The interceptors around the calls of one object.
+
+    An intercepted call runs as a task. Its method still runs where it would without interceptors:
+    in that task, or on a worker thread.
+    """
+
+    def __init__(self, interceptors: Sequence[Interceptor], *, name: str) -> None:
+        self._interceptors = tuple(interceptors)
+        self._name = name
+
+    def around(
+        self,
+        job: Job,
+        signature: MethodSignature,
+        function: Callable[..., Any],
+        values: tuple[Any, ...],
+        *,
+        interface: str,
+        object: str,  # noqa: A002 - the name on the wire
+        metadata: Mapping[str, str] | None,
+        peer: str,
+        run: Callable[[Callable[[], Any]], Awaitable[Any]],
+    ) -> Callable[[], Awaitable[Any]]:
+        """Return a function that calls the method through the interceptors, for the job's task.
+
+        `object` is the name that was called, with a "#" for a reference. `run` runs the method and
+        returns when the call has ended, including its streams. `job.is_begun` is False until the
+        innermost interceptor lets the call continue.
+        """
+        job.is_begun = False
+        received = Invocation(
+            interface,
+            object if "#" in object else self._name,
+            signature.name,
+            values,
+            metadata or {},
+            peer,
+            signature.is_idempotent,
+            signature.is_oneway,
+            signature.has_streams,
+        )
+
+        async def execute(invocation: Invocation) -> Any:
+            if job.is_begun and signature.has_streams:
+                raise not_repeatable()
+            job.is_begun = True
+            cancellation.executing(job)
+            return await run(signature.prepare(function, invocation.arguments))
+
+        def begin() -> Awaitable[Any]:
+            return chained(self._interceptors, execute)(received)
+
+        return begin
+
+
+class _Execution(Job, eq=False, kw_only=True):
+    """A running call. If the client resends the call, the reply uses the newest connection."""
+
+    dispatcher: "ObjectDispatcher"
+    request: Request
+    session: "IncomingSession[_Execution]"
+    number: int
+    size_bytes: int
+    signature: MethodSignature
+    streams: ServedStreams | None = None
+    # For a call with references: the reference table, and the arguments before and after their
+    # numbers were replaced by stubs. If an interceptor refuses the call, `refused` needs these
+    # values to undo the reference counts.
+    given: tuple[ReferenceTable, tuple[Any, ...], tuple[Any, ...]] | None = None
+    # The stubs in the result, which must not be garbage-collected until the client has the reply.
+    held: Sequence[Any] = ()
+
+    def encode(self, result: Any) -> CallFrame:
+        """See `Job`."""
+        signature = self.signature
+        try:
+            if signature.result_walk is not None:
+                result, self.held = self.dispatcher.result_out(self, result)
+            result = signature.result.pack(result)
+            if signature.returns_buffers:
+                return encode_reply(self.number, result)
+            return encode(Reply(self.number, result))
+        except ENCODING_ERRORS as error:
+            raise signature.result.error(error) from error
+
+    def done(self, outcome: CallFrame | BaseException) -> None:
+        """See `Job`."""
+        if isinstance(outcome, BaseException):
+            if isinstance(outcome, Refused) and not self.is_begun:
+                self.dispatcher.refused(self, outcome)
+                return
+            if not self._is_expected(outcome):
+                logger.error(
+                    "%s raised an exception that its interface does not declare; the call came"
+                    " from %s",
+                    self.signature.function.__qualname__,
+                    self.request.peer,
+                    exc_info=outcome,
+                )
+            outcome = encode_raised(self.number, outcome, self.signature.declared)
+        self.dispatcher.executed(self, outcome)
+
+    def _is_expected(self, error: BaseException) -> bool:
+        """Return whether the exception is declared, or is an error that any call may raise."""
+        if isinstance(error, Refused | InvalidArgument) and not error.is_call_error:
+            return True
+        declared = (codec.cls for codec in self.signature.declared)
+        return isinstance(error, (DeadlineExceeded, *declared)) or (
+            error is self.interruption and not isinstance(error, UsageError)
+        )
+
+
+class _Notification(Job, eq=False, kw_only=True):
+    """A running one-way call. Its outcome is only logged."""
+
+    name: str
+
+    def encode(self, result: Any) -> CallFrame:
+        """See `Job`."""
+        return encode(result)
+
+    def done(self, outcome: CallFrame | BaseException) -> None:
+        """See `Job`."""
+        if isinstance(outcome, BaseException):
+            logger.error("the one-way method %s raised", self.name, exc_info=outcome)
+
+
+class ObjectDispatcher:
+    """Serves the calls of one plain object; implements `dispatch.SessionDispatcher`.
+
+    `threads` limits how many blocking methods run at a time. With `threads=0`, blocking methods run
+    on the event loop itself, which suits methods that return at once. With `is_serial`, one call
+    runs at a time, in order of arrival. Calls go through the `interceptors`, which see the object's
+    `name`. Calls from the server to objects of its clients go through the `callback_interceptors`.
+    `is_called_back` is True if this dispatcher runs on a client and serves callbacks. Raises
+    `InterfaceError` if the implementation lacks a method of the interface.
+    """
+
+    def __init__(
+        self,
+        implementation: object,
+        interface: Interface,
+        *,
+        threads: int = 8,
+        is_serial: bool = False,
+        memory: MemoryLimits | None = None,
+        name: str = "",
+        interceptors: Sequence[Interceptor] = (),
+        callback_interceptors: Sequence[Interceptor] = (),
+        is_called_back: bool = False,
+    ) -> None:
+        if threads < 0:
+            raise ConfigurationError(f"threads must be 0 or more, not {threads}")
+        interface.check_implementation(implementation)
+        self.interface = interface
+        self.calls_served = 0
+        functions: dict[str, tuple[Callable[..., Any], bool]] = {}
+        for method, signature in interface.methods.items():
+            function = getattr(implementation, method)
+            functions[method] = (
+                function,
+                runs_on_loop(function, is_declared_async=signature.is_async),
+            )
+        self._own = Target(
+            interface.methods, functions, dict.fromkeys(interface.methods, interface.name), {}
+        )
+        self._memory = memory or MemoryLimits()
+        self._sessions: Final = IncomingSessions[_Execution](self._memory)
+        self.references = SessionReferences(
+            interface, received_at=self._sessions.received_at, interceptors=callback_interceptors
+        )
+        self._has_references = any(m.has_references for m in interface.methods.values())
+        self.workers = Workers(threads=threads, is_serial=is_serial)
+        self._interception: ServedInterceptors | None = None
+        if interceptors:
+            self._interception = ServedInterceptors(interceptors, name=name or interface.name)
+        self._is_called_back = is_called_back
+        self._clock: Callable[[], float]
+        self._execution_count = 0
+        self._execution_bytes = 0
+        self._stream_count = 0
+
+    @property
+    def is_durable(self) -> bool:
+        """False: the sessions end with this process."""
+        return False
+
+    @property
+    def session_count(self) -> int:
+        """The number of known sessions."""
+        return len(self._sessions)
+
+    async def admit(
+        self, session: bytes, *, is_resumed: bool, send: Callable[[CallFrame], None]
+    ) -> None:
+        """See `SessionDispatcher`."""
+        self._admit(session, is_resumed=is_resumed)
+        if self._has_references:
+            self.references.attach(session, send)
+
+    def open_session(self, session: bytes) -> None:
+        """Open a session without a handshake."""
+        self._admit(session, is_resumed=False)
+
+    def _admit(self, session: bytes, *, is_resumed: bool) -> None:
+        # Cache the loop's clock, because `get_running_loop` makes a system call in Python 3.11.
+        self._clock = asyncio.get_running_loop().time
+        self._sessions.admit(session, is_resumed=is_resumed, now=self._clock())
+
+    def dispatch(self, request: Request) -> None:
+        """See `SessionDispatcher`."""
+        call = request.call
+        number = call.number
+        session = self._sessions.get(request.session)
+        if session is None:
+            request.answer(encode_expired(number))
+            return
+        session.active_at = self._clock()
+        action = session.receive(number, call.acked_below)
+        if action is EXECUTE:
+            self._execute(request, session)
+        elif action is WORKING:
+            execution = session.running[number]
+            assert execution is not None, "a call starts as soon as it arrives"
+            execution.request = request
+            request.working()
+        elif action is REPEAT:
+            request.answer(session.reply(number))
+        else:
+            request.answer(
+                encode_failure(
+                    number,
+                    OutcomeUnknown(
+                        "the server no longer has the reply; the call may have been executed"
+                    ),
+                )
+            )
+
+    def notify(self, notification: Notify, sender: Sender) -> None:
+        """See `SessionDispatcher`."""
+        method, session = notification.method, sender.session
+        assert session is not None
+        try:
+            target = self._target(session, notification.object)
+        except NoSuchObject as error:
+            logger.warning("a one-way call was dropped: %s", error)
+            return
+        signature = target.methods.get(method)
+        if signature is None:
+            logger.warning("%s has no one-way method %s", self.interface.name, ascii(method))
+            return
+        if signature.roles and not is_allowed(signature.roles, sender.roles):
+            logger.warning("a one-way call was dropped: %s", denial(method, signature.roles))
+            return
+        try:
+            values = signature.arguments.decode(notification.arguments)
+        except (InvalidArgument, MemoryError) as error:
+            logger.warning("a one-way call was dropped: %s", ascii(str(error)))
+            return
+        function, is_async = target.functions[method]
+        job = _Notification(signature.prepare(function, values), None, name=method)
+        if notification.metadata or target.contexts:
+            # Use the call chain only to choose the context. `job.chain` stays empty, because the
+            # sender does not wait for a one-way call and so cannot deadlock on it.
+            job.context = target.context_for(call_chain.take_from(notification.metadata))
+        interface = target.interfaces.get(method)
+        if self._interception is not None and interface is not None:
+            job.function = self._interception.around(
+                job,
+                signature,
+                function,
+                values,
+                interface=interface,
+                object=notification.object,
+                metadata=notification.metadata,
+                peer=sender.peer,
+                run=_run_awaited if is_async else functools.partial(self._run_blocking, job),
+            )
+            is_async = True
+        self.workers.start(job, is_async=is_async)
+
+    def cancel(self, session: bytes, number: int) -> None:
+        """See `SessionDispatcher`."""
+        execution = self._running(session, number)
+        if execution is not None:
+            self._interrupt(execution, DeadlineExceeded("the client gave up the call"))
+
+    def stream(self, session: bytes, frame: Chunk | Credit) -> None:
+        """See `SessionDispatcher`."""
+        execution = self._running(session, frame.number)
+        if execution is not None and execution.streams is not None:
+            execution.session.active_at = self._clock()
+            execution.streams.take(frame)
+
+    def acknowledge(self, session: bytes, acked_below: int) -> None:
+        """See `SessionDispatcher`."""
+        known = self._sessions.get(session)
+        if known is not None:
+            known.active_at = self._clock()
+            known.acknowledge(acked_below)
+
+    def may_come_back(self, session: bytes) -> bool:
+        """See `SessionDispatcher`."""
+        return self._sessions.may_come_back(session)
+
+    def is_missed(self, since: float) -> bool:
+        """See `SessionDispatcher`."""
+        return self._sessions.is_missed(since)
+
+    def answered(self, session: bytes, frame: wire.Frame) -> None:
+        """See `SessionDispatcher`."""
+        known = self._sessions.get(session)
+        if known is not None:
+            known.active_at = self._clock()
+            self.references.answered(session, frame)
+
+    def leave(self, session: bytes) -> None:
+        """See `SessionDispatcher`."""
+        self._sessions.leave(session)
+        self.references.leave(session)
+
+    def result_out(self, execution: _Execution, result: Any) -> tuple[Any, list[Any]]:
+        """See `ReferenceTable`; called in the thread in which the method ran."""
+        table = self.references.known(execution.request.session)
+        return table.result_out(execution.signature, result)
+
+    def _running(self, session: bytes, number: int) -> _Execution | None:
+        known = self._sessions.get(session)
+        return None if known is None else known.running.get(number)
+
+    def _target(self, session: bytes, name: str) -> Target:
+        """Return the object with this name; raises `NoSuchObject`."""
+        return self.references.target(session, name) if "#" in name else self._own
+
+    async def stop(self) -> None:
+        """Cancel running calls, wait for those that cannot be cancelled, and stop the threads."""
+        for execution in list(self._sessions.executions()):
+            if execution.streams is not None:
+                execution.streams.fail(OutcomeUnknown(STOPPING))
+        self.references.stop()
+        await self.workers.stop()
+
+    def _execute(self, request: Request, session: IncomingSession[_Execution]) -> None:
+        call = request.call
+        number = call.number
+        try:
+            target = self._target(request.session, call.object) if "#" in call.object else self._own
+        except NoSuchObject as error:
+            session.withdraw(number)
+            request.refuse(error)
+            return
+        signature = target.methods.get(call.method)
+        refusal = self._refusal(request, signature)
+        if refusal is not None:
+            session.withdraw(number)
+            request.refuse(refusal)
+            return
+        assert signature is not None, "it would have been refused"
+        try:
+            values = signature.arguments.decode(call.arguments)
+            given = None
+            if signature.has_references:
+                encoded, table = values, self.references.of(request.session)
+                values = table.arguments_in(signature, encoded)
+                given = table, encoded, values
+        except (InvalidArgument, MemoryError) as error:
+            session.withdraw(number)
+            request.answer(encode_failure(number, error))
+            return
+        function, is_async = target.functions[call.method]
+        execution = _Execution(
+            signature.prepare(function, values),
+            request.deadline,
+            dispatcher=self,
+            request=request,
+            session=session,
+            number=number,
+            size_bytes=len(request.frame),
+            signature=signature,
+        )
+        if call.metadata or target.contexts:
+            execution.chain = call_chain.take_from(call.metadata)
+            execution.context = target.context_for(execution.chain)
+        session.running[number] = execution
+        self._execution_count += 1
+        self._execution_bytes += execution.size_bytes
+        if signature.has_streams or self._interception is not None:
+            execution.given = given
+            interface = None if self._interception is None else target.interfaces.get(call.method)
+            is_async = self._prepare(execution, function, values, interface, is_async=is_async)
+        self.workers.start(execution, is_async=is_async)
+
+    def _refusal(self, request: Request, signature: MethodSignature | None) -> Refused | None:
+        """Return the reason to refuse a new call, None to execute it."""
+        call, memory = request.call, self._memory
+        if request.is_beyond_limit:
+            return too_many_in_flight()
+        size_bytes = self._execution_bytes + len(request.frame)
+        if self._execution_count and (
+            size_bytes > memory.execution_bytes_max
+            or self._execution_count >= memory.executions_max
+        ):
+            return Overloaded("the server executes too many calls", RETRY_AFTER)
+        if signature is None:
+            return NoSuchObject(f"{self.interface.name} has no method {call.method!r}")
+        if signature.has_streams and (
+            self._stream_count >= memory.streams_max
+            or self.workers.additional_count >= memory.streams_max + BLOCKED_THREADS_MAX
+        ):
+            return Overloaded("the server has too many streams", RETRY_AFTER)
+        if signature.roles and not is_allowed(signature.roles, request.roles):
+            return PermissionDenied(denial(call.method, signature.roles))
+        return None
+
+    def _prepare(
+        self,
+        execution: _Execution,
+        function: Callable[..., Any],
+        values: tuple[Any, ...],
+        interface: str | None,
+        *,
+        is_async: bool,
+    ) -> bool:
+        """Add streams and interceptors around the method; return whether it must run as a task."""
+        signature = execution.signature
+        is_blocking = not is_async and not _gives_async_iterator(function, signature)
+        run: Callable[..., Awaitable[Any]] = (
+            functools.partial(self._run_blocking, execution) if is_blocking else _run_awaited
+        )
+        if signature.has_streams:
+            streams = self._open_streams(execution, signature)
+            values = streams.arguments(values, is_blocking=is_blocking)
+            if signature.result_items is not None:
+                run = functools.partial(
+                    run_streaming,
+                    streams,
+                    job=execution,
+                    is_blocking=is_blocking,
+                    workers=self.workers,
+                )
+                is_async = True
+        if self._interception is not None and interface is not None:
+            execution.function = self._interception.around(
+                execution,
+                signature,
+                function,
+                values,
+                interface=interface,
+                object=execution.request.call.object,
+                metadata=execution.request.call.metadata,
+                peer=execution.request.peer,
+                run=run,
+            )
+            return True
+        call = signature.prepare(function, values)
+        has_stream = signature.result_items is not None
+        execution.function = functools.partial(run, call) if has_stream else call
+        return is_async
+
+    async def _run_blocking(self, job: Job, call: Callable[[], Any]) -> Any:
+        with contextlib.closing(self.workers.thread_for(job, is_stream=False)) as thread:
+            return await awaited(await thread.run(call))
+
+    def _open_streams(self, execution: _Execution, signature: MethodSignature) -> ServedStreams:
+        streams = execution.streams = ServedStreams(
+            signature,
+            request=lambda: execution.request,
+            received_at=lambda: execution.session.active_at,
+            is_called_back=self._is_called_back,
+            give_up=lambda reason: self._interrupt(execution, reason),
+            window=self._window(),
+        )
+        self._stream_count += 1
+        return streams
+
+    def _window(self) -> int:
+        """Return how many bytes each stream of the next call may buffer.
+
+        The window shrinks as the number of calls with streams grows.
+        """
+        share = self._memory.stream_bytes_max // (self._stream_count + 1)
+        return min(WINDOW, max(WINDOW_FIRST, share))
+
+    def _interrupt(self, execution: _Execution, reason: BaseException) -> None:
+        if execution.streams is not None:
+            execution.streams.fail(reason)  # wakes a thread that waits for an item
+        self.workers.interrupt(execution, reason)
+
+    def refused(self, execution: _Execution, error: Refused) -> None:
+        """Refuse a call that an interceptor has rejected. The client may send the call again."""
+        self._ended(execution)
+        if execution.given is not None:
+            table, encoded, _ = execution.given
+            table.not_taken(execution.signature, encoded)
+            execution.given = None
+        execution.session.withdraw(execution.number)
+        execution.request.refuse(error)
+
+    def _ended(self, execution: _Execution) -> None:
+        self._execution_count -= 1
+        if execution.streams is not None:
+            execution.streams.end()
+            self._stream_count -= 1
+        self._execution_bytes -= execution.size_bytes
+
+    def executed(self, execution: _Execution, reply: CallFrame) -> None:
+        """Store the reply of a call that has ended, and send it."""
+        request, session = execution.request, execution.session
+        self._ended(execution)
+        self.calls_served += 1
+        sessions = self._sessions
+        session.finish(execution.number, reply, execution.held)
+        if sessions.replies.count > self._memory.reply_bytes_max:
+            sessions.drop_replies()
+        request.answer(reply)
+
+
+async def _run_awaited(call: Callable[[], Any]) -> Any:
+    return await awaited(call())
+
+
+def _gives_async_iterator(function: Callable[..., Any], signature: MethodSignature) -> bool:
+    """Return whether the method returns an async iterator, so that calling it does not block."""
+    function = inspect.unwrap(function)
+    if inspect.isasyncgenfunction(function):
+        return True
+    is_async = signature.result_items is not None and signature.result_items.is_async
+    return is_async and not inspect.isgeneratorfunction(function)

@@ -1,0 +1,411 @@
+"""Objects passed by reference: each end of a session can hold references to the peer's objects.
+
+`ReferenceTable` numbers and counts the references. The table's owner does the rest: it reports
+released references to the peer (`on_release`), and calls `clear` when the peer is gone.
+"""
+
+import contextvars
+import threading
+import types
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, Protocol
+
+from liferaft.errors import InvalidArgument, NoSuchObject, Overloaded
+from liferaft.rpc.context.call_chain import Chain
+from liferaft.rpc.runtime.workers import runs_on_loop
+from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.reference_types import ReferenceTarget
+from liferaft.rpc.wire.codec import mark_as_call_error
+
+REFERENCES_MAX: Final = 131_072
+"""Maximum number of objects to which the other end may hold references."""
+
+RELEASE_OBJECT: Final = "#0"
+"""Name suffix of the built-in object that releases references. Real references start at "#1"."""
+
+
+class Releases(Protocol):
+    """The interface with which one end tells its peer which references it no longer uses."""
+
+    async def release(self, dropped: list[tuple[int, int]]) -> None:
+        """Release references: pairs of a reference number and how many times it was received."""
+
+
+RELEASES: Final = Interface.of(Releases)
+RELEASE: Final = RELEASES.methods["release"]
+
+SERVER_LEASE: Final = 60.0
+"""Seconds of silence after which a server drops the references of a client. A connected client
+sends something every five seconds."""
+CLIENT_LEASE: Final = 30.0
+"""Seconds of silence after which a client drops the references of its server. Shorter than
+`SERVER_LEASE`, so that a server never forgets references that its client still uses."""
+
+
+class Target(NamedTuple):
+    """An object that can be called: the signatures and implementations of its methods.
+
+    `functions` maps each method name to its function and to whether that function runs on the event
+    loop.
+
+    `interfaces` has the interface of each method. Internal methods have no entry in `interfaces`,
+    so interceptors do not see them. `contexts` holds the `contextvars` context of each running call
+    that passed this object as an argument, keyed by the call's chain id. The key "" holds a
+    fallback: the context of the latest call that passed the object. There is no fallback if that
+    call started while another such call was running.
+    """
+
+    methods: Mapping[str, MethodSignature]
+    functions: Mapping[str, tuple[Callable[..., Any], bool]]
+    interfaces: Mapping[str, str]
+    contexts: dict[str, contextvars.Context]
+
+    def context_for(self, chain: Chain) -> contextvars.Context | None:
+        """Return the context for a call with this chain; None if it is unknown."""
+        keys = (*reversed(chain), "")
+        return next((self.contexts[key] for key in keys if key in self.contexts), None)
+
+
+class Exported:
+    """An object that the other end may call, and the methods that it may use."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+        self.count = 0
+        self.target = Target({}, {}, {}, {})
+
+    def offer(self, interface: Interface) -> None:
+        """Let the peer also call the methods of `interface` on this object."""
+        found: dict[str, tuple[Callable[..., Any], bool]] = {}
+        for name, method in interface.methods.items():
+            function = self.value if interface.is_function else getattr(self.value, name)
+            # Trust the declaration of an async callback. Users often pass a lambda that returns a
+            # coroutine, and inspection cannot recognize such a lambda as async.
+            is_async = (interface.is_function and method.is_async) or runs_on_loop(
+                function, is_declared_async=method.is_async
+            )
+            found[name] = (function, is_async)
+        methods, functions, interfaces, contexts = self.target
+        self.target = Target(
+            {**methods, **interface.methods},
+            {**functions, **found},
+            {**interfaces, **dict.fromkeys(interface.methods, interface.name)},
+            contexts,
+        )
+
+
+class ReferenceTable:
+    """The references between the two ends of one session, as one end sees them.
+
+    Each end assigns a number to every object that it passes by reference. It keeps the object alive
+    until the peer has released the reference as many times as it was sent. A reference that is sent
+    back to its owner resolves to the original object. A reference that is received a second time
+    resolves to the existing stub. Thread-safe, because threads convert their own arguments and
+    results.
+
+    `make_stub` creates a stub from the reference number of one of the peer's objects. `on_release`
+    is called, from any thread, when `take_released` has something to send.
+    """
+
+    def __init__(
+        self,
+        *,
+        make_stub: Callable[[int, Interface], Any],
+        on_release: Callable[[], None],
+        first_number: int = 1,
+    ) -> None:
+        self._make_stub = make_stub
+        self._on_release = on_release
+        self._lock = threading.RLock()
+        self._next = first_number
+        self._exports: dict[int, Exported] = {}
+        self._numbers: dict[object, int] = {}
+        self._imports: dict[tuple[int, ReferenceTarget], weakref.ref[Any]] = {}
+        self._stub_numbers: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+        self._counts: dict[int, _Count] = {}
+        self._released: list[_Count] = []
+
+    @property
+    def next_number(self) -> int:
+        """The reference number for the next object that this end passes by reference."""
+        return self._next
+
+    @property
+    def export_count(self) -> int:
+        """The number of objects to which the other end holds references."""
+        return len(self._exports)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether neither end holds a reference to an object of its peer."""
+        return not self._exports and not self._imports
+
+    # Sending references.
+
+    def arguments_out(
+        self, method: MethodSignature, values: tuple[Any, ...]
+    ) -> tuple[tuple[Any, ...], list[int]]:
+        """Replace each reference by its number; return the new arguments and the numbers used.
+
+        The numbers of objects that belong to the other end are negative. Raises `InvalidArgument`
+        for an object that does not match its annotation.
+        """
+        out: list[int] = []
+        try:
+            return method.walk_arguments(values, lambda t, v: self._export(t, v, out)), out
+        except BaseException:
+            self.take_back(out)
+            raise
+
+    def result_out(self, method: MethodSignature, value: Any) -> tuple[Any, list[Any]]:
+        """Replace each reference by its number; return the new result and the replaced stubs.
+
+        The stubs must be kept alive until the result has arrived. Otherwise the other end would
+        release the referenced objects, and could not resolve the numbers in the result.
+        """
+        out: list[int] = []
+        home: list[Any] = []
+
+        def take(target: ReferenceTarget, reference: Any) -> int:
+            number = self._export(target, reference, out)
+            if number < 0:
+                home.append(reference)
+            return number
+
+        try:
+            return method.walk_result(value, take), home
+        except BaseException:
+            self.take_back(out)
+            raise
+
+    def add_context(self, numbers: list[int], call_id: str) -> None:
+        """Make callbacks to these objects run in copies of the current context; see `Target`."""
+        context = contextvars.copy_context()
+        for exported in filter(None, map(self._exports.get, numbers)):
+            contexts = exported.target.contexts
+            contexts.pop("", None)
+            contexts[call_id] = context
+            # Set the fallback context only if no other running call has passed this object.
+            # Otherwise a callback without a call chain could run in the context of the wrong user.
+            if len(contexts) == 1:
+                contexts[""] = context
+
+    def remove_context(self, numbers: list[int], call_id: str) -> None:
+        """Undo `add_context` for a call that has ended, but keep the fallback context (key "")."""
+        for exported in filter(None, map(self._exports.get, numbers)):
+            exported.target.contexts.pop(call_id, None)
+
+    def take_back(self, numbers: list[int]) -> None:
+        """Decrement the counts of references that never reached the peer."""
+        self.release([(number, 1) for number in numbers if number > 0])
+
+    def release(self, dropped: list[tuple[int, int]]) -> None:
+        """Release objects that the other end no longer uses."""
+        with self._lock:
+            for number, count in dropped:
+                exported = self._exports.get(number)
+                if exported is None:
+                    continue
+                exported.count -= count
+                if exported.count <= 0:
+                    del self._exports[number]
+                    del self._numbers[_identity(exported.value)]
+
+    def find(self, number: int) -> Exported:
+        """Return the object with this number; raises `NoSuchObject`."""
+        exported = self._exports.get(number)
+        if exported is None:
+            raise NoSuchObject("the referenced object is gone: its lease or its process has ended")
+        return exported
+
+    def _export(self, target: ReferenceTarget, value: Any, out: list[int]) -> int:
+        interface = Interface.of_target(target)
+        with self._lock:
+            home = self._stub_numbers.get(value) if _is_weakly_held(value) else None
+            if home is not None:
+                out.append(-home)
+                return -home
+            identity = _identity(value)
+            number = self._numbers.get(identity)
+            if number is None:
+                _check(value, target, interface)
+                if len(self._exports) >= REFERENCES_MAX:
+                    text = f"the peer holds {REFERENCES_MAX} references already"
+                    raise mark_as_call_error(Overloaded(text))
+                number, self._next = self._next, self._next + 1
+                self._exports[number] = Exported(value)
+                self._numbers[identity] = number
+            exported = self._exports[number]
+            if not interface.methods.keys() <= exported.target.methods.keys():
+                _check(value, target, interface)
+                exported.offer(interface)
+            exported.count += 1
+            out.append(number)
+            return number
+
+    # Receiving references.
+
+    def arguments_in(self, method: MethodSignature, values: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Replace each reference number in the arguments by a stub or by the local object.
+
+        Raises `InvalidArgument` for the number of an object that was released. In that case none of
+        the references in the arguments is recorded as received.
+        """
+        came: list[tuple[int, Any]] = []
+
+        def take(target: ReferenceTarget, number: Any) -> Any:
+            reference = self._import(target, number)
+            came.append((number, reference))
+            return reference
+
+        try:
+            return method.walk_arguments(values, take)
+        except InvalidArgument:
+            self._undo_received([number for number, _ in came])
+            raise
+
+    def not_taken(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
+        """Stop counting the references in the arguments of a refused call.
+
+        The other end either undoes its own count for these references or sends them again, so this
+        end must not report them as released. Call this method before the stubs of these references
+        are garbage-collected.
+        """
+        numbers: list[int] = []
+        method.walk_arguments(values, lambda _, number: numbers.append(number))
+        self._undo_received(numbers)
+
+    def _undo_received(self, numbers: list[int]) -> None:
+        with self._lock:
+            for number in numbers:
+                count = self._counts.get(number)
+                if count is not None:
+                    count.times -= 1
+
+    def result_in(self, method: MethodSignature, value: Any) -> Any:
+        """Replace each reference number in the result by a stub or by the local object."""
+        return method.walk_result(value, self._import)
+
+    def take_released(self) -> list[tuple[int, int]]:
+        """Return the references released since the last call, and how often each was received."""
+        with self._lock:
+            released, self._released = self._released, []
+            return [(count.number, count.times) for count in released if count.times]
+
+    def release_number(self, number: int) -> None:
+        """Release a reference now, even if stubs of it are still in use."""
+        with self._lock:
+            count = self._counts.get(number)
+            if count is None:
+                return
+            for key in [key for key in self._imports if key[0] == number]:
+                stub = self._imports.pop(key)()
+                if stub is not None:
+                    self._stub_numbers.pop(stub, None)
+            self._dropped(count)
+
+    def clear(self, kept: Sequence[int] = ()) -> None:
+        """Forget everything, because the other end is gone or has forgotten its references.
+
+        Objects whose numbers are in `kept` stay, because unsent calls refer to them. The reference
+        count of each kept object is reset to how often its number occurs in `kept`.
+        """
+        with self._lock:
+            exports, self._exports = self._exports, {}
+            self._numbers.clear()
+            for number in kept:
+                exported = exports.get(number)
+                if exported is None:
+                    continue  # the other end has released more references than it received
+                if number not in self._exports:
+                    self._exports[number], exported.count = exported, 0
+                    self._numbers[_identity(exported.value)] = number
+                exported.count += 1
+            self._imports.clear()
+            self._stub_numbers.clear()
+            self._counts.clear()
+            self._released.clear()
+
+    def _import(self, target: ReferenceTarget, number: Any) -> Any:
+        if number < 0:
+            try:
+                return self.find(-number).value
+            except NoSuchObject as error:
+                raise mark_as_call_error(InvalidArgument(str(error))) from error
+        with self._lock:
+            held = self._imports.get((number, target))
+            stub = None if held is None else held()
+            count = self._counts.get(number)
+            if count is None:
+                count = self._counts[number] = _Count(number)
+            count.times += 1
+            if stub is not None:
+                return stub
+            stub = self._make_stub(number, Interface.of_target(target))
+            count.stubs += 1
+            self._imports[number, target] = weakref.ref(stub)
+            self._stub_numbers[stub] = number
+            weakref.finalize(stub, self._collected, count, target).atexit = False
+            return stub
+
+    def _collected(self, count: "_Count", target: ReferenceTarget) -> None:
+        """Record that a stub was deleted; called by the garbage collector, in any thread."""
+        with self._lock:
+            held = self._imports.get((count.number, target))
+            if held is not None and held() is None:
+                del self._imports[count.number, target]
+            count.stubs -= 1
+            if not count.stubs:
+                self._dropped(count)
+
+    def _dropped(self, count: "_Count") -> None:
+        if self._counts.get(count.number) is count:
+            del self._counts[count.number]
+            self._released.append(count)
+            self._on_release()
+
+
+class _Count:
+    """How many times a reference was received, and how many stubs there are for it."""
+
+    __slots__ = ("number", "stubs", "times")
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.times = 0
+        self.stubs = 0
+
+
+def _identity(value: object) -> object:
+    """Return a key that identifies an object.
+
+    `id` is not enough for bound methods, because Python creates a new one at each attribute access.
+    """
+    if isinstance(value, types.MethodType):
+        return (id(value.__self__), id(value.__func__))
+    return id(value)
+
+
+def _is_weakly_held(value: object) -> bool:
+    return getattr(type(value), "__weakref__", None) is not None and _is_stub(value)
+
+
+def _is_stub(value: object) -> bool:
+    return hasattr(type(value), "_liferaft")
+
+
+def _check(value: object, target: ReferenceTarget, interface: Interface) -> None:
+    """Raise `InvalidArgument` if an object does not match its annotation."""
+    if interface.is_function:
+        if not callable(value):
+            raise InvalidArgument(f"{value!r} is not callable; expected {_shown(interface)}")
+        return
+    try:
+        interface.check_implementation(value)
+    except TypeError as error:
+        raise InvalidArgument(f"expected a {target.name}: {error}") from error
+
+
+def _shown(interface: Interface) -> str:
+    return interface.methods["call"].text

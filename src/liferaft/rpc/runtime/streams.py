@@ -1,0 +1,798 @@
+"""Streams: arguments and results that are iterators.
+
+`stream_delivery` decides which chunks are sent. The classes here await, encode and decode the
+items:
+
+- `StreamReader` and `send_all` are used by both ends.
+- `StreamedCall` is the client's side of a call with streams. The user gets a `ResultStream`, or
+  a `BlockingStream` from a blocking method.
+- `ServedStreams` is the server's side of such a call.
+- `DeferredStream` is the result of a call that starts later, for example after its interceptors.
+"""
+
+import asyncio
+import contextlib
+import functools
+import logging
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Any, Final, Protocol, Self
+
+import msgspec
+
+from liferaft.errors import (
+    ConfigurationError,
+    ConnectionLost,
+    InvalidArgument,
+    LiferaftError,
+    ProtocolError,
+    StubClosed,
+    UsageError,
+)
+from liferaft.rpc.context import cancellation
+from liferaft.rpc.protocol.dispatch import Request
+from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
+from liferaft.rpc.runtime.bridge import LoopRunner, check_running_loop
+from liferaft.rpc.runtime.threads import CallThread, as_failure, close_iterator
+from liferaft.rpc.runtime.workers import Job, Workers, awaited
+from liferaft.rpc.schema.interface import ItemCodec, MethodSignature
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.codec import decode_failure
+from liferaft.rpc.wire.frames import Chunk, Credit
+
+logger = logging.getLogger("liferaft.rpc")
+
+
+class Progress:
+    """Wakes the tasks that wait for a change in the streams of one call."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._waiting: list[asyncio.Future[None]] = []
+
+    async def wait(self) -> None:
+        """Wait for the next change."""
+        check_running_loop(self._loop, "the stream")
+        waiter: asyncio.Future[None] = self._loop.create_future()
+        self._waiting.append(waiter)
+        await waiter
+
+    def wake(self) -> None:
+        """Wake all waiting tasks."""
+        waiting, self._waiting = self._waiting, []
+        for waiter in waiting:
+            if not waiter.done():
+                waiter.set_result(None)
+
+
+class StreamReader(AsyncIterator[Any]):
+    """The items of a stream, decoded one by one as they are read.
+
+    `is_over` returns whether no further item will arrive, and raises the error that ended the call
+    early. `unfit` makes the error for an item of the wrong type.
+    """
+
+    def __init__(
+        self,
+        receiver: Receiver,
+        decode: Callable[[msgspec.Raw], Any],
+        *,
+        progress: Progress,
+        flush: Callable[[], None],
+        is_over: Callable[[], bool],
+        unfit: Callable[[Exception], Exception],
+    ) -> None:
+        self._receiver = receiver
+        self._decode = decode
+        self._progress = progress
+        self._flush = flush
+        self._is_over = is_over
+        self._unfit = unfit
+
+    async def __anext__(self) -> Any:
+        """Return the next item; raises `StopAsyncIteration` at the end."""
+        while not self._receiver.is_ready:
+            if self._receiver.is_closed or self._receiver.is_at_end or self._is_over():
+                raise StopAsyncIteration
+            await self._progress.wait()
+        return self._take()
+
+    async def some(self, count_max: int) -> list[Any]:
+        """Wait for an item, and return up to `count_max` items; [] if the stream has ended."""
+        try:
+            return [await self.__anext__(), *self.ready(count_max - 1)]
+        except StopAsyncIteration:
+            return []
+
+    def ready(self, count_max: int) -> list[Any]:
+        """Return the items that have arrived, without waiting."""
+        items: list[Any] = []
+        while len(items) < count_max and self._receiver.is_ready:
+            items.append(self._take())
+        return items
+
+    async def aclose(self) -> None:
+        """Stop reading, and notify the writer."""
+        self.close()
+
+    def close(self) -> None:
+        """Stop reading; for code on the event loop's thread."""
+        self._receiver.close()
+        self._flush()
+        self._progress.wake()
+
+    def _take(self) -> Any:
+        item = self._receiver.pop()
+        if self._receiver.needs_credit:
+            self._flush()
+        try:
+            return self._decode(item)
+        except Exception as error:  # a user's class may raise anything at all when it is made
+            self.close()
+            raise self._unfit(error) from error
+
+
+async def send_all(
+    items: AsyncIterator[Any],
+    codec: ItemCodec,
+    sender: Sender,
+    *,
+    progress: Progress,
+    flush: Callable[[], None],
+) -> None:
+    """Send the items of an iterator as fast as the reader accepts them, until either end closes.
+
+    Exceptions of the iterator propagate. The iterator is always closed.
+    """
+    try:
+        while not sender.is_closed:
+            try:
+                item = await anext(items)
+            except StopAsyncIteration:
+                break
+            raw = codec.encode(item)
+            while not sender.has_room and not sender.is_closed:
+                flush()
+                await progress.wait()
+            sender.offer(raw)
+            flush()
+    finally:
+        close = getattr(items, "aclose", None)
+        if close is not None:
+            await close()
+
+
+ITEMS_AT_ONCE_MAX: Final = 64
+"""Maximum number of items that cross between the event loop and a blocking thread at a time."""
+
+Outcome = wire.Reply | wire.Failure | LiferaftError
+
+
+class StreamedCall:
+    """The client's side of a running call with streams. Used only on the connection's loop.
+
+    `flush` sends the pending chunks and credit of the streams. `cancel` cancels the call.
+    """
+
+    def __init__(
+        self, method: MethodSignature, *, flush: Callable[[], None], cancel: Callable[[], None]
+    ) -> None:
+        has_result = method.result_items is not None
+        self.streams = CallStreams(
+            sending=method.argument_items, receiving=(RESULT,) if has_result else ()
+        )
+        self.method = method
+        self.progress = Progress()
+        self.outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._loop = asyncio.get_running_loop()
+        self._flush_now = flush
+        self._cancel_call = cancel
+        self._is_flush_due = False
+        self._writers: list[asyncio.Task[None]] = []
+        self._failure: BaseException | None = None
+        self.outcome.add_done_callback(self._ended)
+
+    def write(self, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Start to send the arguments that are streams, and return the arguments without them."""
+        rest = list(arguments)
+        for place in self.method.argument_items:
+            items, rest[place - 1] = aiter(arguments[place - 1]), None
+            self._writers.append(self._loop.create_task(self._write(place, items)))
+        return tuple(rest)
+
+    def flush(self) -> None:
+        """Schedule sending for the next loop iteration, so that small items share a frame."""
+        if not self._is_flush_due and not self.outcome.done():
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    async def result(self) -> Any:
+        """Wait for the encoded reply and return it. Cancelling the wait cancels the call."""
+        try:
+            outcome = await asyncio.shield(self.outcome)
+        except asyncio.CancelledError:
+            self.cancel()
+            raise
+        if self._failure is not None:
+            raise self._failure
+        return outcome
+
+    async def ended(self) -> None:
+        """Wait until the call has ended; raises its exception.
+
+        Cancelling the wait does not end the call.
+        """
+        await asyncio.wait([self.outcome])
+        self.is_over()
+
+    def cancel(self) -> None:
+        """Give up the call if it has not ended."""
+        if not self.outcome.done():
+            self._cancel_call()
+            self.outcome.cancel()
+
+    def reader(self) -> "ResultStream":
+        """Return the iterator over the call's result stream."""
+        return ResultStream(self)
+
+    def is_over(self) -> bool:
+        """Whether no more items will arrive; raises the error that ended the call early."""
+        if self._failure is not None:
+            raise self._failure
+        if not self.outcome.done():
+            return False
+        if self.outcome.cancelled():
+            return True
+        outcome = self.outcome.result()
+        if isinstance(outcome, wire.Reply):
+            return True
+        if isinstance(outcome, wire.Failure):
+            raise decode_failure(outcome, self.method.declared)
+        raise outcome
+
+    async def _write(self, place: int, items: AsyncIterator[Any]) -> None:
+        sender = self.streams.senders[place]
+        try:
+            codec = self.method.argument_items[place]
+            await send_all(items, codec, sender, progress=self.progress, flush=self.flush)
+        except BaseException as error:
+            if isinstance(error, asyncio.CancelledError | GeneratorExit) and (
+                self.outcome.done() or self._loop.is_closed()
+            ):
+                raise  # this task is being ended; the iterator has not failed
+            if not isinstance(error, Exception | asyncio.CancelledError):
+                logger.exception("an argument iterator of %s raised", self.method.name)
+            # Store the iterator's exception, so that the call raises it in the calling code.
+            self._failure = error
+            if not self.outcome.done():
+                self._cancel_call()
+                self.outcome.set_result(ProtocolError("an argument iterator failed"))
+        else:
+            sender.end()
+            self.flush()
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        if not self.outcome.done():
+            self._flush_now()
+
+    def _ended(self, _: "asyncio.Future[Outcome]") -> None:
+        for writer in self._writers:
+            writer.cancel()
+        self.progress.wake()
+
+
+class ResultStream(AsyncIterator[Any]):
+    """The result of a call that returns a stream: use `async for`, and `aclose` to end it early.
+
+    The call is also cancelled when this object is deleted.
+    """
+
+    def __init__(self, call: StreamedCall) -> None:
+        items = call.method.result_items
+        assert items is not None
+        self._call = call
+        self._reader = StreamReader(
+            call.streams.receivers[RESULT],
+            items.decode,
+            progress=call.progress,
+            flush=call.flush,
+            is_over=call.is_over,
+            unfit=lambda error: ProtocolError(f"{items.where}: an item does not fit: {error}"),
+        )
+        self._loop = asyncio.get_running_loop()
+
+    def __repr__(self) -> str:
+        return f"<stream of {self._call.method.name}>"
+
+    async def __anext__(self) -> Any:
+        """Return the next item.
+
+        If the remote method failed, its exception is raised after all earlier items have been read.
+        """
+        try:
+            return await self._reader.__anext__()
+        except StopAsyncIteration:
+            raise
+        except Exception:
+            self._call.cancel()
+            raise
+
+    async def some(self) -> list[Any]:
+        """Wait for an item, and return a batch of items; [] if the stream has ended."""
+        return await self._reader.some(ITEMS_AT_ONCE_MAX)
+
+    def ready(self) -> list[Any]:
+        """Return the items that have arrived, without waiting."""
+        return self._reader.ready(ITEMS_AT_ONCE_MAX)
+
+    async def aclose(self) -> None:
+        """End the stream, and notify the server. May be called again."""
+        self._call.cancel()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def __del__(self) -> None:
+        # The garbage collector may run in another thread, and the loop may be closed.
+        if not self._call.outcome.done():
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._call.cancel)
+
+
+class BlockingStream(Iterator[Any]):
+    """A `ResultStream` for blocking code: use `for`, and `close` to end it early."""
+
+    def __init__(self, stream: ResultStream, bridge: LoopRunner, stub: object) -> None:
+        # Keep the stub alive, because deleting it may end the background event loop.
+        self._stub = stub
+        self._stream = stream
+        self._bridge = bridge
+        self._items: list[Any] = []
+
+    def __repr__(self) -> str:
+        return repr(self._stream)
+
+    def __next__(self) -> Any:
+        """Return the next item.
+
+        If the remote method failed, its exception is raised after all earlier items have been read.
+        """
+        if not self._items:
+            self._items = self._bridge.run(self._stream.some())[::-1]
+        if not self._items:
+            raise StopIteration
+        return self._items.pop()
+
+    def close(self) -> None:
+        """End the stream, and notify the server. May be called again."""
+        self._bridge.run(self._stream.aclose())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+SILENCE_MAX: Final = 60.0
+"""The server ends a client's streams after receiving nothing from it for this many seconds."""
+CHECK_INTERVAL: Final = 10.0
+"""Seconds between checks whether the client is still active."""
+
+
+class ServedStreams:
+    """The server's side of the streams of a running call. Used only on the server's loop.
+
+    Async methods receive and return async iterators. Blocking methods get iterators that
+    wait in the method's own thread. An iterator that a blocking method returns is read in the
+    thread that called the method, a few items at a time.
+
+    `request` returns the newest copy of the call, whose connection carries the stream's frames, and
+    `received_at` returns when the client was last active. `give_up` is called if the client was
+    silent for more than `SILENCE_MAX` seconds. Each stream buffers at most `window` bytes.
+    `is_called_back` is True on a client that serves a call of its server.
+    """
+
+    def __init__(
+        self,
+        signature: MethodSignature,
+        *,
+        request: Callable[[], Request],
+        received_at: Callable[[], float],
+        give_up: Callable[[LiferaftError], None],
+        window: int,
+        is_called_back: bool = False,
+    ) -> None:
+        has_result = signature.result_items is not None
+        self._streams = CallStreams(
+            sending=(RESULT,) if has_result else (),
+            receiving=signature.argument_items,
+            window=window,
+        )
+        self._signature = signature
+        self._sign = -1 if is_called_back else 1
+        self._request = request
+        self._received_at = received_at
+        self._give_up = give_up
+        self._loop = asyncio.get_running_loop()
+        self._progress = Progress()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_flush_due = False
+        self._failure: BaseException | None = None
+        self._arm()
+
+    def take(self, frame: Chunk | Credit) -> None:
+        """Process a frame of the client; raises `ProtocolError`."""
+        self._streams.take(frame)
+        self._progress.wake()
+        self._flush_soon()
+
+    def fail(self, reason: BaseException) -> None:
+        """Raise `reason` in everything that waits for an item, because the call ends early."""
+        self._failure = reason
+        self._progress.wake()
+
+    def end(self) -> None:
+        """Release all buffers, because the call has ended."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._streams.close()
+        if self._failure is None:
+            self._failure = ConnectionLost("the call that the stream belongs to has ended")
+        self._progress.wake()
+
+    def arguments(self, values: tuple[Any, ...], *, is_blocking: bool) -> tuple[Any, ...]:
+        """Return the method's arguments with iterators in place of streams."""
+        filled = list(values)
+        for place, items in self._signature.argument_items.items():
+            reader = self._reader(place, items)
+            filled[place - 1] = BlockingReader(reader, self._loop) if is_blocking else reader
+        return tuple(filled)
+
+    @property
+    def result_codec(self) -> ItemCodec:
+        """The codec for the items of the result, which must be a stream."""
+        assert self._signature.result_items is not None
+        return self._signature.result_items
+
+    async def send_result(self, items: AsyncIterator[Any]) -> None:
+        """Send the items of the result, and return when the client has received all of them."""
+        sender = self._streams.senders[RESULT]
+        try:
+            await send_all(
+                items, self.result_codec, sender, progress=self._progress, flush=self._flush_soon
+            )
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException:
+            await self._drain(sender)
+            raise
+        await self._drain(sender)
+
+    async def _drain(self, sender: Sender) -> None:
+        while not sender.is_drained and self._failure is None:
+            self._flush_soon()
+            await self._progress.wait()
+
+    def _reader(self, place: int, items: ItemCodec) -> StreamReader:
+        return StreamReader(
+            self._streams.receivers[place],
+            items.decode,
+            progress=self._progress,
+            flush=self._flush_soon,
+            is_over=self._is_over,
+            unfit=lambda error: InvalidArgument(f"{items.where}: an item: {error}"),
+        )
+
+    def _is_over(self) -> bool:
+        if self._failure is not None:
+            raise self._failure
+        return False
+
+    def _flush_soon(self) -> None:
+        """Schedule sending for the next loop iteration, so that small items share a frame."""
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        if self._timer is None:
+            return  # the call has ended
+        request = self._request()
+        for frame in self._streams.frames(self._sign * request.call.number, self._loop.time()):
+            request.push(frame)
+        self._arm()
+
+    def _arm(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        now = self._loop.time()
+        due = self._streams.due()
+        at = now + CHECK_INTERVAL if due is None else min(max(due, now), now + CHECK_INTERVAL)
+        self._timer = self._loop.call_at(at, self._check_client)
+
+    def _check_client(self) -> None:
+        if self._loop.time() - self._received_at() > SILENCE_MAX:
+            self._give_up(ConnectionLost("nothing was received from the client for too long"))
+        self._flush()
+
+
+class BlockingReader(Iterator[Any]):
+    """The iterator that a blocking method gets for a stream argument; `next` blocks."""
+
+    def __init__(self, reader: StreamReader, loop: asyncio.AbstractEventLoop) -> None:
+        self._reader = reader
+        self._runner = LoopRunner(loop)
+        self._items: list[Any] = []
+
+    def __aiter__(self) -> StreamReader:
+        """Support `async for`, in case the method is an `async def` inside a plain decorator."""
+        return self._reader
+
+    def __next__(self) -> Any:
+        """Return the next item; raises `StopIteration` at the end."""
+        if not self._items:
+            self._items = self._runner.run(self._reader.some(ITEMS_AT_ONCE_MAX))[::-1]
+        if not self._items:
+            raise StopIteration
+        return self._items.pop()
+
+    def close(self) -> None:
+        """Stop reading, and notify the client."""
+        self._runner.call_soon(self._reader.close)
+
+
+async def run_streaming(
+    streams: ServedStreams,
+    call: Callable[[], Any],
+    *,
+    job: Job,
+    is_blocking: bool,
+    workers: Workers,
+) -> None:
+    """Call a method that returns a stream, and send the stream, as the task of `job`."""
+    cancellation.executing(job)
+    with contextlib.ExitStack() as stack:
+
+        @functools.cache
+        def thread() -> CallThread:
+            return stack.enter_context(contextlib.closing(workers.thread_for(job, is_stream=True)))
+
+        items = await awaited(await thread().run(call) if is_blocking else call())
+        if hasattr(items, "__aiter__"):
+            await streams.send_result(aiter(items))
+        else:
+            iterator = await thread().run(lambda: iter(items))  # `__iter__` may block too
+            await streams.send_result(_ReadAhead(iterator, streams.result_codec, thread()))
+
+
+class _ReadAhead(AsyncIterator[Any]):
+    """A blocking iterator that is read and encoded on its thread, several items at a time.
+
+    Each item is sent as soon as it exists. After `ITEMS_AT_ONCE_MAX` items or `CHUNK_BYTES` bytes,
+    the thread pauses until the sender has taken these items.
+    """
+
+    def __init__(self, items: Iterator[Any], codec: ItemCodec, thread: CallThread) -> None:
+        self._codec = codec
+        self._items = items
+        self._thread = thread
+        self._loop = asyncio.get_running_loop()
+        self._ready: deque[msgspec.Raw] = deque()
+        self._progress = Progress()
+        self._is_reading = False
+        self._is_closed = False
+        self._outcome: BaseException | None = None
+
+    async def __anext__(self) -> Any:
+        """Return the next item, which the worker thread has already encoded."""
+        while not self._ready:
+            if self._outcome is not None:
+                raise self._outcome
+            if not self._is_reading:
+                self._is_reading = True
+                self._thread.submit(self._read)
+            await self._progress.wait()
+        return self._ready.popleft()
+
+    async def aclose(self) -> None:
+        """Close the iterator on its thread, after any read in progress has finished."""
+        self._is_closed = True
+        self._thread.submit(functools.partial(close_iterator, self._items))
+
+    def _read(self) -> None:
+        """Read items, in a worker thread."""
+        call_soon = self._loop.call_soon_threadsafe
+        size_bytes = count = 0
+        try:
+            for item in self._items:
+                raw = self._codec.encode(item)
+                call_soon(self._arrived, raw)
+                size_bytes += len(memoryview(raw))
+                count += 1
+                if self._is_closed or size_bytes >= CHUNK_BYTES or count >= ITEMS_AT_ONCE_MAX:
+                    call_soon(self._paused, None)
+                    return
+        except BaseException as error:  # noqa: BLE001 - any exception is the outcome of the call
+            call_soon(self._paused, as_failure(error))
+        else:
+            call_soon(self._paused, StopAsyncIteration())
+
+    def _arrived(self, item: msgspec.Raw) -> None:
+        self._ready.append(item)
+        self._progress.wake()
+
+    def _paused(self, outcome: BaseException | None) -> None:
+        self._is_reading = False
+        self._outcome = outcome
+        self._progress.wake()
+
+
+class StartedStream(Protocol):
+    """A running call whose result is a stream."""
+
+    def reader(self) -> AsyncIterator[Any]:
+        """Return the result."""
+
+    async def ended(self) -> None:
+        """Wait until the call has ended; raises its exception.
+
+        Cancelling the wait does not end the call.
+        """
+
+    def cancel(self) -> None:
+        """Give up the call if it has not ended."""
+
+
+Tasks = dict["asyncio.Future[Any]", None]
+"""Tasks that a connection must cancel when it is closed."""
+
+Follow = Callable[[Callable[[], StartedStream]], Awaitable[None]]
+"""A function that starts a streaming call, passes the items to the reader, and waits until the call
+has ended. If the call fails, the function raises the call's exception."""
+
+
+def not_repeatable() -> ConfigurationError:
+    """Return the error for an interceptor that repeats a call with streams."""
+    return ConfigurationError("a call with a stream has begun: it cannot be made again")
+
+
+def start_deferred(
+    begin: Callable[[Follow], Awaitable[Any]],
+    *,
+    tasks: Tasks,
+    is_closed: Callable[[], bool],
+) -> "DeferredStream":
+    """Run `begin` in a new task, and return the result stream of the call that it starts.
+
+    The task is added to `tasks`.
+
+    `is_closed` tells whether the task was cancelled because the stub was closed.
+    """
+    items: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+    async def follow(start: Callable[[], StartedStream]) -> None:
+        if items.done():
+            raise not_repeatable()
+        started = start()
+        items.set_result(started.reader())
+        try:
+            await started.ended()
+        except asyncio.CancelledError:
+            started.cancel()
+            raise
+
+    call = spawn(lambda: begin(follow), tasks)
+    call.add_done_callback(functools.partial(_ended, items, is_closed))
+    return DeferredStream(call, items)
+
+
+def spawn(work: Callable[[], Awaitable[Any]], tasks: Tasks) -> "asyncio.Future[Any]":
+    """Run an async function in a task that is in `tasks` until it has ended."""
+
+    async def run() -> Any:
+        try:
+            return await work()
+        except (SystemExit, KeyboardInterrupt) as error:  # uncaught, they end the event loop
+            logger.exception("an interceptor raised")
+            text = f"an interceptor raised {error!r}; the call may have been executed"
+            raise UsageError(text) from error
+
+    task = asyncio.ensure_future(run())
+    tasks[task] = None
+    task.add_done_callback(tasks.pop)
+    return task
+
+
+def _ended(
+    items: "asyncio.Future[Any]", is_closed: Callable[[], bool], call: "asyncio.Future[Any]"
+) -> None:
+    """Pass the call's outcome to the reader if the call ended before its stream was started."""
+    error: BaseException | None = None
+    if not call.cancelled():
+        error = call.exception()
+    elif is_closed():
+        error = StubClosed("the stub was closed before the call had begun")
+    if items.done():
+        return
+    if error is None:
+        items.set_result(
+            None
+        )  # an interceptor returned a result itself, or the reader has closed the stream
+    else:
+        items.set_exception(error)
+        items.exception()  # avoids asyncio's "never retrieved" warning if there is no reader
+
+
+class DeferredStream(AsyncIterator[Any]):
+    """The result of a call that starts later: after its interceptors, or when a server is found.
+
+    The call is cancelled when this object is deleted, so the call's task must not refer to this
+    object.
+    """
+
+    def __init__(self, call: "asyncio.Future[Any]", items: "asyncio.Future[Any]") -> None:
+        self._call = call
+        self._items = items
+
+    def reader(self) -> "DeferredStream":
+        """See `StartedStream`."""
+        return self
+
+    async def ended(self) -> None:
+        """See `StartedStream`."""
+        await asyncio.shield(self._call)
+
+    def cancel(self) -> None:
+        """See `StartedStream`."""
+        self._call.cancel()
+
+    async def __anext__(self) -> Any:
+        """Return the next item, or raise the exception of the call."""
+        check_running_loop(self._call.get_loop(), "the stream")
+        items = await asyncio.shield(self._items)
+        if items is not None:
+            try:
+                return await anext(items)
+            except StopAsyncIteration:
+                pass
+            except Exception:
+                await self._finish()
+                raise
+        await self._finish()
+        raise StopAsyncIteration
+
+    async def some(self) -> list[Any]:
+        """Wait for an item, and return a batch of items; [] if the stream has ended."""
+        try:
+            first = await anext(self)
+        except StopAsyncIteration:
+            return []
+        return [first, *self.ready()]
+
+    def ready(self) -> list[Any]:
+        """Return the items that have arrived, without waiting."""
+        found: list[Any] = self._items.result().ready()
+        return found
+
+    async def _finish(self) -> None:
+        """Wait for the interceptors. An exception from them replaces the call's own exception."""
+        await asyncio.wait([self._call])
+        if not self._call.cancelled():
+            self._call.result()
+
+    async def aclose(self) -> None:
+        """End the stream. May be called again."""
+        self._call.cancel()
+
+    def __del__(self) -> None:
+        # The garbage collector may run in another thread, and the loop may be closed.
+        if not self._call.done():
+            with contextlib.suppress(RuntimeError):
+                self._call.get_loop().call_soon_threadsafe(self._call.cancel)

@@ -1,0 +1,458 @@
+"""Stubs: objects whose methods call another process.
+
+`CallerStubCreator` makes a class with the methods of an interface. `StubCore` is the state of one
+stub. Async methods use the connection directly, on its event loop. Blocking methods pass the call
+to that loop and wait. A stub does not deal with frames or sessions.
+"""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import os
+import threading
+import weakref
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from typing import Any, ClassVar, Final, NoReturn
+
+import msgspec
+
+from liferaft.errors import InvalidArgument, StubClosed, UsageError
+from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.runtime.bridge import (
+    FORKED,
+    Bridge,
+    LoopRunner,
+    check_process,
+    check_running_loop,
+)
+from liferaft.rpc.runtime.interception import Connection
+from liferaft.rpc.runtime.streams import (
+    BlockingStream,
+)
+from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
+from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+
+_CORE: Final = "_liferaft"
+
+IN_USE_INTERVAL: Final = 1.0
+"""Seconds between checks whether the connection of a deleted stub can be closed."""
+
+
+class StubCore:
+    """The state of a stub: its connection, and the event loop of that connection.
+
+    `new_connection` is given if the stub owns the connection. An owned connection is closed when
+    the stub is deleted, and replaced when the stub is used in a forked process.
+    """
+
+    _reconnect_lock: ClassVar[threading.Lock] = threading.Lock()
+
+    def __init__(
+        self,
+        connection: Connection,
+        runner: LoopRunner,
+        new_connection: Callable[[], Connection] | None = None,
+    ) -> None:
+        self._new_connection = new_connection
+        self._is_closed = False
+        self._finalizer: weakref.finalize[..., StubCore] | None = None
+        self._use(connection, runner)
+
+    @classmethod
+    def connect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
+        """Connect on the background loop; raises the exceptions of `Connection.wait_bound`."""
+        connection = new_connection()
+        return cls(connection, _open_on_bridge(connection), new_connection)
+
+    @classmethod
+    async def aconnect(cls, new_connection: Callable[[], Connection]) -> "StubCore":
+        """Connect on the running loop; raises the exceptions of `Connection.wait_bound`."""
+        check_process()
+        connection = new_connection()
+        await _open(connection)
+        return cls(connection, LoopRunner(asyncio.get_running_loop()), new_connection)
+
+    @classmethod
+    def connect_in_background(
+        cls, new_connection: Callable[[], Connection], *, is_async: bool
+    ) -> "StubCore":
+        """Start to connect, on the running loop if `is_async`. Calls wait for the connection."""
+        connection = new_connection()
+        if is_async:
+            try:
+                runner = LoopRunner(asyncio.get_running_loop())
+            except RuntimeError:
+                raise UsageError(
+                    f"{connection.interface.name} has `async def` methods, and no event loop is"
+                    " running: create the stub in a coroutine, or use an interface with `def`"
+                ) from None
+        else:
+            runner = Bridge.acquire()
+        core = cls(connection, runner, new_connection)
+        runner.do(connection.open)
+        return core
+
+    @classmethod
+    def after_fork(cls) -> None:
+        """Replace the lock, which a thread of the parent may have held."""
+        cls._reconnect_lock = threading.Lock()
+
+    def _use(self, connection: Connection, runner: LoopRunner) -> None:
+        self.connection = connection
+        # The connection's fast path for blocking calls, which creates no asyncio task; None if the
+        # connection has no such path.
+        self._call_from_thread: Callable[..., Any] | None = getattr(
+            connection, "call_from_thread", None
+        )
+        # Assign the runner last: other threads use the connection as soon as they see the new
+        # runner.
+        self.runner = runner
+        if self._new_connection is not None:
+            self._finalizer = weakref.finalize(self, _stub_deleted, connection, runner)
+            self._finalizer.atexit = False  # the user's atexit functions may still make calls
+
+    # Closing.
+
+    def close(self) -> None:
+        """Close the stub, from any thread. A blocking stub waits until its socket is closed."""
+        if not self._begin_closing():
+            return
+        runner = self.runner
+        try:
+            if runner.is_own_thread:
+                self.connection.close()
+            elif isinstance(runner, Bridge):
+                runner.run(self.connection.aclose())
+            else:
+                runner.call_soon(self.connection.close)  # the user's loop may not be running
+        finally:
+            runner.release()
+
+    async def aclose(self) -> None:
+        """Close the stub, and wait until its socket is closed."""
+        runner = self.runner
+        is_own_loop = runner.loop is asyncio.get_running_loop()
+        if not is_own_loop and not isinstance(runner, Bridge):
+            self.close()
+        elif self._begin_closing():
+            try:
+                closing = self.connection.aclose()
+                await (closing if is_own_loop else asyncio.wrap_future(runner.submit(closing)))
+            finally:
+                runner.release()
+
+    def _begin_closing(self) -> bool:
+        """Mark the stub as closed, and return whether there is a connection to close."""
+        was_closed, self._is_closed = self._is_closed, True
+        # If several threads close the stub at once, `detach` succeeds in only one of them, and that
+        # thread closes the connection.
+        is_first = not was_closed if self._finalizer is None else bool(self._finalizer.detach())
+        return is_first and not self.runner.is_gone
+
+    # Awaited calls.
+
+    def on_running_loop(self, method: MethodSignature) -> Connection:
+        """Return the connection; raises `ConfigurationError` if it is on another event loop."""
+        loop = asyncio.get_running_loop()
+        if self.runner.loop is not loop:
+            self._check_open(method)
+            if self.runner.is_forked:
+                self._use(self._connection_for_child(method), LoopRunner(loop))
+                self.connection.open()
+            check_running_loop(self.runner.loop, f"{self._name(method)}: the stub")
+        return self.connection
+
+    # Blocking calls.
+
+    def call(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
+        """Make a call without streams from this thread, and wait for its result."""
+        runner = self.runner_for(method)
+        connection = self.connection
+        arguments = self._encoded(method, values)
+        if (time_left := ambient.time_left()) is None:
+            time_left = connection.timeout
+        if self._call_from_thread is None or method.has_references:
+            return runner.run(connection.call(method, arguments, time_left=time_left))
+        runner.check()
+        return self._call_from_thread(
+            method, arguments, time_left=time_left, call_soon=runner.call_soon
+        )
+
+    def call_streaming(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
+        """Make a call with streams from this thread; return its result or its stream."""
+        runner = self.runner_for(method)
+        time_left = ambient.time_left()
+        values = tuple(
+            ThreadIterator(_as_generator(value), CallThread.new("liferaft-argument"))
+            if place in method.argument_items
+            else value
+            for place, value in enumerate(values, 1)
+        )
+        if method.result_items is None:
+            return runner.run(self.connection.call_streaming(method, values, time_left=time_left))
+
+        async def start() -> Any:
+            return self.connection.start_streaming(method, values, time_left=time_left).reader()
+
+        return BlockingStream(runner.run(start()), runner, self)
+
+    def notify(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
+        """Send a one-way call, and wait until the loop has queued it, to keep calls in order."""
+        runner = self.runner_for(method)
+        runner.do(functools.partial(self.connection.notify, method, self._encoded(method, values)))
+
+    def runner_for(self, method: MethodSignature) -> LoopRunner:
+        """Return the runner of the connection's loop; in a forked process, connect first."""
+        self._check_open(method)
+        if self.runner.is_forked:
+            with self._reconnect_lock:
+                if self.runner.is_forked:
+                    connection = self._connection_for_child(method)
+                    self._use(connection, _open_on_bridge(connection))
+        return self.runner
+
+    def _encoded(
+        self, method: MethodSignature, values: tuple[Any, ...]
+    ) -> tuple[Any, ...] | msgspec.Raw:
+        """Return the arguments, encoded in this thread if the connection accepts that."""
+        # Copy the buffers of a one-way call now. Without a reply, the user cannot know when it is
+        # safe to modify them again.
+        is_zero_copy = method.has_buffers and not method.is_oneway
+        if self.connection.takes_values or method.has_references or is_zero_copy:
+            return values
+        return method.arguments.encode(values)
+
+    def _connection_for_child(self, method: MethodSignature) -> Connection:
+        if self._new_connection is None:
+            raise StubClosed(f"{self._name(method)}: the reference {FORKED}")
+        return self._new_connection()
+
+    def _check_open(self, method: MethodSignature) -> None:
+        if self._is_closed:
+            raise StubClosed(f"{self._name(method)}: the stub is closed")
+
+    def _name(self, method: MethodSignature) -> str:
+        return f"{self.connection.interface.name}.{method.name}"
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=StubCore.after_fork)
+
+
+def _as_generator(items: Iterable[Any]) -> Iterator[Any]:
+    """Return `items` as a generator, which the stub closes after the call.
+
+    An iterable that is not a generator is wrapped in one, so that a file that the user passed as a
+    stream stays open.
+    """
+    return items if inspect.isgenerator(items) else (item for item in items)
+
+
+async def _open(connection: Connection) -> None:
+    connection.open()
+    try:
+        await connection.wait_bound()
+    except BaseException:
+        await connection.aclose()
+        raise
+
+
+def _open_on_bridge(connection: Connection) -> Bridge:
+    bridge = Bridge.acquire()
+    try:
+        bridge.run(_open(connection))
+    except BaseException:
+        bridge.release()
+        raise
+    return bridge
+
+
+def _stub_deleted(connection: Connection, runner: LoopRunner) -> None:
+    """Schedule closing the connection of a deleted stub.
+
+    The garbage collector may call this at any point in any thread, so it must not take a lock.
+    """
+    if not runner.is_gone:
+        with contextlib.suppress(StubClosed):  # the loop has just ended, and closed the socket
+            runner.call_soon(_close_when_unused, connection, runner)
+
+
+def _close_when_unused(connection: Connection, runner: LoopRunner) -> None:
+    # Keep the connection open while streams, references or callbacks use it. They can outlive the
+    # stub, as the result of `connect(...).open_account()` does.
+    if connection.is_in_use:
+        runner.loop.call_later(IN_USE_INTERVAL, _close_when_unused, connection, runner)
+    else:
+        connection.close()
+        runner.release()
+
+
+class CallerStubCreator:
+    """Makes stubs: objects with exactly the methods of an interface."""
+
+    def __init__(self, interface: Interface) -> None:
+        self.interface = interface
+
+    def create(self, connection: Connection) -> Any:
+        """Return a stub that borrows an existing connection on the running event loop.
+
+        All methods are awaited, even those that the interface declares with `def`; one-way methods
+        stay as they are declared. Nodes and the simulator use such stubs.
+        """
+        core = StubCore(connection, LoopRunner(asyncio.get_running_loop()))
+        return self._stub(core, _method_on_loop)
+
+    def create_as_declared(self, core: StubCore) -> Any:
+        """Return a stub whose `def` methods block, and whose `async def` methods are awaited."""
+        return self._stub(core, _declared_method)
+
+    def _stub(
+        self, core: StubCore, make_method: Callable[[MethodSignature], Callable[..., Any]]
+    ) -> Any:
+        stub = _make_class(self.interface, make_method)()
+        setattr(stub, _CORE, core)
+        return stub
+
+
+def reference_stub(connection: Connection, runner: LoopRunner) -> Any:
+    """Return a stub for an object that the other end passed by reference."""
+    return CallerStubCreator(connection.interface).create_as_declared(StubCore(connection, runner))
+
+
+def core_of(stub: object) -> StubCore:
+    """Return the state of a stub; raises `TypeError` for any other object."""
+    core = getattr(stub, _CORE, None)
+    if not isinstance(core, StubCore):
+        raise TypeError(f"{stub!r} is not a liferaft stub")
+    return core
+
+
+def is_stub(value: object) -> bool:
+    """Return whether `value` is a stub."""
+    return isinstance(getattr(value, _CORE, None), StubCore)
+
+
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def _make_class(
+    interface: Interface, make_method: Callable[[MethodSignature], Callable[..., Any]]
+) -> type:
+    """Return the class of the stub. It has only the names and signatures of the interface.
+
+    `__class__` is the interface, so that `isinstance(stub, Todo)` is True although nothing else of
+    `Todo` is inherited.
+    """
+    namespace: dict[str, Any] = {
+        "__slots__": (_CORE, "__weakref__"),
+        "__module__": interface.cls.__module__,
+        "__doc__": interface.cls.__doc__,
+        "__class__": property(lambda _: interface.cls),
+        "__repr__": _repr,
+        "__reduce_ex__": _refuse_pickling,
+        # Copying a stub returns the same stub. Some frameworks copy objects that hold a stub, and a
+        # connection cannot be copied.
+        "__copy__": lambda self: self,
+        "__deepcopy__": lambda self, _: self,
+        "__enter__": _enter,
+        "__exit__": _exit,
+        "__aenter__": _aenter,
+        "__aexit__": _aexit,
+    }
+    for method in interface.methods.values():
+        function = make_method(method)
+        function.__name__ = method.name
+        function.__qualname__ = f"{interface.name}.{method.name}"
+        function.__doc__ = method.function.__doc__
+        function.__signature__ = _signature_with_self(method)  # type: ignore[attr-defined] # inspect reads it
+        namespace[method.name] = function
+        if interface.is_function:
+            namespace["__call__"] = function
+    return type(f"{interface.name}Stub", (), namespace)
+
+
+def _signature_with_self(method: MethodSignature) -> inspect.Signature:
+    """Return the signature with `self` and with evaluated annotations, for frameworks to read."""
+    name = "_self" if "self" in method.signature.parameters else "self"
+    own = inspect.Parameter(name, inspect.Parameter.POSITIONAL_ONLY)
+    return method.signature.replace(parameters=[own, *method.signature.parameters.values()])
+
+
+def _declared_method(method: MethodSignature) -> Callable[..., Any]:
+    if method.is_async:
+        return _method_on_loop(method)
+    start: Callable[..., Any] = StubCore.call
+    if method.is_oneway:
+        start = StubCore.notify
+    elif method.has_streams:
+        start = StubCore.call_streaming
+
+    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        return start(self._liferaft, method, method.flatten(args, kwargs))
+
+    return call
+
+
+def _method_on_loop(method: MethodSignature) -> Callable[..., Any]:
+    # Awaited methods are real coroutine functions, because frameworks such as FastAPI check that.
+
+    async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        connection = self._liferaft.on_running_loop(method)
+        return await connection.call(method, method.flatten(args, kwargs))
+
+    async def call_streaming(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        connection = self._liferaft.on_running_loop(method)
+        return await connection.call_streaming(method, method.flatten(args, kwargs))
+
+    def notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        self._liferaft.connection.notify(method, method.flatten(args, kwargs))
+
+    async def awaited_notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        previous = self._liferaft.connection
+        if (connection := self._liferaft.on_running_loop(method)) is not previous:
+            await connection.wait_bound()  # otherwise the first call after a fork would be lost
+        connection.notify(method, method.flatten(args, kwargs))
+
+    def stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+        values = method.flatten(args, kwargs)
+        connection: Connection = self._liferaft.on_running_loop(method)
+        return connection.start_streaming(method, values, time_left=ambient.time_left()).reader()
+
+    async def awaited_stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+        return stream(self, *args, **kwargs)
+
+    if method.is_oneway:
+        return awaited_notify if method.is_async else notify
+    if method.result_items is not None:
+        return awaited_stream if method.is_awaited else stream
+    return call_streaming if method.has_streams else call
+
+
+def _refuse_pickling(self: Any, _protocol: int) -> NoReturn:
+    # Stubs cannot be pickled: to reconnect, the pickle would have to contain the secret token and
+    # the interceptors.
+    raise InvalidArgument(
+        f"cannot pickle {self!r}, because a stub has a connection: pass the address, and call"
+        " liferaft.connect in the other process"
+    )
+
+
+def _repr(self: Any) -> str:
+    connection = self._liferaft.connection
+    return f"<{connection.interface.name} stub at {connection.address_text}>"
+
+
+def _enter(self: Any) -> Any:
+    return self
+
+
+def _exit(self: Any, *_: object) -> None:
+    core_of(self).close()
+
+
+async def _aenter(self: Any) -> Any:
+    return self
+
+
+async def _aexit(self: Any, *_: object) -> None:
+    await core_of(self).aclose()

@@ -1,0 +1,222 @@
+"""The leader changes the active code when the members are ready for it."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from liferaft.cluster.admin.interface import VersionStatus
+from liferaft.cluster.admin.service import Admin
+from liferaft.errors import ChangeRefused, ConfigurationError, NoSuchObject
+from liferaft.raft.core import RaftCore
+from liferaft.sim.world import Settings
+from liferaft.testing.simulated import SimulatedCluster
+from tests.replicated.schedules.harness import machine_of
+from tests.replicated.tills import Edited, Hasty, Second, Third, Till, deploy
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster(Till, settings=Settings(compare_interval=8.0)) as simulated:
+        assert 100 == sell(simulated)
+        simulated.run(simulated.wait_equal)
+        yield simulated
+
+
+def sell(cluster: SimulatedCluster) -> object:
+    return cluster.run(cluster.stub(Till, timeout=30.0).sell(100))
+
+
+def roll(cluster: SimulatedCluster, cls: type, *node_ids: str) -> None:
+    for node_id in node_ids or cluster.nodes:
+        cluster.run(deploy(cluster, cls, node_id))
+        cluster.sleep(1.5)
+
+
+def versions_at_leader(cluster: SimulatedCluster) -> VersionStatus:
+    leader = cluster.run(cluster.wait_leader)
+    return cluster.world.machines[leader].context.run(cluster.world.nodes[leader].status).versions
+
+
+def administer(
+    cluster: SimulatedCluster, work: Callable[[Admin], Coroutine[Any, Any, None]], node_id: str = ""
+) -> None:
+    node_id = node_id or cluster.run(cluster.wait_leader)
+    node, context = cluster.world.nodes[node_id], cluster.world.machines[node_id].context
+    admin = Admin(node, reach=node._peers.reach_admin)
+    cluster.run(lambda: asyncio.create_task(work(admin), context=context))
+    cluster.sleep(1.5)
+
+
+def hold(cluster: SimulatedCluster, node_id: str = "", *, is_held: bool) -> None:
+    administer(cluster, lambda admin: admin.hold_version(is_held=is_held), node_id)
+
+
+def add_learner(cluster: SimulatedCluster, cls: type) -> str:
+    new = cluster.world.add_machine()
+    cluster.run(deploy(cluster, cls, new))
+    administer(cluster, lambda admin: admin.add(new, f"memory:{new}", is_learner=True, replaces=""))
+    return new
+
+
+def test_the_version_rises_when_the_last_member_runs_the_new_class(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    learner = add_learner(cluster, Till)
+    roll(cluster, Second, "n1", "n2", "n3")
+    status = versions_at_leader(cluster)
+    assert ({"Till": 1}, {"Till": 2}) == (status.active, status.newest)
+    assert (learner,) == status.held_back_by
+    assert 200 == sell(cluster)
+    cluster.run(cluster.wait_equal)
+
+    roll(cluster, Second, learner)
+    status = versions_at_leader(cluster)
+    assert ({"Till": 2}, ()) == (status.active, status.held_back_by)
+    assert 310 == sell(cluster)
+    assert "applies none" not in caplog.text
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_first_client_of_a_single_restarted_node_gets_the_new_version(seed: int) -> None:
+    with SimulatedCluster(Till, size=1, seed=seed) as single:
+        sell(single)
+        single.run(deploy(single, Second, "n1"))
+
+        assert 99 == single.run(single.stub(Second).refund(1))
+
+
+def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -> None:
+    with SimulatedCluster({"Till": Till, "Other": Till}, size=1) as single:
+        single.run(single.stub(Till).sell_later(0.0, 1))  # due at the next entry
+        single.run(single.world.shut_down("n1"))
+        single.world._objects = lambda: {"Till": Edited(), "Other": Second()}
+        single.run(single.restart("n1"))
+        single.sleep(3.0)
+
+        assert 121 == sell(single)
+        assert {"Till": 1, "Other": 2} == versions_at_leader(single).active
+
+
+def test_a_hold_survives_restarts_and_lets_a_node_go_back(cluster: SimulatedCluster) -> None:
+    hold(cluster, is_held=True)
+    roll(cluster, Second)
+    assert 200 == sell(cluster)
+    with pytest.raises(NoSuchObject, match=r"Till\.refund is new .* still runs version 1"):
+        cluster.run(cluster.stub(Second).refund(1))
+    roll(cluster, Till, "n2")
+    hold(cluster, is_held=False)
+    assert 300 == sell(cluster)
+
+    roll(cluster, Second, "n2")
+    assert 299 == cluster.run(cluster.stub(Second).refund(1))
+    with pytest.raises(ChangeRefused, match="does not lead"):
+        hold(cluster, min(set(cluster.nodes) - {cluster.leader or ""}), is_held=False)
+
+
+def test_a_stopped_member_holds_the_version_back(cluster: SimulatedCluster) -> None:
+    """It may come back with the old class."""
+    hold(cluster, is_held=True)
+    roll(cluster, Second)
+    stopped = min(set(cluster.nodes) - {cluster.run(cluster.wait_leader)})
+    cluster.kill(stopped)
+    cluster.sleep(2.0)
+    hold(cluster, is_held=False)
+
+    assert (stopped,) == versions_at_leader(cluster).held_back_by
+    assert 200 == sell(cluster)
+
+
+def test_a_lower_version_does_not_start_even_after_a_crash(cluster: SimulatedCluster) -> None:
+    roll(cluster, Second)
+    cluster.kill("n1")
+    with pytest.raises(ConfigurationError, match="liferaft_version = 2"):
+        cluster.run(deploy(cluster, Till, "n1"))
+
+
+def test_a_new_member_needs_the_active_version_or_a_higher_one(cluster: SimulatedCluster) -> None:
+    roll(cluster, Second)
+    # This class would add the fee to the first sale, so the node must not execute that entry.
+    assert 100 == cluster.replica(add_learner(cluster, Third)).sum
+
+    with pytest.raises(ConfigurationError, match="liferaft_version = 2"):
+        add_learner(cluster, Till)
+    cluster.world.violations.clear()
+
+
+def test_a_new_attribute_that_changes_too_early_stops_no_node(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    hold(cluster, is_held=True)
+    for node_id in cluster.nodes:
+        roll(cluster, Hasty, node_id)
+        sell(cluster)
+    cluster.sleep(8.0)
+    sell(cluster)  # The replicas are compared after this entry.
+    cluster.sleep(1.0)
+    roll(cluster, Hasty, "n1")
+    assert "Hasty.upgrades is new in version 2" in caplog.text
+
+    hold(cluster, is_held=False)
+    cluster.run(cluster.wait_equal)
+    assert [(2, 500)] == cluster.replica("n2").upgrades
+
+
+def test_states_are_compared_more_often_while_the_environments_differ(
+    cluster: SimulatedCluster,
+) -> None:
+    def comparisons() -> int:
+        till, seen = cluster.stub(Till), set[int]()
+        for _ in range(5):
+            cluster.run(till.sell(1))
+            cluster.sleep(1.0)
+            seen.add(cluster.world.nodes["n3"].status().compared_index)
+        return len(seen)
+
+    cluster.world.environments.update({node: {"python": "9.0"} for node in cluster.nodes})
+    roll(cluster, Till, "n1")
+    assert versions_at_leader(cluster).is_environment_mixed
+    assert comparisons() >= 4
+
+    roll(cluster, Till, "n2", "n3")
+    assert {"python": "9.0"} == machine_of(cluster, "n1").versions.active.environment
+    assert comparisons() <= 2
+
+
+def pretend_joint(patch: pytest.MonkeyPatch, core: RaftCore) -> None:
+    """Show a joint configuration whose outgoing voters lack a majority, but not to Raft itself."""
+    joint = replace(core.configuration, voters_outgoing=("n1", "n8", "n9"))
+    patch.setattr(RaftCore, "configuration", property(lambda _: joint))
+
+
+def test_commands_need_a_majority_of_the_outgoing_voters_with_the_code(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = cluster.world.nodes[cluster.run(cluster.wait_leader)]
+    assert leader._upgrades._takes_commands()
+    with monkeypatch.context() as patch:
+        pretend_joint(patch, leader.driver.core)
+        assert not leader._upgrades._takes_commands()
+
+
+def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They may have executed the command."""
+
+    async def has_applied(_reach: object, node_id: str, *_: object) -> bool | None:
+        return False if node_id in cluster.nodes else None
+
+    cluster.kill(*cluster.nodes)
+    roll(cluster, Edited)
+    node = cluster.world.nodes["n1"]
+    machine_of(cluster, "n1")._accepts_changed_code = True
+    assert node.driver.halt is not None
+    with monkeypatch.context() as patch:
+        pretend_joint(patch, node.driver.core)
+        patch.setattr("liferaft.cluster.upgrades.state_transfer.has_applied", has_applied)
+        assert not cluster.run(node._state_transfer._end(node.driver.halt, may_override=True))
+
+    assert 220 == sell(cluster)

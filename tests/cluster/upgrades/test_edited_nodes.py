@@ -1,0 +1,171 @@
+"""A node whose class was edited without a new version uses that class only when it is active."""
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+
+import liferaft
+from liferaft.cli.status import summarize
+from liferaft.cluster.admin.service import Admin
+from liferaft.rpc.context.reads import Reads, Within
+from liferaft.sim.world import Settings
+from liferaft.testing.simulated import SimulatedCluster
+from tests.cluster.upgrades.test_coordinator import administer, roll
+from tests.replicated.board import start, waiting_on
+from tests.replicated.tills import Edited, Till
+
+
+class Priced(Till):
+    def __init__(self) -> None:
+        super().__init__()
+        self.ticks: int = 0
+
+    def tick(self) -> None:
+        self.ticks += 1
+        self.sell(0)
+        liferaft.after(0.2, self.tick)
+
+    @liferaft.query
+    def quote(self, at_least: int) -> int:
+        liferaft.depends_on("prices")
+        if self._charge(100) < at_least:
+            raise liferaft.NotYet
+        return self._charge(100)
+
+
+class Dearer(Priced, Edited):
+    """Quotes 110."""
+
+
+class Dearest(Priced):
+    def _charge(self, price: int) -> int:
+        return price + 20
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster({"Till": Priced}) as simulated:
+        simulated.run(simulated.stub(Till).sell(100))
+        simulated.run(simulated.wait_equal)
+        yield simulated
+
+
+@pytest.mark.parametrize("reads", ["follower", Within(1.0), "stale"], ids=str)
+def test_an_edited_follower_sends_queries_to_another_node(
+    cluster: SimulatedCluster, reads: Reads
+) -> None:
+    roll(cluster, Dearer, "n1")
+
+    assert 100 == cluster.run(cluster.stub(Priced, reads=reads).quote(0))
+
+
+def test_a_leader_answers_no_query_with_a_class_that_is_not_active(
+    cluster: SimulatedCluster,
+) -> None:
+    till = cluster.stub(Priced, timeout=60.0)
+    assert 100 == cluster.run(till.quote(0))
+    roll(cluster, Dearer, "n1")
+    cluster.kill("n3")
+    roll(cluster, Dearest, "n2")
+    [quote] = start(cluster, till.quote(0))
+    cluster.sleep(3.0)
+    assert not quote.done()
+
+    roll(cluster, Dearer, "n2")
+    assert 110 == cluster.run(asyncio.wait_for(quote, 10.0))
+
+
+def test_a_waiting_query_leaves_a_node_whose_class_was_replaced(cluster: SimulatedCluster) -> None:
+    # An election would also redirect the query, so n2 must lead before its class is active.
+    roll(cluster, Dearer, "n2")
+    roll(cluster, Dearest, "n3")
+    if cluster.run(cluster.wait_leader) != "n2":
+        administer(cluster, lambda admin: admin.transfer("n2"))
+    [quote] = start(cluster, cluster.stub(Priced, reads="follower", timeout=60.0).quote(110))
+    assert {"n1": 1} == waiting_on(cluster)
+    roll(cluster, Dearer, "n3")
+
+    assert 110 == quote.result()
+
+
+def test_a_repeating_timer_and_a_waiting_query_survive_an_edit(cluster: SimulatedCluster) -> None:
+    till = cluster.stub(Priced, timeout=60.0)
+    cluster.run(till.tick())
+    [quote] = start(cluster, till.quote(110))
+    roll(cluster, Dearer)
+
+    assert 110 == cluster.run(asyncio.wait_for(quote, 10.0))
+    cluster.sleep(2.0)
+    assert all(cluster.replica(each).sum > 100 for each in cluster.nodes)
+
+
+def health(cluster: SimulatedCluster) -> str:
+    found: list[str] = []
+
+    async def ask(admin: Admin) -> None:
+        found.append(summarize(await admin.status(), await admin.members(), []).health)
+
+    administer(cluster, ask)
+    return found[0]
+
+
+def test_the_health_of_an_idle_cluster_shows_edited_nodes(cluster: SimulatedCluster) -> None:
+    found = []
+    for cls, node_id in ((Dearer, "n1"), (Dearest, "n2"), (Dearer, "n2"), (Dearer, "n3")):
+        roll(cluster, cls, node_id)
+        found.append(health(cluster))
+
+    assert ["degraded", "unavailable", "degraded", "healthy"] == found
+
+
+def test_a_new_cluster_without_a_majority_for_one_class_is_unavailable() -> None:
+    with SimulatedCluster({"Till": Priced}) as new:
+        assert "healthy" == health(new)
+        roll(new, Dearer, "n1")
+        roll(new, Dearest, "n2")
+
+        assert "unavailable" == health(new)
+
+
+class Stored(Till):
+    def snapshot(self) -> list[int]:
+        return [self.sum]
+
+    def restore(self, state: list[int]) -> None:
+        self.sum = state[0]
+
+
+class StoredWithMore(Stored):
+    def snapshot(self) -> list[int]:
+        return [0, self.sum]
+
+    def restore(self, state: list[int]) -> None:
+        self.sum = state[-1]
+
+
+def test_an_edited_class_is_not_compared_before_it_is_active(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """A pending timer causes time entries, so an edited node reaches checkpoints."""
+    with SimulatedCluster({"Till": Stored}, settings=Settings(compare_interval=2.0)) as cluster:
+        cluster.run(cluster.stub(Till).sell_later(3600.0, 1))
+        cluster.run(cluster.wait_equal)
+        for node_id in cluster.nodes:
+            roll(cluster, StoredWithMore, node_id)
+            cluster.sleep(6.0)
+
+        assert 1 == cluster.run(cluster.stub(Till).sell(1))
+    assert "the replicas differ" not in caplog.text
+
+
+def test_a_node_can_go_back_from_an_edit_of_the_snapshot_format() -> None:
+    with SimulatedCluster({"Till": Stored}) as cluster:
+        cluster.run(cluster.stub(Till).sell(7))
+        cluster.run(cluster.wait_equal)
+        roll(cluster, StoredWithMore, "n1")
+        cluster.run(cluster.stub(Till).version())  # n1 applies the entry that opens the session.
+        cluster.sleep(0.5)
+        roll(cluster, Stored, "n1")
+
+        assert 7 == cluster.replica("n1").sum

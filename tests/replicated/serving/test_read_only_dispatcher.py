@@ -1,0 +1,428 @@
+"""Queries on any node: the state is as new as promised, and commands are refused."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.cluster.admin.interface import QueryCounts
+from liferaft.cluster.engine.pending import Read, ReadKind
+from liferaft.errors import (
+    ConfigurationError,
+    DeadlineExceeded,
+    NoLeader,
+    NoSuchObject,
+    Overloaded,
+    PermissionDenied,
+    ReadOnly,
+    Refused,
+)
+from liferaft.recipes.kv import KeyValue
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.serving.dispatcher import READ_ONLY_MODES, ReadOnlyDispatcher
+from liferaft.rpc.context.reads import BOUND_KEY, ReadMode, Reads, Within
+from liferaft.rpc.protocol.dispatch import Roles
+from liferaft.rpc.wire import frames
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.codec import decode_frame
+from liferaft.testing.simulated import SimulatedCluster
+
+READ_ONLY: tuple[Reads, ...] = ("follower", Within(0.5), "stale")
+LINEARIZABLE: tuple[Reads, ...] = ("linearizable", "lease", "follower")
+TIGHT = Within(0.1)
+
+
+def settled(cluster: SimulatedCluster) -> tuple[str, str, str]:
+    """Store b"k" = b"old" on every node, and return the leader and the other nodes."""
+
+    async def settle() -> str:
+        await cluster.stub(KeyValue).put(b"k", b"old")
+        await cluster.wait_equal()
+        return await cluster.wait_leader()
+
+    leader = cluster.run(settle)
+    first, second = (node_id for node_id in cluster.nodes if node_id != leader)
+    return leader, first, second
+
+
+def age(cluster: SimulatedCluster, node_id: str) -> float:
+    """Return the age of the state that a node reports."""
+    found = cluster.world.nodes[node_id].driver
+    return cluster._on_loop(lambda: cluster.world.machines[node_id].context.run(lambda: found.age))
+
+
+@pytest.mark.parametrize("reads", [*LINEARIZABLE, *READ_ONLY[1:]], ids=str)
+def test_every_read_consistency_returns_a_fully_replicated_value(reads: Reads) -> None:
+    with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
+        settled(cluster)
+
+        assert b"old" == cluster.run(cluster.stub(KeyValue, reads=reads).get(b"k"))
+
+
+@pytest.mark.parametrize("reads", READ_ONLY, ids=str)
+def test_a_read_only_stub_refuses_a_command_with_advice(reads: Reads) -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        settled(cluster)
+        store = cluster.stub(KeyValue, reads=reads)
+        with pytest.raises(ReadOnly, match=r'put is a command .* reads="linearizable" or "lease"'):
+            cluster.run(store.put(b"k", b"new"))
+
+        assert b"old" == cluster.run(cluster.stub(KeyValue).get(b"k"))
+
+
+def test_commands_through_the_lease_view_are_executed_once() -> None:
+    """The reply is lost with the leader. The log does not depend on the view."""
+    with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
+        leader, _, _ = settled(cluster)
+        store = cluster.stub(KeyValue, reads="lease")
+
+        async def story() -> tuple[bool, bytes | None]:
+            await store.get(b"k")
+            cluster.cut((leader, "client-2"))
+            deleting = asyncio.ensure_future(store.delete(b"k"))
+            await asyncio.sleep(0.1)
+            cluster.kill(leader)
+            return await deleting, await store.get(b"k")
+
+        assert (True, None) == cluster.run(story)
+
+
+def test_a_follower_answers_clients_that_reach_no_one_else() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        cluster.cut(*((node, "client-2") for node in (leader, second)))
+        store = cluster.stub(KeyValue, reads="follower", nodes=[first])
+
+        assert b"old" == cluster.run(store.get(b"k"))
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_follower_read_includes_every_acknowledged_write(seed: int) -> None:
+    """The entries reach it late: it waits until it has applied the confirmed index."""
+    with SimulatedCluster(KeyValue, seed=seed) as cluster:
+        leader, first, _ = settled(cluster)
+        writer, reader = (
+            cluster.stub(KeyValue),
+            cluster.stub(KeyValue, reads="follower", nodes=[first]),
+        )
+
+        async def story() -> list[tuple[bytes, bytes | None]]:
+            seen = []
+            for number in range(20):
+                value = b"%d" % number
+                if number % 3 == 0:
+                    cluster.cut((leader, first))
+                await writer.put(b"k", value)
+                reading = asyncio.ensure_future(reader.get(b"k"))
+                await asyncio.sleep(0.05)
+                cluster.heal()
+                seen.append((value, await reading))
+            return seen
+
+        assert all(put == got for put, got in cluster.run(story))
+
+
+def test_a_follower_that_is_cut_off_does_not_answer_and_another_one_does() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        cluster.partition([first])
+        cluster.run(cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new"))
+        alone = cluster.stub(KeyValue, reads="follower", nodes=[first], timeout=3.0)
+        store = cluster.stub(KeyValue, reads="follower", nodes=[first, second])
+        with pytest.raises((NoLeader, DeadlineExceeded)):
+            cluster.run(alone.get(b"k"))
+
+        assert b"new" == cluster.run(store.get(b"k"))
+
+
+def test_follower_reads_continue_under_the_next_leader() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        store = cluster.stub(KeyValue, reads="follower", nodes=[first])
+
+        async def story() -> bytes | None:
+            await store.get(b"k")
+            cluster.partition([leader])
+            reading = asyncio.ensure_future(store.get(b"k"))  # the leader is disconnected
+            await cluster.stub(KeyValue, nodes=[second, first]).put(b"k", b"new")
+            await reading
+            got: bytes | None = await store.get(b"k")
+            return got
+
+        assert b"new" == cluster.run(story)
+
+
+def test_a_disconnected_node_answers_stale_reads() -> None:
+    """It answers from its own state, which may be old."""
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        cluster.partition([first])
+        cluster.run(cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new"))
+        store = cluster.stub(KeyValue, reads="stale", nodes=[first])
+
+        assert b"old" == cluster.run(store.get(b"k"))
+
+
+# A maximum age.
+
+
+def test_a_recently_confirmed_node_answers_without_asking_the_leader() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        store = cluster.stub(KeyValue, reads=Within(1.0), nodes=[first])
+        cluster.run(store.get(b"k"))
+        cluster.partition([first])
+        cluster.run(cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new"))
+        assert age(cluster, first) < 1.0
+
+        assert b"old" == cluster.run(store.get(b"k"))
+
+
+def test_beyond_the_maximum_age_the_leader_is_asked() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        _, first, _ = settled(cluster)
+        store = cluster.stub(KeyValue, reads=TIGHT, nodes=[first])
+        cluster.run(store.get(b"k"))
+        cluster.partition([first])
+        cluster.sleep(0.2)
+        with pytest.raises((NoLeader, DeadlineExceeded)), liferaft.deadline(2.0):
+            cluster.run(store.get(b"k"))
+
+
+def test_a_leader_that_is_cut_off_is_no_fresher_than_its_last_read() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        store = cluster.stub(KeyValue, reads=TIGHT, nodes=[leader])
+        cluster.run(store.get(b"k"))
+        cluster.partition([leader])
+        cluster.sleep(0.15)
+
+        async def story() -> Any:
+            reading = asyncio.ensure_future(store.get(b"k"))
+            await cluster.stub(KeyValue, nodes=[first, second]).put(b"k", b"new")
+            cluster.heal()
+            return await reading
+
+        assert b"new" == cluster.run(story)
+
+
+def test_the_age_is_unknown_after_a_start_with_data() -> None:
+    with SimulatedCluster(KeyValue) as cluster:
+        _, first, _ = settled(cluster)
+        store = cluster.stub(KeyValue, reads=Within(1e6), nodes=[first])
+        cluster.run(store.get(b"k"))
+        cluster.kill(first)
+        cluster.partition([first])
+        cluster.run(cluster.restart(first))
+
+        assert float("inf") == age(cluster, first)
+
+
+def test_a_paused_node_checks_the_age_when_it_answers() -> None:
+    """The age when the call arrived, or when the client sent it, would be wrong."""
+    with SimulatedCluster(KeyValue) as cluster:
+        leader, first, second = settled(cluster)
+        store = cluster.stub(KeyValue, reads=TIGHT, nodes=[first])
+
+        async def story() -> Any:
+            await store.get(b"k")
+            cluster.pause(first)
+            reading = asyncio.ensure_future(store.get(b"k"))
+            await asyncio.sleep(0.05)  # the call is there, and would be answered at once
+            await cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new")
+            await asyncio.sleep(1.0)
+            cluster.resume(first)
+            return await reading
+
+        assert b"new" == cluster.run(story)
+
+
+def test_a_bound_is_a_positive_number() -> None:
+    for seconds in (0.0, -1.0, float("inf"), float("nan")):
+        with pytest.raises(ConfigurationError, match="positive number of seconds"):
+            Within(seconds)
+
+
+# Names.
+
+
+def test_an_object_with_the_name_of_a_view_is_refused() -> None:
+    with pytest.raises(ConfigurationError, match="'Store@stale' cannot be an object's name"):
+        ReplicatedMachine({"Store@stale": KeyValue()})
+
+
+# One dispatcher alone.
+
+
+class Guarded:
+    """An object with a query that needs a role."""
+
+    def __init__(self) -> None:
+        self.value = 0
+
+    @liferaft.role("auditor")
+    @liferaft.query
+    def look(self) -> int:
+        return self.value
+
+
+class Asked:
+    """A driver that answers reads when the test says so."""
+
+    def __init__(self, *, age: float, is_stopped: bool = False) -> None:
+        self.age = age
+        self.is_stopped = is_stopped
+        self.has_waited = False
+        self.reads: list[Read] = []
+        self.kinds: list[ReadKind] = []
+
+    async def wait_leader(self, seconds: float) -> None:
+        self.has_waited = True
+
+    def read(self, read: Read, kind: ReadKind) -> None:
+        self.reads.append(read)
+        self.kinds.append(kind)
+
+
+class Arrived:
+    """A request that records its answer."""
+
+    session = b"s" * 16
+    frame = b""
+    peer = "there"
+    deadline = None
+    is_beyond_limit = False
+
+    def __init__(
+        self,
+        method: str,
+        metadata: Mapping[str, str] | None = None,
+        roles: Roles = frozenset({"auditor"}),
+    ) -> None:
+        arguments = msgspec.Raw(b"\x90")
+        self.call = frames.Call(1, 1, "Guarded", method, None, arguments, dict(metadata or {}))
+        self.roles = roles
+        self.outcome: object = None
+
+    def answer(self, frame: bytes) -> None:
+        self.outcome = decode_frame(frame)
+
+    def refuse(self, error: Refused) -> None:
+        self.outcome = type(error)
+
+    def redirect(self, address: str | None) -> None:
+        self.outcome = frames.Redirect(self.call.number, address)
+
+
+def dispatched(view: ReadMode, driver: Asked, request: Arrived) -> object:
+    """Return the immediate answer to a request."""
+    machine = ReplicatedMachine({"Guarded": Guarded()})
+    dispatcher: Any = ReadOnlyDispatcher("Guarded", view, machine, driver, None, QueryCounts())  # type: ignore[arg-type] # a part
+    dispatcher.dispatch(request)
+    return request.outcome
+
+
+@pytest.mark.parametrize("view", READ_ONLY_MODES)
+def test_a_read_beyond_its_connections_limit_is_refused(view: ReadMode) -> None:
+    request = Arrived("look")
+    request.is_beyond_limit = True
+
+    assert Overloaded is dispatched(view, Asked(age=0.0), request)
+
+
+@pytest.mark.parametrize("view", READ_ONLY_MODES)
+async def test_only_follower_reads_wait_for_a_leader(view: ReadMode) -> None:
+    machine = ReplicatedMachine({"Guarded": Guarded()})
+    driver = Asked(age=0.0)
+    dispatcher = ReadOnlyDispatcher("Guarded", view, machine, driver, None, QueryCounts())  # type: ignore[arg-type] # a part
+    await dispatcher.admit(b"s" * 16, is_resumed=False, send=list[CallFrame]().append)
+
+    assert (view is ReadMode.FOLLOWER) == driver.has_waited
+
+
+def test_a_watch_requires_the_roles_of_its_query() -> None:
+    request = Arrived("look@watch", roles=frozenset())
+
+    assert PermissionDenied is dispatched(ReadMode.FOLLOWER, Asked(age=0.0), request)
+
+
+def test_a_view_requires_the_same_roles_as_its_object() -> None:
+    outcome = dispatched(ReadMode.STALE, Asked(age=0.0), Arrived("look", roles=frozenset()))
+
+    assert PermissionDenied is outcome
+
+
+def test_a_view_has_no_other_methods() -> None:
+    assert NoSuchObject is dispatched(ReadMode.STALE, Asked(age=0.0), Arrived("restore"))
+
+
+@pytest.mark.parametrize("bound", ["", "soon", "nan", "inf", "-1", "0.4"])
+def test_without_a_valid_maximum_age_the_leader_is_asked(bound: str) -> None:
+    driver = Asked(age=0.5)
+    metadata = {BOUND_KEY: bound} if bound else {}
+
+    assert dispatched(ReadMode.WITHIN, driver, Arrived("look", metadata)) is None
+    assert [ReadKind.FOLLOW] == driver.kinds
+
+
+def test_a_query_within_the_maximum_age_is_answered_at_once() -> None:
+    driver = Asked(age=0.5)
+
+    outcome = dispatched(ReadMode.WITHIN, driver, Arrived("look", {BOUND_KEY: "0.6"}))
+
+    assert isinstance(outcome, frames.Reply)
+    assert [] == driver.kinds
+
+
+@pytest.mark.parametrize("view", [ReadMode.STALE, ReadMode.WITHIN])
+def test_a_stopped_node_answers_no_queries(view: ReadMode) -> None:
+    """It may have failed in the middle of a command."""
+    driver = Asked(age=0.0, is_stopped=True)
+
+    assert dispatched(view, driver, Arrived("look", {BOUND_KEY: "9.0"})) is None
+
+
+def test_a_read_is_repeated_at_the_new_leader() -> None:
+    """The client is not redirected, and the leader has no additional work."""
+    driver, request = Asked(age=9.0), Arrived("look")
+    dispatched(ReadMode.FOLLOWER, driver, request)
+    driver.reads[0].rejected("n2")
+
+    assert [ReadKind.FOLLOW] * 2 == driver.kinds
+    assert request.outcome is None
+
+
+def test_a_read_at_a_node_without_a_leader_is_redirected() -> None:
+    driver, request = Asked(age=9.0), Arrived("look")
+    dispatched(ReadMode.FOLLOWER, driver, request)
+    driver.reads[0].rejected(None)
+
+    assert frames.Redirect(1, None) == request.outcome
+
+
+def test_a_node_reports_its_read_count_and_the_age_of_its_state() -> None:
+    kinds: tuple[Reads, ...] = ("linearizable", "lease", "follower", Within(5.0), "stale")
+    with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
+        leader, other, silent = settled(cluster)
+
+        async def read() -> None:
+            for count, reads in enumerate(kinds, 1):
+                store = cluster.stub(KeyValue, reads=reads, nodes=[other])
+                for _ in range(count):
+                    await store.get(b"k")
+
+        cluster.run(read)
+        counted = {
+            node_id: cluster._on_loop(cluster.world.nodes[node_id].statistics)
+            for node_id in (leader, other, silent)
+        }
+
+    assert {"linearizable": 1, "lease": 2} == counted[leader].reads
+    assert {"follower": 3, "within": 4, "stale": 5} == counted[other].reads
+    assert {} == counted[silent].reads
+    assert counted[other].age is not None
+    assert None is counted[silent].age
+    assert counted[leader].core.node_id == leader

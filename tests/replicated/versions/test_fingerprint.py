@@ -1,0 +1,256 @@
+import importlib
+import importlib.metadata
+import os
+import platform
+import subprocess
+import sys
+import textwrap
+from pathlib import Path
+from unittest import mock
+
+import msgspec
+import pytest
+from attr import evolve
+
+import liferaft
+from liferaft.cluster.upgrades.active_code import can_execute
+from liferaft.recipes.lock import LeaseLock
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.versions.fingerprint import (
+    _definitions,
+    _statements,
+    _tree_of,
+    class_fingerprint,
+    environment_of,
+)
+
+SHOP = '''
+import os
+import re
+import time
+from dataclasses import dataclass
+from shop_rules import discount
+from shop_rules import TWICE
+import shop_rules as rules
+
+FEE = 5
+HOST = os.environ.get("HOST", "")
+STARTED = time.time()
+WORD = re.compile("[a-z]+")
+
+
+@dataclass
+class Item:
+    name: str
+
+
+class Base:
+    def total(self) -> int:
+        return 1
+
+
+class Shop(Base):
+    """What a shop is."""
+
+    def __init__(self) -> None:
+        self.items: list[Item] = []
+
+    def buy(self, name: str) -> int:
+        # The fee is added last.
+        print(HOST, STARTED)
+        return discount(len(name)) + FEE + rules.LIMIT + TWICE
+
+    def check(self, name: str, *, strict: bool = True, loud: bool) -> bool:
+        from shop_rules import is_allowed
+        return bool(WORD.match(name)) and is_allowed(name)
+
+
+class Unused:
+    pass
+'''
+RULES = """
+LIMIT = 100
+HALF = 7
+TWICE = 2 * HALF
+
+
+def discount(price: int) -> int:
+    return price - 1
+
+
+def is_allowed(name: str) -> bool:
+    return name != "x"
+"""
+
+
+def fingerprint(folder: Path, shop: str, rules: str) -> str:
+    """Return the fingerprint of the class `Shop`, computed in another process."""
+    folder.mkdir(exist_ok=True)
+    (folder / "shop.py").write_text(shop)
+    (folder / "shop_rules.py").write_text(rules)
+    program = (
+        "import liferaft.replicated.versions.fingerprint as module, shop\n"
+        "print(module.class_fingerprint(shop.Shop))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        cwd=folder,
+        capture_output=True,
+        text=True,
+        check=True,
+        env={**os.environ, "HOST": str(folder)},  # a constant that differs between nodes
+    )
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return fingerprint(tmp_path_factory.mktemp("original"), SHOP, RULES)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("What a shop is", "Another docstring"),
+        ("# The fee is added last.", "# Another comment"),
+        ("len(name)", "len( name )"),
+        ("class Unused:\n    pass", "class Unused:\n    x = 1"),
+    ],
+)
+def test_text_without_effect_does_not_change_the_fingerprint(
+    tmp_path: Path, original: str, before: str, after: str
+) -> None:
+    assert before in SHOP
+
+    assert fingerprint(tmp_path / "other place", SHOP.replace(before, after), RULES) == original
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("+ FEE", "- FEE"),
+        ("FEE = 5", "FEE = 6"),
+        ('"[a-z]+"', '"[A-Z]+"'),
+        ("return 1", "return 2"),
+        ("name: str\n\n\nclass Base", "name: str\n    price: int = 0\n\n\nclass Base"),
+        ("strict: bool = True, loud: bool", "strict: bool, loud: bool = True"),
+        ("class Shop(Base)", "class Shop"),
+    ],
+)
+def test_a_change_of_the_class_or_its_dependencies_changes_the_fingerprint(
+    tmp_path: Path, original: str, before: str, after: str
+) -> None:
+    assert before in SHOP
+
+    assert fingerprint(tmp_path, SHOP.replace(before, after), RULES) != original
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("price - 1", "price - 2"),
+        ("LIMIT = 100", "LIMIT = 99"),
+        ("HALF = 7", "HALF = 8"),
+        ('!= "x"', '!= "y"'),
+    ],
+)
+def test_a_change_in_another_module_of_the_application_counts(
+    tmp_path: Path, original: str, before: str, after: str
+) -> None:
+    assert before in RULES
+
+    assert fingerprint(tmp_path, SHOP, RULES.replace(before, after)) != original
+
+
+@pytest.mark.parametrize(
+    ("statements", "body"),
+    [
+        ("RATES = {}\nRATES.update(a=$)", "return RATES"),
+        ("RATES = []\ndef add(rate): RATES.append(rate)\nadd($)", "return RATES"),
+        ("RATES = {}\nfor rate in [$]: RATES[0] = rate", "return RATES"),
+        ("FEE = 1\nif $: FEE = 2", "return FEE"),
+        ("from math import pi\npi += $", "return pi"),
+        ("try: from nowhere import FEE\nexcept ImportError: FEE = $", "return FEE"),
+        ("fee = functools.partial(max, $)", "return fee(0)"),
+        ("FEE = $\nfee = lambda: FEE", "return fee()"),
+        ("RULES = []\n@RULES.append\ndef fee(): return $", "return RULES[0]()"),
+        ("@functools.singledispatch\ndef f(x): ...\n@f.register\ndef _(x: int): return $", "f(0)"),
+        ("", "import late_rules; return late_rules.FEE"),
+        ("", "from late_rules import FEE; return FEE"),
+    ],
+)
+def test_an_indirect_change_counts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statements: str, body: str
+) -> None:
+    source = f"import functools\n{statements}\nclass Shop:\n    def buy(self): {body}"
+    found: list[str] = []
+    for start, number in enumerate("001"):
+        folder = tmp_path / str(start)
+        folder.mkdir()
+        (folder / "indirect.py").write_text(source.replace("$", number))
+        (folder / "late_rules.py").write_text(f"FEE = {number}")
+        monkeypatch.syspath_prepend(folder)
+        for cached in (_tree_of, _definitions, _statements):
+            cached.cache_clear()
+        with mock.patch.dict(sys.modules):
+            found.append(class_fingerprint(importlib.import_module("indirect").Shop))
+
+    assert found[0] == found[1] != found[2]
+
+
+def test_names_and_classes_of_served_objects_count() -> None:
+    class Other:
+        def method(self) -> int:
+            return 1
+
+    hosted: list[dict[str, object]] = [
+        {"Lock": LeaseLock()},
+        {"Lock": LeaseLock()},
+        {"Other": LeaseLock()},
+        {"Lock": Other()},
+    ]
+    active, *others = (ReplicatedMachine(each).versions.report.own for each in hosted)
+
+    assert [True, False, False] == [can_execute(own, active) for own in others]
+
+
+def test_the_environment_has_python_and_the_distributions_that_the_class_uses() -> None:
+    class User:
+        def method(self) -> object:
+            return msgspec.json.encode(os.sep), evolve, liferaft.now()
+
+    assert environment_of([User]) == {
+        "python": platform.python_version(),
+        "attrs": importlib.metadata.version("attrs"),
+        "msgspec": msgspec.__version__,
+    }
+
+
+def test_a_class_without_source_has_a_fingerprint_of_its_compiled_code() -> None:
+    found: list[str] = []
+    for result in (1, 2):
+        scope: dict[str, type] = {}
+        source = f"""
+            class Made:
+                def method(self) -> int:
+                    return {result}
+        """
+        exec(textwrap.dedent(source), {"__name__": "nowhere"}, scope)  # noqa: S102 - as a REPL does
+        found.append(class_fingerprint(scope["Made"]))
+
+    assert found[0] != found[1]
+
+
+def test_liferaft_itself_does_not_count_for_classes_of_users(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "uses_liferaft.py").write_text(
+        "import liferaft\nclass A:\n    def at(self) -> float:\n        return liferaft.now()\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("uses_liferaft")
+    before = class_fingerprint(module.A)
+    monkeypatch.setattr("liferaft.now", liferaft.random)
+    monkeypatch.setattr("liferaft.replicated.versions.fingerprint._summaries", {})
+
+    assert class_fingerprint(module.A) == before

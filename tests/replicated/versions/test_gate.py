@@ -1,0 +1,312 @@
+"""Each entry is executed only by the active class, or by a higher version that imitates it."""
+
+import contextlib
+import dataclasses
+from typing import Any
+
+import msgspec
+import pydantic
+import pytest
+from msgspec.structs import replace
+
+import liferaft
+from liferaft.cluster.engine.executor import EntryUnfinished
+from liferaft.cluster.upgrades.active_code import ActiveCode, with_classes
+from liferaft.errors import CannotApply, ConfigurationError, InterfaceError
+from liferaft.replicated.command import CommandKind
+from liferaft.replicated.machine import ReplicatedMachine
+from tests.replicated.commands import ALICE, Log
+from tests.replicated.tills import Edited, Failing, Hasty, Second, Third, Till
+
+
+class History:
+    """A log whose first active class is `cls`."""
+
+    def __init__(self, cls: type = Till) -> None:
+        self.log = Log()
+        code = ReplicatedMachine({"Till": cls()}).versions.first_code()
+        self.active = msgspec.msgpack.decode(code, type=ActiveCode)
+        self.entries = [
+            self.log._entry(CommandKind.OPEN_SESSION, session=ALICE, clock=100.0, frame=code)
+        ]
+
+    def call(self, method: str, *arguments: object, clock: float = 100.0) -> None:
+        number = len(self.entries)
+        self.entries.append(
+            self.log.call(ALICE, number, method, *arguments, object_name="Till", clock=clock)
+        )
+
+    def change(self, cls: type, *, clock: float = 100.0) -> None:
+        own = ReplicatedMachine({"Till": cls()}).versions.own
+        self.write(with_classes(self.active, own, may_rise=True), clock=clock)
+
+    def write(self, change: ActiveCode, *, clock: float = 100.0) -> None:
+        self.active = replace(change, revision=change.revision + 1)
+        frame = msgspec.msgpack.encode(self.active)
+        self.entries.append(self.log._entry(CommandKind.CODE, clock=clock, frame=frame))
+
+    def replay(self, instance: object, start: ReplicatedMachine | None = None) -> ReplicatedMachine:
+        """Apply the log to an object, from the beginning or from a snapshot of `start`."""
+        machine = ReplicatedMachine({"Till": instance})
+        if start is not None:
+            machine.prepare(start.snapshot()).install()
+        return self.apply(machine)
+
+    def apply(self, machine: ReplicatedMachine) -> ReplicatedMachine:
+        while machine.applied_index < len(self.entries):
+            with contextlib.suppress(EntryUnfinished):
+                machine.apply(self.entries[machine.applied_index])
+        return machine
+
+
+def test_an_object_that_is_not_replicated_has_the_version_of_its_class() -> None:
+    assert [1, 2, 3] == [cls().version() for cls in (Till, Second, Third)]
+
+
+def test_each_hosted_class_has_its_own_version() -> None:
+    tills = {"a": Till(), "b": Second(), "c": Third()}
+    older = ReplicatedMachine({"a": Till(), "b": Till(), "c": Third()})
+    newer = ReplicatedMachine(tills)
+    newer.versions.activate(ActiveCode(1, dict(older.versions.own)))
+
+    assert [1, 1, 3] == [each.version() for each in tills.values()]
+
+
+@pytest.mark.parametrize("version", [0, -1, "2", 2.0, True, None, 10_001])
+def test_an_invalid_version_is_refused(version: object) -> None:
+    with pytest.raises(InterfaceError, match="integer from 1 to 10000"):
+        ReplicatedMachine({"Till": type("Bad", (Till,), {"liferaft_version": version})()})
+
+
+def test_an_upgrade_method_that_could_not_run_is_refused() -> None:
+    class WithoutParameter(Till):
+        def liferaft_upgrade(self) -> None: ...
+
+    class Awaited(Till):
+        async def liferaft_upgrade(self, version: int) -> None: ...
+
+    for till in (WithoutParameter(), Awaited()):
+        with pytest.raises(InterfaceError, match="liferaft_upgrade must be a plain method"):
+            ReplicatedMachine({"Till": till})
+
+
+def test_the_upgrade_method_needs_no_annotations() -> None:
+    plain = type("Plain", (Till,), {"liferaft_upgrade": lambda _self, _version: None})
+
+    assert "liferaft_upgrade" not in liferaft.Interface.of(plain).methods
+
+
+def test_the_upgrade_method_runs_once_for_each_new_version() -> None:
+    history = History()
+    history.change(Third)
+    history.write(replace(history.active, is_held=True))
+    history.replay(till := Third(), history.replay(Third()))
+
+    assert [(2, 0), (3, 0)] == till.upgrades
+
+
+def test_the_version_rises_although_the_upgrade_method_fails(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    history = History()
+    history.change(Failing)
+    history.call("sell", 1)
+    history.replay(till := Failing())
+
+    assert 11 == till.sum
+    assert "Till.liferaft_upgrade raised ValueError" in caplog.text
+
+
+def test_a_rise_that_was_written_without_knowing_a_hold_has_no_effect() -> None:
+    history, till = History(), Second()
+    before = history.active
+    history.write(replace(before, is_held=True))
+    history.active = before
+    history.change(Second)
+
+    assert history.replay(till).versions.active.is_held
+    assert [] == till.upgrades
+
+
+@pytest.mark.parametrize(
+    ("cls", "error", "text"),
+    [(Till, ConfigurationError, "liferaft_version = 2"), (Hasty, CannotApply, "liferaft_upgrade")],
+)
+def test_only_the_new_class_applies_a_rise(cls: type, error: type[Exception], text: str) -> None:
+    history = History()
+    history.change(Second)
+    with pytest.raises(error, match=text):
+        history.replay(cls())
+
+
+def test_a_lower_version_refuses_the_first_entry_of_a_cluster() -> None:
+    with pytest.raises(ConfigurationError, match="liferaft_version = 2"):
+        History(Second).replay(Till())
+
+
+@pytest.mark.parametrize("kind", [CommandKind.TIME, CommandKind.OPEN_SESSION])
+def test_an_edited_class_runs_no_timer(kind: CommandKind) -> None:
+    history = History()
+    history.call("sell_later", 1.0, 1)
+    old, till = history.replay(Till()), Edited()
+    history.entries.append(history.log._entry(kind, clock=102.0))
+    with pytest.raises(CannotApply, match="other code"):
+        history.replay(till, old)
+
+    assert 0 == till.sum
+
+
+def test_an_edited_class_becomes_active_although_a_timer_is_due() -> None:
+    history = History()
+    history.call("sell_later", 1.0, 1)
+    old = history.replay(Till())
+    history.change(Edited, clock=102.0)
+    history.entries.append(history.log.time(clock=102.0))
+    history.replay(till := Edited(), old)
+
+    assert 11 == till.sum
+
+
+def test_a_rise_runs_the_due_timers_first_and_wakes_all_queries() -> None:
+    history, till = History(), Second()
+    history.call("sell_later", 1.0, 1)
+    history.change(Second, clock=102.0)
+
+    assert history.replay(till).wakeups.wakes_all
+    assert [(2, 1)] == till.upgrades
+
+
+def test_a_rise_advances_log_time() -> None:
+    """Otherwise a timer that the upgrade method arms in an idle cluster would be due too early."""
+    history = History()
+    history.change(Second, clock=160.0)
+
+    assert 60.0 == history.replay(Second()).log_time.seconds
+
+
+@pytest.mark.parametrize("was_edited", [False, True])
+def test_a_higher_version_imitates_only_the_class_that_it_replaces(was_edited: bool) -> None:
+    history = History()
+    history.call("sell", 1)
+    old = history.replay(Till())
+    if was_edited:
+        history.change(Edited)
+    history.change(Second)
+    late = ReplicatedMachine({"Till": Second()})
+    late.versions.note_report(history.replay(Second(), old).versions.report)
+
+    with pytest.raises(CannotApply) if was_edited else contextlib.nullcontext():
+        history.apply(late)
+
+
+class Filled(Second):
+    def __init__(self) -> None:
+        super().__init__()
+        self.sum = 50
+
+
+class Retyped(Second):
+    def sell(self, price: str) -> int:  # type: ignore[override]  # the mistake under test
+        return len(price)
+
+
+@pytest.mark.parametrize(
+    ("cls", "method", "text"),
+    [(Filled, "sell", "__init__"), (Retyped, "sell", "signature"), (Second, "refund", "only one")],
+)
+def test_a_higher_version_executes_no_command_that_would_have_another_effect(
+    cls: type, method: str, text: str
+) -> None:
+    history = History()
+    history.call(method, 1)
+    with pytest.raises(CannotApply, match=text):
+        history.replay(cls())
+
+
+def test_a_halt_after_the_timers_of_an_entry_needs_the_state_of_another_node() -> None:
+    history = History()
+    history.call("sell_later", 1.0, 1)
+    history.call("refund", 1, clock=102.0)
+    with pytest.raises(CannotApply) as halt:
+        history.replay(Second())
+
+    assert halt.value.is_state_lost
+
+
+def test_the_old_class_reads_a_snapshot_of_the_new_class() -> None:
+    history, till = History(), Till()
+    history.call("sell", 7)
+    new = history.replay(Second())
+
+    assert new.digest() == history.replay(till, new).digest()
+    assert {"sum": 7} == vars(till)
+    with pytest.raises(ConfigurationError, match=r"Hasty\.upgrades is new in version 2"):
+        list(history.replay(Hasty()).snapshot())
+
+
+def test_a_snapshot_has_no_object_that_is_not_active_yet() -> None:
+    history = History()
+    larger = history.apply(ReplicatedMachine({"Till": Till(), "Other": Till()}))
+
+    assert 1 == history.replay(Till(), larger).applied_index
+
+
+def record(kind: str, **defaults: int) -> Any:
+    fields: list[Any] = [("price", int), *((name, int, each) for name, each in defaults.items())]
+    if kind == "model":
+        declared: dict[str, Any] = {name: (int, each) for name, each in defaults.items()}
+        return pydantic.create_model("Sale", price=(int, ...), **declared)
+    if kind == "dataclass":
+        return dataclasses.make_dataclass("Sale", fields)
+    return msgspec.defstruct("Sale", fields, frozen=True, array_like=kind == "array")
+
+
+def book(sale: Any, version: int) -> Any:
+    class Book:
+        liferaft_version = version
+        sales: dict[str, list[sale]]
+
+        def __init__(self) -> None:
+            self.sales = {}
+
+        def sell(self, fields: dict[str, int]) -> None:
+            self.sales["today"] = [sale(**fields)]
+
+    return Book
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "struct", "model"])
+def test_a_new_field_is_left_out_while_it_has_its_default(kind: str) -> None:
+    old, new = book(record(kind), 1), book(record(kind, fee=5), 2)
+    history = History(old)
+    history.call("sell", {"price": 7})
+    restored = history.replay(old(), history.replay(new()))
+    assert history.replay(old()).digest() == restored.digest()
+
+    history.call("sell", {"price": 7, "fee": 1})
+    with pytest.raises(ConfigurationError, match=r"Sale\.fee in .*Book\.sales is new in version 2"):
+        list(history.replay(new()).snapshot())
+
+
+def test_a_new_field_that_cannot_be_left_out_is_refused_by_name() -> None:
+    history = History(book(record("array"), 1))
+    history.call("sell", {"price": 7})
+    with pytest.raises(ConfigurationError, match=r"new field Sale\.fee, which cannot be left out"):
+        list(history.replay(book(record("array", fee=5), 2)()).snapshot())
+
+
+def test_snapshot_and_restore_see_the_active_version() -> None:
+    class Custom(Till):
+        def snapshot(self) -> int:
+            return liferaft.version()
+
+        def restore(self, state: int) -> None:
+            self.seen = state, liferaft.version()
+
+    class Newer(Custom):
+        liferaft_version = 2
+
+    history = History(Custom)
+    history.replay(till := Newer(), history.replay(Newer()))
+
+    assert (1, 1) == till.seen

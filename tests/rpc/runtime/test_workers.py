@@ -1,0 +1,102 @@
+"""A job whose deadline passes in the queue is not started and does not delay later jobs."""
+
+import asyncio
+import functools
+import threading
+from typing import Any
+
+import msgspec
+import pytest
+
+from liferaft.errors import DeadlineExceeded
+from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.runtime.workers import Job, Workers
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.codec import encode
+
+LOOPTIME = pytest.mark.looptime(noop_cycles=0)
+
+
+class RecordingJob(Job, eq=False):
+    """A job whose outcome the test can await."""
+
+    deadline: float | None = None
+    outcome: asyncio.Future[CallFrame | BaseException] = msgspec.field(
+        default_factory=asyncio.Future
+    )
+
+    def encode(self, result: Any) -> CallFrame:
+        return encode(result)
+
+    def done(self, outcome: CallFrame | BaseException) -> None:
+        self.outcome.set_result(outcome)
+
+
+@LOOPTIME
+@pytest.mark.parametrize("is_async", [True, False])
+async def test_a_job_past_its_deadline_is_not_started(is_async: bool) -> None:
+    begun: list[int] = []
+
+    async def work() -> None:
+        begun.append(1)
+
+    workers = Workers(threads=0, is_serial=False)
+    now = asyncio.get_running_loop().time()
+    late = RecordingJob(work if is_async else lambda: begun.append(2), now)
+    workers.start(late, is_async=is_async)
+    await workers.stop()
+
+    assert [] == begun
+    assert isinstance(late.outcome.result(), DeadlineExceeded)
+
+
+@LOOPTIME
+async def test_jobs_queued_behind_an_expired_job_still_run() -> None:
+    begun: list[int] = []
+
+    async def rest() -> None:
+        await asyncio.sleep(2)
+
+    async def note(number: int) -> None:
+        begun.append(number)
+
+    workers = Workers(threads=8, is_serial=True)
+    soon = asyncio.get_running_loop().time() + 1
+    late = [RecordingJob(functools.partial(note, number), soon) for number in (1, 2)]
+    last = RecordingJob(functools.partial(note, 3))
+    for job in (RecordingJob(rest), *late, last):
+        workers.start(job, is_async=True)
+    await last.outcome
+    await workers.stop()
+
+    assert [3] == begun
+    assert all(isinstance(job.outcome.result(), DeadlineExceeded) for job in late)
+
+
+async def test_the_deadline_of_a_blocking_job_is_checked_when_a_thread_becomes_free() -> None:
+    loop = asyncio.get_running_loop()
+    gate = threading.Event()
+    left: list[float | None] = []
+
+    def hold() -> None:
+        gate.wait()
+
+    def look() -> None:
+        left.append(ambient.time_left())
+
+    workers = Workers(threads=1, is_serial=False)
+    late, now = RecordingJob(look, loop.time() + 0.01), loop.time()
+    jobs = [RecordingJob(hold), late, RecordingJob(look, now + 600)]
+    for job in jobs:
+        workers.start(job, is_async=False)
+    await asyncio.sleep(0.02)
+    passed = loop.time() - now
+    gate.set()
+    for job in jobs:
+        await job.outcome
+    await workers.stop()
+
+    assert isinstance(late.outcome.result(), DeadlineExceeded)
+    assert 1 == len(left)
+    assert left[0] is not None
+    assert left[0] <= 600 - passed
