@@ -83,5 +83,6 @@ function serverAt(text) {
 }
 
 function pauseAfter(attempts) {
-  return Math.min(BACKOFF_FIRST_MS * 2 ** (attempts - 1), BACKOFF_MAX_MS) * (0.5 + Math.random() / 2);
+  return Math.min(BACKOFF_FIRST_MS * 2 ** (attempts - 1), BACKOFF_MAX_MS) *
+    (0.5 + Math.random() / 2);
 }

@@ -45,8 +45,17 @@ export class RemoteError extends LiferaftError {
 }
 
 const OURS = {
-  Refused, NoSuchObject, NoLeader, Overloaded, ReadOnly, Unauthenticated, PermissionDenied,
-  InvalidArgument, DeadlineExceeded, OutcomeUnknown, SessionExpired,
+  Refused,
+  NoSuchObject,
+  NoLeader,
+  Overloaded,
+  ReadOnly,
+  Unauthenticated,
+  PermissionDenied,
+  InvalidArgument,
+  DeadlineExceeded,
+  OutcomeUnknown,
+  SessionExpired,
 };
 
 export function ourError(name, message) {

@@ -5,12 +5,23 @@
 import { randomBytes } from "node:crypto";
 import { Addresses } from "./addresses.mjs";
 import {
-  DeadlineExceeded, InterfaceMismatch, NoSuchObject, OutcomeUnknown, ProtocolError, Refused,
-  SessionExpired, StubClosed, Unauthenticated, Unreachable, errorOf, isRefusal, ourError,
+  DeadlineExceeded,
+  errorOf,
+  InterfaceMismatch,
+  isRefusal,
+  NoSuchObject,
+  ourError,
+  OutcomeUnknown,
+  ProtocolError,
+  Refused,
+  SessionExpired,
+  StubClosed,
+  Unauthenticated,
+  Unreachable,
 } from "./errors.mjs";
 import { openSocket } from "./transport.mjs";
-import { Incoming, Outgoing, Stream, checkChunk } from "./streams.mjs";
-import { KIND, Splitter, decodeFrame, framed, prepared } from "./wire.mjs";
+import { checkChunk, Incoming, Outgoing, Stream } from "./streams.mjs";
+import { decodeFrame, framed, KIND, prepared, Splitter } from "./wire.mjs";
 
 export * from "./errors.mjs";
 export { NdArray } from "./msgpack.mjs";
@@ -59,7 +70,12 @@ export class Connection {
    * metadata {text: text} that goes with every call.
    */
   constructor(addresses, {
-    object = "", signatures = {}, timeout = 10, token = "", tls = null, metadata = null,
+    object = "",
+    signatures = {},
+    timeout = 10,
+    token = "",
+    tls = null,
+    metadata = null,
   } = {}) {
     this.#addresses = new Addresses(addresses.split(","));
     this.object = object;
@@ -76,7 +92,11 @@ export class Connection {
   bound(timeout = this.timeout) {
     if (this.#state === "bound") return Promise.resolve(this);
     return new Promise((resolve, reject) => {
-      this.#waiting.push({ resolve: () => resolve(this), reject, until: Date.now() + 1000 * timeout });
+      this.#waiting.push({
+        resolve: () => resolve(this),
+        reject,
+        until: Date.now() + 1000 * timeout,
+      });
     });
   }
 
@@ -118,14 +138,17 @@ export class Connection {
   #begin(method, args, { timeout = this.timeout, signal, idempotent = false }, streams = false) {
     if (this.#isClosed) throw new StubClosed("the connection was closed");
     const outgoing = args.flatMap((each, place) =>
-      each instanceof Stream ? [new Outgoing(place + 1, each.items)] : []);
+      each instanceof Stream ? [new Outgoing(place + 1, each.items)] : []
+    );
     const rest = prepared(args.map((each) => (each instanceof Stream ? null : each)));
     const number = this.#next++;
     const until = outgoing.length ? Infinity : Date.now() + 1000 * timeout;
     const call = { number, method, args: rest, until, idempotent, outgoing };
     Object.assign(call, { sent: 0, interval: 0, resendAt: 0, arrivesAt: 0 });
     Object.assign(call, { madeAt: Date.now(), madeAtMonotonic: performance.now() });
-    call.outcome = new Promise((resolve, reject) => { Object.assign(call, { resolve, reject }); });
+    call.outcome = new Promise((resolve, reject) => {
+      Object.assign(call, { resolve, reject });
+    });
     if (streams) {
       const cancel = () => this.#cancel(call, null);
       call.incoming = new Incoming(number, { send: (frame) => this.#sendIfBound(frame), cancel });
@@ -135,14 +158,17 @@ export class Connection {
     if (this.#pending.size === 1) this.#expectResponse();
     if (this.#state === "bound") this.#sendCall(call, RESEND_FIRST_MS);
     for (const stream of outgoing) {
-      stream.run(number, (frame) => this.#sendIfBound(frame)).catch((error) => this.#cancel(call, error));
+      stream.run(number, (frame) => this.#sendIfBound(frame)).catch((error) =>
+        this.#cancel(call, error)
+      );
     }
     return call;
   }
 
   /** Whether a large frame is being sent or received, so that resending would not help. */
   #isTransferring(now) {
-    return this.#socket?.writableLength > LARGE_BYTES || now - this.#partReceivedAt < PART_GAP_MAX_MS;
+    return this.#socket?.writableLength > LARGE_BYTES ||
+      now - this.#partReceivedAt < PART_GAP_MAX_MS;
   }
 
   #expectResponse() {
@@ -161,14 +187,24 @@ export class Connection {
     call.interval = interval;
     call.resendAt = Date.now() + interval;
     const { number, method, args } = call;
-    const size = this.#send([KIND.CALL, number, this.#ackedBelow(), this.#name, method, left, args, this.metadata]);
+    const size = this.#send([
+      KIND.CALL,
+      number,
+      this.#ackedBelow(),
+      this.#name,
+      method,
+      left,
+      args,
+      this.metadata,
+    ]);
     if (size > LARGE_BYTES) call.arrivesAt ||= Date.now() + size / BYTES_PER_MS_MIN;
   }
 
   #settle(call, error, result) {
     if (!this.#pending.delete(call.number)) return;
     for (const stream of call.outgoing) stream.close();
-    if (error) call.reject(error); else call.resolve(result);
+    if (error) call.reject(error);
+    else call.resolve(result);
   }
 
   #cancel(call, error) {
@@ -191,27 +227,42 @@ export class Connection {
         this.#cancel(call, call.sent ? new DeadlineExceeded(text) : this.#lastError);
       } else if (this.#state === "bound" || (this.#state === "leaving" && call.sent)) {
         if (call.resendAt <= now && this.#isTransferring(now)) call.resendAt = now + call.interval;
-        else if (call.resendAt <= now) this.#sendCall(call, Math.min(2 * call.interval, BACKOFF_MAX_MS));
-        for (const stream of call.outgoing) stream.repeat(call.number, (frame) => this.#sendIfBound(frame), now);
+        else if (call.resendAt <= now) {
+          this.#sendCall(call, Math.min(2 * call.interval, BACKOFF_MAX_MS));
+        }
+        for (const stream of call.outgoing) {
+          stream.repeat(call.number, (frame) => this.#sendIfBound(frame), now);
+        }
       }
     }
     if (this.#state === "down") {
       const address = this.#addresses.current;
-      if (this.#socket && this.#connectDeadline <= now) this.#leave(new Unreachable(`${address} does not answer`));
+      if (this.#socket && this.#connectDeadline <= now) {
+        this.#leave(new Unreachable(`${address} does not answer`));
+      }
       return;
     }
-    if (this.#state !== "bound" && this.#state !== "leaving" && this.#handshakeResendAt <= now) this.#sendHandshake();
+    if (this.#state !== "bound" && this.#state !== "leaving" && this.#handshakeResendAt <= now) {
+      this.#sendHandshake();
+    }
     const isBusy = this.#pending.size > 0 || this.#state !== "bound";
     // Silence counts only while the client expects a response.
     const isAsking = isBusy || this.#pingedAt > this.#lastReceivedAt;
     const arriving = [...this.#pending.values()].map((call) => call.arrivesAt);
-    const silentSince = isBusy ? Math.max(this.#lastReceivedAt, this.#askedAt, ...arriving) : this.#lastReceivedAt;
+    const silentSince = isBusy
+      ? Math.max(this.#lastReceivedAt, this.#askedAt, ...arriving)
+      : this.#lastReceivedAt;
     if (now - silentSince > (isBusy ? SILENCE_MAX_MS : 3 * IDLE_PING_MS)) {
       this.#leave(new Unreachable("the server no longer answers"));
-    } else if (now - Math.max(this.#lastReceivedAt, this.#pingedAt) > (isAsking ? BUSY_PING_MS : IDLE_PING_MS)) {
+    } else if (
+      now - Math.max(this.#lastReceivedAt, this.#pingedAt) >
+        (isAsking ? BUSY_PING_MS : IDLE_PING_MS)
+    ) {
       this.#pingedAt = now;
       if (!this.#pending.size) this.#expectResponse();
-      const waiting = [...this.#pending.values()].filter((call) => call.isWaiting).map((call) => call.number);
+      const waiting = [...this.#pending.values()].filter((call) => call.isWaiting).map((call) =>
+        call.number
+      );
       this.#send([KIND.PING, this.#ackedBelow(), waiting]);
     }
   }
@@ -245,8 +296,12 @@ export class Connection {
         this.#leave(error);
       }
     });
-    socket.on("error", (error) => { this.#lastError = new Unreachable(error.message); });
-    socket.on("close", () => { if (socket === this.#socket) this.#lost(); });
+    socket.on("error", (error) => {
+      this.#lastError = new Unreachable(error.message);
+    });
+    socket.on("close", () => {
+      if (socket === this.#socket) this.#lost();
+    });
   }
 
   #lost() {
@@ -255,7 +310,9 @@ export class Connection {
     this.#socket = null;
     if (this.#isClosed) return;
     const pause = this.#addresses.chooseNext(Date.now(), this.#isGone);
-    setTimeout(() => { if (!this.#isClosed && !this.#socket) this.#connect(); }, pause);
+    setTimeout(() => {
+      if (!this.#isClosed && !this.#socket) this.#connect();
+    }, pause);
   }
 
   /** Close the socket. `isGone` is true if the server may be down. */
@@ -289,21 +346,33 @@ export class Connection {
 
   #receive(frame, bytes) {
     switch (frame[0]) {
-      case KIND.WELCOME: return this.#welcome(frame);
-      case KIND.BOUND: return this.#onBound(frame);
-      case KIND.UNBOUND: return this.#unbound(frame);
-      case KIND.REPLY: return this.#answered(frame, null);
+      case KIND.WELCOME:
+        return this.#welcome(frame);
+      case KIND.BOUND:
+        return this.#onBound(frame);
+      case KIND.UNBOUND:
+        return this.#unbound(frame);
+      case KIND.REPLY:
+        return this.#answered(frame, null);
       case KIND.FAILURE:
         if (frame[2] !== "expired") return this.#answered(frame, errorOf(frame));
         return this.#pending.has(frame[1]) ? this.#expired(frame[4]) : undefined;
-      case KIND.REDIRECT: return this.#redirected(frame);
-      case KIND.WORKING: return this.#working(frame[1], frame[2]);
-      case KIND.CHUNK: return this.#chunk(frame, bytes);
-      case KIND.CREDIT: return this.#credit(frame);
-      case KIND.GOODBYE: return this.#leave(new Unreachable(`the server ended the connection: ${frame[1]}`));
-      case KIND.LEAVING: return this.#leaveDrainingServer();
-      case KIND.PONG: return undefined;
-      default: throw new ProtocolError(`a server does not send frames of kind ${frame[0]}`);
+      case KIND.REDIRECT:
+        return this.#redirected(frame);
+      case KIND.WORKING:
+        return this.#working(frame[1], frame[2]);
+      case KIND.CHUNK:
+        return this.#chunk(frame, bytes);
+      case KIND.CREDIT:
+        return this.#credit(frame);
+      case KIND.GOODBYE:
+        return this.#leave(new Unreachable(`the server ended the connection: ${frame[1]}`));
+      case KIND.LEAVING:
+        return this.#leaveDrainingServer();
+      case KIND.PONG:
+        return undefined;
+      default:
+        throw new ProtocolError(`a server does not send frames of kind ${frame[0]}`);
     }
   }
 
@@ -411,7 +480,9 @@ export class Connection {
     if ([...this.#pending.values()].some((call) => call.sent)) return;
     this.#send([KIND.GOODBYE, "the server stops", true]);
     const socket = this.#socket;
-    socket?.end(() => { if (socket === this.#socket) this.#leave(new Unreachable("the server stops")); });
+    socket?.end(() => {
+      if (socket === this.#socket) this.#leave(new Unreachable("the server stops"));
+    });
   }
 }
 
@@ -447,7 +518,9 @@ function stubOf(connection, description) {
       });
       if (method.is_oneway) return connection.notify(method.name, args);
       const options = { idempotent: method.is_idempotent };
-      return isStream ? connection.stream(method.name, args, options) : connection.call(method.name, args, options);
+      return isStream
+        ? connection.stream(method.name, args, options)
+        : connection.call(method.name, args, options);
     };
   }
   return stub;

@@ -93,7 +93,8 @@ function number(value) {
 function integer(value) {
   if (value >= -32n && value <= 127n) return Buffer.from([Number(value) & 0xff]);
   const bits = [8n, 16n, 32n, 64n].find((each) =>
-    value >= 0n ? value < 1n << each : value >= -(1n << (each - 1n)));
+    value >= 0n ? value < 1n << each : value >= -(1n << (each - 1n))
+  );
   if (bits === undefined) throw new RangeError(`${value} has more than 64 bits`);
   const kind = (value >= 0n ? 0xcc : 0xd0) + [8n, 16n, 32n, 64n].indexOf(bits);
   const bytes = Buffer.alloc(1 + Number(bits / 8n));
@@ -144,7 +145,9 @@ class Reader {
   }
 
   value(depth) {
-    if (depth > NESTING_MAX) throw new RangeError(`values are nested more than ${NESTING_MAX} deep`);
+    if (depth > NESTING_MAX) {
+      throw new RangeError(`values are nested more than ${NESTING_MAX} deep`);
+    }
     const byte = this.take(1)[0];
     if (byte <= 0x7f) return byte;
     if (byte >= 0xe0) return byte - 0x100;
@@ -152,34 +155,66 @@ class Reader {
     if (byte <= 0x9f) return this.array(byte & 0x0f, depth);
     if (byte <= 0xbf) return fatal.decode(this.take(byte & 0x1f));
     switch (byte) {
-      case 0xc0: return null;
-      case 0xc2: return false;
-      case 0xc3: return true;
-      case 0xc4: return this.take(this.size(8));
-      case 0xc5: return this.take(this.size(16));
-      case 0xc6: return this.take(this.size(32));
-      case 0xc7: return this.extension(this.size(8));
-      case 0xc8: return this.extension(this.size(16));
-      case 0xc9: return this.extension(this.size(32));
-      case 0xca: return this.take(4).readFloatBE(0);
-      case 0xcb: return this.take(8).readDoubleBE(0);
-      case 0xcc: return this.size(8);
-      case 0xcd: return this.size(16);
-      case 0xce: return this.size(32);
-      case 0xcf: return exact(this.take(8).readBigUInt64BE(0));
-      case 0xd0: return this.take(1).readInt8(0);
-      case 0xd1: return this.take(2).readInt16BE(0);
-      case 0xd2: return this.take(4).readInt32BE(0);
-      case 0xd3: return exact(this.take(8).readBigInt64BE(0));
-      case 0xd4: case 0xd5: case 0xd6: case 0xd7: case 0xd8: return this.extension(1 << (byte - 0xd4));
-      case 0xd9: return fatal.decode(this.take(this.size(8)));
-      case 0xda: return fatal.decode(this.take(this.size(16)));
-      case 0xdb: return fatal.decode(this.take(this.size(32)));
-      case 0xdc: return this.array(this.size(16), depth);
-      case 0xdd: return this.array(this.size(32), depth);
-      case 0xde: return this.map(this.size(16), depth);
-      case 0xdf: return this.map(this.size(32), depth);
-      default: throw new TypeError(`the byte ${byte} starts no supported value`);
+      case 0xc0:
+        return null;
+      case 0xc2:
+        return false;
+      case 0xc3:
+        return true;
+      case 0xc4:
+        return this.take(this.size(8));
+      case 0xc5:
+        return this.take(this.size(16));
+      case 0xc6:
+        return this.take(this.size(32));
+      case 0xc7:
+        return this.extension(this.size(8));
+      case 0xc8:
+        return this.extension(this.size(16));
+      case 0xc9:
+        return this.extension(this.size(32));
+      case 0xca:
+        return this.take(4).readFloatBE(0);
+      case 0xcb:
+        return this.take(8).readDoubleBE(0);
+      case 0xcc:
+        return this.size(8);
+      case 0xcd:
+        return this.size(16);
+      case 0xce:
+        return this.size(32);
+      case 0xcf:
+        return exact(this.take(8).readBigUInt64BE(0));
+      case 0xd0:
+        return this.take(1).readInt8(0);
+      case 0xd1:
+        return this.take(2).readInt16BE(0);
+      case 0xd2:
+        return this.take(4).readInt32BE(0);
+      case 0xd3:
+        return exact(this.take(8).readBigInt64BE(0));
+      case 0xd4:
+      case 0xd5:
+      case 0xd6:
+      case 0xd7:
+      case 0xd8:
+        return this.extension(1 << (byte - 0xd4));
+      case 0xd9:
+        return fatal.decode(this.take(this.size(8)));
+      case 0xda:
+        return fatal.decode(this.take(this.size(16)));
+      case 0xdb:
+        return fatal.decode(this.take(this.size(32)));
+      case 0xdc:
+        return this.array(this.size(16), depth);
+      case 0xdd:
+        return this.array(this.size(32), depth);
+      case 0xde:
+        return this.map(this.size(16), depth);
+      case 0xdf:
+        return this.map(this.size(32), depth);
+      default:
+        throw new TypeError(`the byte ${byte} starts no supported value`);
     }
   }
 
@@ -212,7 +247,9 @@ class Reader {
       entries.push([this.value(depth + 1), this.value(depth + 1)]);
     }
     // Object.fromEntries creates own properties, even for a key such as "__proto__".
-    return entries.every(([key]) => typeof key === "string") ? Object.fromEntries(entries) : new Map(entries);
+    return entries.every(([key]) => typeof key === "string")
+      ? Object.fromEntries(entries)
+      : new Map(entries);
   }
 }
 
@@ -222,7 +259,9 @@ function ndArray(data) {
   const [element, shape] = decode(data.subarray(2, begin));
   const size = shape.reduce((product, each) => product * each, elementBytes(element));
   const padding = data.length - begin - size;
-  if (!(padding >= 0 && padding <= PADDING_MAX)) throw new RangeError("the array's data does not match its shape");
+  if (!(padding >= 0 && padding <= PADDING_MAX)) {
+    throw new RangeError("the array's data does not match its shape");
+  }
   return new NdArray(element, shape, data.subarray(begin + padding));
 }
 
@@ -234,8 +273,11 @@ function elementBytes(element) {
 
 /** Format a timestamp as RFC 3339 text in UTC. */
 function moment(seconds, nanoseconds) {
-  if (!(Math.abs(seconds) <= 8.64e12) || nanoseconds >= 1e9) throw new RangeError("invalid timestamp");
-  const digits = nanoseconds % 1000 ? String(nanoseconds).padStart(9, "0")
+  if (!(Math.abs(seconds) <= 8.64e12) || nanoseconds >= 1e9) {
+    throw new RangeError("invalid timestamp");
+  }
+  const digits = nanoseconds % 1000
+    ? String(nanoseconds).padStart(9, "0")
     : String(nanoseconds / 1000).padStart(6, "0");
   const whole = new Date(1000 * seconds).toISOString().slice(0, -5);
   return nanoseconds ? `${whole}.${digits}Z` : `${whole}Z`;

@@ -1,7 +1,7 @@
 // The streams of one call: flow control for incoming items, and retransmission of outgoing ones.
 
 import { ProtocolError } from "./errors.mjs";
-import { KIND, chunkItems, decodeValue, prepared } from "./wire.mjs";
+import { chunkItems, decodeValue, KIND, prepared } from "./wire.mjs";
 
 const WINDOW = 65_536;
 const CHUNK_BYTES = 32_768;
@@ -60,7 +60,9 @@ export class Incoming {
         if (this.#error) throw this.#error;
         return { done: true, value: undefined };
       }
-      await new Promise((resolve) => { this.#wake = resolve; });
+      await new Promise((resolve) => {
+        this.#wake = resolve;
+      });
     }
     const item = this.#items.shift();
     this.#consumedBytes += item.length;
@@ -94,7 +96,8 @@ export class Outgoing {
     this.#acked = Math.max(this.#acked, received);
     this.#until = Math.max(this.#until, until);
     this.#sent = this.#sent.filter(([sequence, items, isLast]) =>
-      sequence + items.length + (isLast ? 1 : 0) > this.#acked);
+      sequence + items.length + (isLast ? 1 : 0) > this.#acked
+    );
     if (isClosed) this.close();
     this.#wake();
   }
@@ -119,7 +122,9 @@ export class Outgoing {
     for await (const item of this.items) {
       while (this.#sentBytes >= this.#until && !this.#closed) {
         flush(false);
-        await new Promise((resolve) => { this.#wake = resolve; });
+        await new Promise((resolve) => {
+          this.#wake = resolve;
+        });
       }
       if (this.#closed) return;
       const encoded = prepared(item);

@@ -1,17 +1,48 @@
 // Encodes and decodes frames (docs/reference/wire.md). This module does no I/O.
 
 import { ProtocolError } from "./errors.mjs";
-import { Encoded, decode, encode } from "./msgpack.mjs";
+import { decode, encode, Encoded } from "./msgpack.mjs";
 
 export const FRAME_BYTES_MAX = 64 * 1024 * 1024;
 export const KIND = {
-  HELLO: 1, WELCOME: 2, BIND: 3, BOUND: 4, UNBOUND: 5, CALL: 6, REPLY: 7, FAILURE: 8, REDIRECT: 9,
-  WORKING: 10, CANCEL: 11, NOTIFY: 12, PING: 13, PONG: 14, GOODBYE: 15, LEAVING: 16, CHUNK: 18,
+  HELLO: 1,
+  WELCOME: 2,
+  BIND: 3,
+  BOUND: 4,
+  UNBOUND: 5,
+  CALL: 6,
+  REPLY: 7,
+  FAILURE: 8,
+  REDIRECT: 9,
+  WORKING: 10,
+  CANCEL: 11,
+  NOTIFY: 12,
+  PING: 13,
+  PONG: 14,
+  GOODBYE: 15,
+  LEAVING: 16,
+  CHUNK: 18,
   CREDIT: 19,
 };
 const FIELDS_MIN = {
-  1: 3, 2: 3, 3: 3, 4: 3, 5: 3, 6: 6, 7: 2, 8: 6, 9: 2, 10: 1, 11: 1, 12: 3, 13: 1, 14: 0, 15: 2,
-  16: 0, 18: 5, 19: 5,
+  1: 3,
+  2: 3,
+  3: 3,
+  4: 3,
+  5: 3,
+  6: 6,
+  7: 2,
+  8: 6,
+  9: 2,
+  10: 1,
+  11: 1,
+  12: 3,
+  13: 1,
+  14: 0,
+  15: 2,
+  16: 0,
+  18: 5,
+  19: 5,
 };
 const HEAD_BYTES_MAX = 64 * 1024; // the size of a frame without its arguments or items
 export const encodeValue = encode;
@@ -20,7 +51,9 @@ export const encodeValue = encode;
 export function prepared(value) {
   const encoded = new Encoded(value);
   if (encoded.bytes.length > FRAME_BYTES_MAX - HEAD_BYTES_MAX) {
-    throw new RangeError(`${encoded.bytes.length} bytes are more than a frame holds (${FRAME_BYTES_MAX})`);
+    throw new RangeError(
+      `${encoded.bytes.length} bytes are more than a frame holds (${FRAME_BYTES_MAX})`,
+    );
   }
   return encoded;
 }
@@ -97,8 +130,24 @@ function header(view, at) {
 }
 
 const FIXED = {
-  0xc0: 1, 0xc2: 1, 0xc3: 1, 0xca: 5, 0xcb: 9, 0xcc: 2, 0xcd: 3, 0xce: 5, 0xcf: 9, 0xd0: 2, 0xd1: 3,
-  0xd2: 5, 0xd3: 9, 0xd4: 3, 0xd5: 4, 0xd6: 6, 0xd7: 10, 0xd8: 18,
+  0xc0: 1,
+  0xc2: 1,
+  0xc3: 1,
+  0xca: 5,
+  0xcb: 9,
+  0xcc: 2,
+  0xcd: 3,
+  0xce: 5,
+  0xcf: 9,
+  0xd0: 2,
+  0xd1: 3,
+  0xd2: 5,
+  0xd3: 9,
+  0xd4: 3,
+  0xd5: 4,
+  0xd6: 6,
+  0xd7: 10,
+  0xd8: 18,
 };
 
 /** Return the offset just after the MessagePack value at offset `at`. */
@@ -110,17 +159,31 @@ function skip(view, at) {
   if (byte <= 0xbf) return at + 1 + (byte & 0x1f);
   if (byte in FIXED) return at + FIXED[byte];
   switch (byte) {
-    case 0xc4: case 0xd9: return at + 2 + view.getUint8(at + 1);
-    case 0xc5: case 0xda: return at + 3 + view.getUint16(at + 1);
-    case 0xc6: case 0xdb: return at + 5 + view.getUint32(at + 1);
-    case 0xc7: return at + 3 + view.getUint8(at + 1);
-    case 0xc8: return at + 4 + view.getUint16(at + 1);
-    case 0xc9: return at + 6 + view.getUint32(at + 1);
-    case 0xdc: return skipMany(view, at + 3, view.getUint16(at + 1));
-    case 0xdd: return skipMany(view, at + 5, view.getUint32(at + 1));
-    case 0xde: return skipMany(view, at + 3, 2 * view.getUint16(at + 1));
-    case 0xdf: return skipMany(view, at + 5, 2 * view.getUint32(at + 1));
-    default: throw new ProtocolError(`the byte ${byte} begins no value`);
+    case 0xc4:
+    case 0xd9:
+      return at + 2 + view.getUint8(at + 1);
+    case 0xc5:
+    case 0xda:
+      return at + 3 + view.getUint16(at + 1);
+    case 0xc6:
+    case 0xdb:
+      return at + 5 + view.getUint32(at + 1);
+    case 0xc7:
+      return at + 3 + view.getUint8(at + 1);
+    case 0xc8:
+      return at + 4 + view.getUint16(at + 1);
+    case 0xc9:
+      return at + 6 + view.getUint32(at + 1);
+    case 0xdc:
+      return skipMany(view, at + 3, view.getUint16(at + 1));
+    case 0xdd:
+      return skipMany(view, at + 5, view.getUint32(at + 1));
+    case 0xde:
+      return skipMany(view, at + 3, 2 * view.getUint16(at + 1));
+    case 0xdf:
+      return skipMany(view, at + 5, 2 * view.getUint32(at + 1));
+    default:
+      throw new ProtocolError(`the byte ${byte} begins no value`);
   }
 }
 

@@ -1,8 +1,17 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import {
-  Connection, DeadlineExceeded, DeclaredError, InvalidArgument, NdArray, NoSuchObject, RemoteError, Stream,
-  StubClosed, Unreachable, connect,
+  connect,
+  Connection,
+  DeadlineExceeded,
+  DeclaredError,
+  InvalidArgument,
+  NdArray,
+  NoSuchObject,
+  RemoteError,
+  Stream,
+  StubClosed,
+  Unreachable,
 } from "../liferaft.mjs";
 
 const address = process.env.LIFERAFT_ADDRESS;
@@ -10,7 +19,9 @@ const CALLS = Number(process.env.LIFERAFT_CALLS ?? 50);
 const timeout = 60;
 let things;
 
-before(async () => { things = await connect(address, { object: "things", timeout }); });
+before(async () => {
+  things = await connect(address, { object: "things", timeout });
+});
 after(() => things.close());
 
 async function collect(items) {
@@ -29,7 +40,10 @@ test("values survive a round trip", async () => {
   for (const value of [null, true, 1.5, "é☃", [1, [2]], { a: { b: null } }, 2n ** 62n]) {
     assert.deepEqual(await things.echo(value), value);
   }
-  assert.deepEqual(Buffer.from(await things.bytes(new Uint8Array([0, 255]))), Buffer.from([0, 255]));
+  assert.deepEqual(
+    Buffer.from(await things.bytes(new Uint8Array([0, 255]))),
+    Buffer.from([0, 255]),
+  );
 });
 
 test("NumPy arrays work as arguments and results", async () => {
@@ -40,15 +54,17 @@ test("NumPy arrays work as arguments and results", async () => {
 });
 
 test("timestamps arrive as text with full precision, with and without a time zone", async () => {
-  for (const [sent, received] of [
-    ["2026-11-25T18:27:08.054832Z", "2026-11-26T18:27:08.054832Z"],
-    ["2026-11-25T18:27:08+02:00", "2026-11-26T18:27:08+02:00"],
-    ["1969-12-31T23:59:59.5Z", "1970-01-01T23:59:59.500000Z"],
-    ["0001-01-01T00:00:00Z", "0001-01-02T00:00:00Z"],
-    ["9999-12-30T23:59:59.999999Z", "9999-12-31T23:59:59.999999Z"],
-    ["2026-11-25T18:27:08.054832", "2026-11-26T18:27:08.054832"],
-    [new Date(0), "1970-01-02T00:00:00Z"],
-  ]) assert.equal(await things.next_day(sent), received);
+  for (
+    const [sent, received] of [
+      ["2026-11-25T18:27:08.054832Z", "2026-11-26T18:27:08.054832Z"],
+      ["2026-11-25T18:27:08+02:00", "2026-11-26T18:27:08+02:00"],
+      ["1969-12-31T23:59:59.5Z", "1970-01-01T23:59:59.500000Z"],
+      ["0001-01-01T00:00:00Z", "0001-01-02T00:00:00Z"],
+      ["9999-12-30T23:59:59.999999Z", "9999-12-31T23:59:59.999999Z"],
+      ["2026-11-25T18:27:08.054832", "2026-11-26T18:27:08.054832"],
+      [new Date(0), "1970-01-02T00:00:00Z"],
+    ]
+  ) assert.equal(await things.next_day(sent), received);
 });
 
 test("an unsupported value fails only its own call", async () => {
@@ -63,7 +79,9 @@ test("an unsupported value fails only its own call", async () => {
 
 test("an item does not wait for the next one", async () => {
   let release;
-  const held = new Promise((resolve) => { release = resolve; });
+  const held = new Promise((resolve) => {
+    release = resolve;
+  });
   async function* numbers() {
     yield 7;
     await held;
@@ -85,13 +103,18 @@ test("each call is executed once despite network faults", async () => {
 test("a declared exception has its fields", async () => {
   await assert.rejects(things.find("nobody"), (error) => {
     assert.ok(error instanceof DeclaredError);
-    assert.deepEqual([error.type, error.args, error.attributes], ["NotFound", ["no nobody"], ["nobody"]]);
+    assert.deepEqual([error.type, error.args, error.attributes], ["NotFound", ["no nobody"], [
+      "nobody",
+    ]]);
     return true;
   });
 });
 
 test("an undeclared exception is a RemoteError, and a wrong argument an InvalidArgument", async () => {
-  await assert.rejects(things.fail(), (error) => error instanceof RemoteError && error.type === "ValueError");
+  await assert.rejects(
+    things.fail(),
+    (error) => error instanceof RemoteError && error.type === "ValueError",
+  );
   await assert.rejects(things.item(5), InvalidArgument);
 });
 
@@ -128,7 +151,9 @@ test("a failed stream throws after its items", async () => {
 });
 
 test("an argument stream arrives complete", async () => {
-  async function* numbers() { for (let number = 1; number <= 5000; number += 1) yield number; }
+  async function* numbers() {
+    for (let number = 1; number <= 5000; number += 1) yield number;
+  }
   assert.equal(await things.sum(new Stream(numbers())), 12502500);
   const big = Array.from({ length: 30 }, () => "x".repeat(10_000));
   assert.equal(await things.length(new Stream(big)), 300_000);

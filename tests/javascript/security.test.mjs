@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
-import { Unauthenticated, Unreachable, connect } from "../liferaft.mjs";
+import { connect, Unauthenticated, Unreachable } from "../liferaft.mjs";
 
 const address = process.env.LIFERAFT_ADDRESS;
 const token = process.env.LIFERAFT_TOKEN;
@@ -22,7 +22,10 @@ test("without a token a client is refused", async () => {
 
 test("a server certificate from another authority is rejected", async () => {
   const others = { ...tls, ca: read("stranger/authority.crt") };
-  await assert.rejects(connect(address, { ...options, tls: others, token, timeout: 1 }), Unreachable);
+  await assert.rejects(
+    connect(address, { ...options, tls: others, token, timeout: 1 }),
+    Unreachable,
+  );
 });
 
 test("a client without a certificate or without TLS is refused", async () => {

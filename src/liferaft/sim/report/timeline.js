@@ -2,30 +2,84 @@
 // Draws one run. All data come from the element #data; every text reaches the page as text, never as
 // markup. Times are virtual seconds; positions are CSS pixels. The JSON rows become objects here.
 const run = JSON.parse(document.getElementById("data").textContent);
-const states = run.states.map(rows => rows.map(
-  ([time, role, term, commit, log, vote]) => ({ time, role, term, commit, log, vote })));
+const states = run.states.map((rows) =>
+  rows.map(
+    ([time, role, term, commit, log, vote]) => ({ time, role, term, commit, log, vote }),
+  )
+);
 const messages = run.messages.map(
-  ([type, source, target, sent, received, term, entries, logTerm, index, commit, vote, reject, round]) =>
-    ({ type, source, target, sent, received, term, entries, logTerm, index, commit, vote, reject, round,
-       kind: type === "AppendEntries" && entries === 0 ? "Heartbeat" : type }));
+  (
+    [
+      type,
+      source,
+      target,
+      sent,
+      received,
+      term,
+      entries,
+      logTerm,
+      index,
+      commit,
+      vote,
+      reject,
+      round,
+    ],
+  ) => ({
+    type,
+    source,
+    target,
+    sent,
+    received,
+    term,
+    entries,
+    logTerm,
+    index,
+    commit,
+    vote,
+    reject,
+    round,
+    kind: type === "AppendEntries" && entries === 0 ? "Heartbeat" : type,
+  }),
+);
 const conditions = run.conditions.map(
-  ([node, condition, why, begin, end]) => ({ node, condition, why, begin, end }));
+  ([node, condition, why, begin, end]) => ({ node, condition, why, begin, end }),
+);
 const faults = run.faults.map(
-  ([number, kind, family, begin, end, notes]) => ({ number, kind, family, begin, end, notes }));
+  ([number, kind, family, begin, end, notes]) => ({ number, kind, family, begin, end, notes }),
+);
 const events = run.events.map(([time, kind, node, text]) => ({ time, kind, node, text }));
 
-const KINDS = ["PreVote", "PreVoteReply", "RequestVote", "RequestVoteReply", "AppendEntries", "Heartbeat",
-  "AppendEntriesReply", "InstallSnapshot", "InstallSnapshotReply", "TimeoutNow", "ReadIndex",
-  "ReadIndexReply"];
+const KINDS = [
+  "PreVote",
+  "PreVoteReply",
+  "RequestVote",
+  "RequestVoteReply",
+  "AppendEntries",
+  "Heartbeat",
+  "AppendEntriesReply",
+  "InstallSnapshot",
+  "InstallSnapshotReply",
+  "TimeoutNow",
+  "ReadIndex",
+  "ReadIndexReply",
+];
 const IS_VOTE = { PreVote: true, PreVoteReply: true, RequestVote: true, RequestVoteReply: true };
 const ROLES = ["follower", "pre-candidate", "candidate", "leader"];
-const EVENT_COLOURS = { election: "leader", campaign: "candidate", deposed: "pre-candidate",
-  down: "process", paused: "paused-line", back: "follower", violation: "bad", configuration: "commit" };
+const EVENT_COLOURS = {
+  election: "leader",
+  campaign: "candidate",
+  deposed: "pre-candidate",
+  down: "process",
+  paused: "paused-line",
+  back: "follower",
+  violation: "bad",
+  configuration: "commit",
+};
 const AXIS = 24, OVERVIEW = 8, FAULT_ROW = 19, FAULT_ROWS_MAX = 9, BAND = 16, EDGE = 8;
 const SPAN_MIN = 0.0005;
-const MAX_INDEX = Math.max(1, ...states.flat().map(state => Math.max(state.log, state.commit)));
+const MAX_INDEX = Math.max(1, ...states.flat().map((state) => Math.max(state.log, state.commit)));
 
-const byId = id => document.getElementById(id);
+const byId = (id) => document.getElementById(id);
 const canvas = byId("timeline"), stage = byId("stage"), tooltip = byId("tooltip");
 const pen = canvas.getContext("2d");
 const end = Math.max(run.end, 0.001);
@@ -37,45 +91,79 @@ let pointer = null, hovered = null, pinned = null, current = -1, isDue = false;
 // Small helpers.
 
 const clamp = (value, low, high) => Math.min(high, Math.max(low, value));
-const seconds = time => `${time.toFixed(time < 100 ? 4 : 3)} s`;
-const x = time => gutter + (time - view.from) / (view.to - view.from) * (width - gutter - EDGE);
-const timeAt = position => view.from + (position - gutter) / (width - gutter - EDGE) * (view.to - view.from);
-const laneTop = node => lanesTop + node * lane;
-const bandTop = node => laneTop(node) + 20;
-const bandMiddle = node => bandTop(node) + BAND / 2;
+const seconds = (time) => `${time.toFixed(time < 100 ? 4 : 3)} s`;
+const x = (time) => gutter + (time - view.from) / (view.to - view.from) * (width - gutter - EDGE);
+const timeAt = (position) =>
+  view.from + (position - gutter) / (width - gutter - EDGE) * (view.to - view.from);
+const laneTop = (node) => lanesTop + node * lane;
+const bandTop = (node) => laneTop(node) + 20;
+const bandMiddle = (node) => bandTop(node) + BAND / 2;
 const counted = (count, word) => `${count} ${word}${count === 1 ? "" : "s"}`;
-const nodeName = node => node < 0 ? "nobody" : run.nodes[node];
+const nodeName = (node) => node < 0 ? "nobody" : run.nodes[node];
 
 /** The position of the last row that began at or before `time`, -1 when there is none. */
 function lastBefore(rows, time, key = "time") {
   let low = 0, high = rows.length;
   while (low < high) {
     const middle = (low + high) >> 1;
-    if (rows[middle][key] <= time) low = middle + 1; else high = middle;
+    if (rows[middle][key] <= time) low = middle + 1;
+    else high = middle;
   }
   return low - 1;
 }
 
 function readColours() {
   const style = getComputedStyle(document.documentElement);
-  const names = ["ground", "panel", "ink", "faint", "line", "lane", "good", "bad", "cursor", "down", "down-line",
-    "paused", "paused-line", "commit", "log", "network", "process", "disk", "clock", ...ROLES,
-    ...ROLES.map(role => `on-${role}`), ...KINDS];
-  colours = Object.fromEntries(names.map(name => [name, style.getPropertyValue(`--${name}`).trim()]));
+  const names = [
+    "ground",
+    "panel",
+    "ink",
+    "faint",
+    "line",
+    "lane",
+    "good",
+    "bad",
+    "cursor",
+    "down",
+    "down-line",
+    "paused",
+    "paused-line",
+    "commit",
+    "log",
+    "network",
+    "process",
+    "disk",
+    "clock",
+    ...ROLES,
+    ...ROLES.map((role) => `on-${role}`),
+    ...KINDS,
+  ];
+  colours = Object.fromEntries(
+    names.map((name) => [name, style.getPropertyValue(`--${name}`).trim()]),
+  );
 }
 
 /** Returns a light background colour for a term. Consecutive terms get very different hues. */
-const termTint = term => `hsl(${(term * 137) % 360} 65% 50% / 0.10)`;
+const termTint = (term) => `hsl(${(term * 137) % 360} 65% 50% / 0.10)`;
 
 // Layout.
 
-/** Puts each fault in the topmost row that has room for its bar and label. Returns the row count.
-*/ function packFaults(room) { const ends = []; for (const fault of faults) { let row =
-ends.findIndex(free => free <= fault.begin); if (row < 0) row = ends.push(0) - 1; ends[row] =
-Math.max(fault.end, fault.begin + room); fault.row = row; } return ends.length; } // Reserve less
-and less room for labels until the faults fit into FAULT_ROWS_MAX rows. let faultRows = Infinity;
-for (const share of [0.11, 0.05, 0.02, 0]) { if (faultRows > FAULT_ROWS_MAX) faultRows =
-packFaults(end * share); }
+/** Puts each fault in the topmost row with room for its bar and label. Returns the row count. */
+function packFaults(room) {
+  const ends = [];
+  for (const fault of faults) {
+    let row = ends.findIndex((free) => free <= fault.begin);
+    if (row < 0) row = ends.push(0) - 1;
+    ends[row] = Math.max(fault.end, fault.begin + room);
+    fault.row = row;
+  }
+  return ends.length;
+}
+// Reserve less and less room for labels until the faults fit into FAULT_ROWS_MAX rows.
+let faultRows = Infinity;
+for (const share of [0.11, 0.05, 0.02, 0]) {
+  if (faultRows > FAULT_ROWS_MAX) faultRows = packFaults(end * share);
+}
 
 function layOut() {
   width = Math.max(260, stage.clientWidth);
@@ -94,7 +182,10 @@ function layOut() {
 function redraw() {
   if (isDue) return;
   isDue = true;
-  requestAnimationFrame(() => { isDue = false; draw(); });
+  requestAnimationFrame(() => {
+    isDue = false;
+    draw();
+  });
 }
 
 // Drawing.
@@ -124,7 +215,7 @@ function drawAxis() {
   const span = view.to - view.from;
   const rough = span / Math.max(2, (width - gutter) / 90);
   const power = 10 ** Math.floor(Math.log10(rough));
-  const step = [1, 2, 5, 10].map(each => each * power).find(each => each >= rough);
+  const step = [1, 2, 5, 10].map((each) => each * power).find((each) => each >= rough);
   const digits = Math.max(0, -Math.floor(Math.log10(step)));
   pen.fillStyle = colours.faint;
   pen.strokeStyle = colours.line;
@@ -133,7 +224,11 @@ function drawAxis() {
   for (let count = Math.ceil(view.from / step); count * step <= view.to; count++) {
     const at = Math.round(x(count * step)) + 0.5;
     line(at, OVERVIEW + AXIS - 5, at, height);
-    pen.fillText(`${(count * step).toFixed(digits)} s`, clamp(at, gutter + 24, width - 26), OVERVIEW + AXIS / 2);
+    pen.fillText(
+      `${(count * step).toFixed(digits)} s`,
+      clamp(at, gutter + 24, width - 26),
+      OVERVIEW + AXIS / 2,
+    );
   }
 }
 
@@ -149,7 +244,7 @@ function drawFaults() {
     pen.fillRect(left, y + 1, right - left, FAULT_ROW - 3);
     pen.globalAlpha = 1;
     pen.fillRect(left, y + 1, 3, FAULT_ROW - 3);
-    const next = faults.find(other => other.row === fault.row && other.begin > fault.begin);
+    const next = faults.find((other) => other.row === fault.row && other.begin > fault.begin);
     const room = (next ? x(next.begin) : width) - Math.max(left, gutter) - 8;
     const label = fault.notes.length ? `${fault.kind}: ${fault.notes.join(", ")}` : fault.kind;
     pen.textAlign = "left";
@@ -171,13 +266,19 @@ function drawLane(node) {
   line(gutter, top + lane - 3.5, width, top + lane - 3.5);
 }
 
-/** Calls `drawStretch(state, left, right)` for each visible period in which `state[key]` is
-constant. */ function eachStretch(node, key, drawStretch) { const rows = states[node]; let at =
-Math.max(0, lastBefore(rows, view.from)); while (at > 0 && rows[at - 1][key] === rows[at][key])
-at--; while (at < rows.length && rows[at].time <= view.to) { let next = at + 1; while (next <
-rows.length && rows[next][key] === rows[at][key]) next++; const stop = next < rows.length ?
-rows[next].time : end; drawStretch(rows[at], Math.max(x(rows[at].time), gutter), Math.min(x(stop),
-width)); at = next; } }
+/** Calls `drawStretch(state, left, right)` for each visible period with one `state[key]`. */
+function eachStretch(node, key, drawStretch) {
+  const rows = states[node];
+  let at = Math.max(0, lastBefore(rows, view.from));
+  while (at > 0 && rows[at - 1][key] === rows[at][key]) at--;
+  while (at < rows.length && rows[at].time <= view.to) {
+    let next = at + 1;
+    while (next < rows.length && rows[next][key] === rows[at][key]) next++;
+    const stop = next < rows.length ? rows[next].time : end;
+    drawStretch(rows[at], Math.max(x(rows[at].time), gutter), Math.min(x(stop), width));
+    at = next;
+  }
+}
 
 function drawTerms(node) {
   eachStretch(node, "term", (state, left, right) => {
@@ -206,12 +307,14 @@ function drawRoles(node) {
 function drawCommits(node) {
   const bottom = laneTop(node) + lane - 8, room = lane - 20 - BAND - 28;
   const rows = states[node];
-  const y = index => bottom - index / MAX_INDEX * room;
-  for (const [key, colour, isFilled] of [["log", colours.log, false], ["commit", colours.commit, true]]) {
+  const y = (index) => bottom - index / MAX_INDEX * room;
+  for (
+    const [key, colour, isFilled] of [["log", colours.log, false], ["commit", colours.commit, true]]
+  ) {
     let at = Math.max(0, lastBefore(rows, view.from));
     if (!rows.length) return;
     pen.beginPath();
-    let from = Math.max(x(rows[at].time), gutter);
+    const from = Math.max(x(rows[at].time), gutter);
     pen.moveTo(from, y(rows[at][key]));
     for (let value = rows[at][key]; ++at < rows.length && rows[at].time <= view.to;) {
       if (rows[at][key] === value) continue;
@@ -233,7 +336,11 @@ function drawCommits(node) {
       pen.globalAlpha = 1;
       if (right > gutter + 60) {
         pen.textAlign = "right";
-        pen.fillText(`commit ${last}`, right - 6, clamp(y(last) - 8, bandTop(node) + BAND + 8, bottom - 6));
+        pen.fillText(
+          `commit ${last}`,
+          right - 6,
+          clamp(y(last) - 8, bandTop(node) + BAND + 8, bottom - 6),
+        );
       }
     }
   }
@@ -258,7 +365,8 @@ function drawSteps(node) {
 }
 
 function drawCondition(span) {
-  const left = Math.max(x(span.begin), gutter), right = Math.min(Math.max(x(span.end), x(span.begin) + 2), width);
+  const left = Math.max(x(span.begin), gutter),
+    right = Math.min(Math.max(x(span.end), x(span.begin) + 2), width);
   if (right < gutter || left > width) return;
   const top = laneTop(span.node), tall = span.condition === "down" ? lane - 4 : BAND + 8;
   const y = span.condition === "down" ? top : bandTop(span.node) - 4;
@@ -293,10 +401,22 @@ function arrowsOf(message) {
   const to = isDown ? bandTop(message.target) : bandTop(message.target) + BAND;
   const left = x(message.sent);
   if (message.received.length) {
-    return message.received.map(time => ({ x1: left, y1: from, x2: x(time), y2: to, isLost: false }));
+    return message.received.map((time) => ({
+      x1: left,
+      y1: from,
+      x2: x(time),
+      y2: to,
+      isLost: false,
+    }));
   }
   const reach = 0.001 / (view.to - view.from) * (width - gutter);
-  return [{ x1: left, y1: from, x2: left + clamp(reach, 5, 40), y2: from + (to - from) * 0.55, isLost: true }];
+  return [{
+    x1: left,
+    y1: from,
+    x2: left + clamp(reach, 5, 40),
+    y2: from + (to - from) * 0.55,
+    isLost: true,
+  }];
 }
 
 function* visibleMessages() {
@@ -311,12 +431,19 @@ function* visibleMessages() {
 
 function drawMessages() {
   const visible = [...visibleMessages()];
-  const votes = visible.filter(message => IS_VOTE[message.kind]).length;
+  const votes = visible.filter((message) => IS_VOTE[message.kind]).length;
   const crowd = crowding(visible.length), ofVotes = crowding(votes / 3);
   for (const message of visible) {
     if (message === hovered?.message) continue;
-    const alpha = IS_VOTE[message.kind] ? ofVotes : message.kind === "Heartbeat" ? crowd * 0.7 : crowd;
-    drawMessage(message, message.received.length ? alpha : Math.max(alpha, Math.min(0.32, 3 * crowd)));
+    const alpha = IS_VOTE[message.kind]
+      ? ofVotes
+      : message.kind === "Heartbeat"
+      ? crowd * 0.7
+      : crowd;
+    drawMessage(
+      message,
+      message.received.length ? alpha : Math.max(alpha, Math.min(0.32, 3 * crowd)),
+    );
   }
   if (hovered?.message) drawMessage(hovered.message, 1, 2.5);
 }
@@ -349,7 +476,12 @@ function drawHead(x1, y1, x2, y2, isRejection) {
   pen.lineTo(x2 - size * Math.cos(angle - 0.45), y2 - size * Math.sin(angle - 0.45));
   pen.lineTo(x2 - size * Math.cos(angle + 0.45), y2 - size * Math.sin(angle + 0.45));
   pen.closePath();
-  if (isRejection) { pen.save(); pen.strokeStyle = colours.bad; pen.stroke(); pen.restore(); } else pen.fill();
+  if (isRejection) {
+    pen.save();
+    pen.strokeStyle = colours.bad;
+    pen.stroke();
+    pen.restore();
+  } else pen.fill();
 }
 
 function drawCross(at, y, size) {
@@ -358,7 +490,7 @@ function drawCross(at, y, size) {
 }
 
 function drawEvents() {
-  let labelled = run.nodes.map(() => -Infinity);
+  const labelled = run.nodes.map(() => -Infinity);
   for (const event of events) {
     if (event.node < 0 || event.time < view.from || event.time > view.to) continue;
     const at = x(event.time), y = laneTop(event.node) + 10;
@@ -367,7 +499,9 @@ function drawEvents() {
       star(at, y, 6);
       pen.fillStyle = colours.ink;
       pen.textAlign = "left";
-      const text = `leads term ${states[event.node][lastBefore(states[event.node], event.time)].term}`;
+      const text = `leads term ${
+        states[event.node][lastBefore(states[event.node], event.time)].term
+      }`;
       const room = pen.measureText(text).width;
       if (at - labelled[event.node] > 12 && at + room + 8 < width) {
         pen.fillStyle = colours.ground;
@@ -422,17 +556,26 @@ function drawCursor() {
   pen.setLineDash([]);
   pen.fillStyle = colours.ink;
   pen.textAlign = pointer.x > width - 80 ? "right" : "left";
-  pen.fillText(seconds(timeAt(pointer.x)), pointer.x + (pen.textAlign === "left" ? 5 : -5), OVERVIEW + AXIS + 4);
+  pen.fillText(
+    seconds(timeAt(pointer.x)),
+    pointer.x + (pen.textAlign === "left" ? 5 : -5),
+    OVERVIEW + AXIS + 4,
+  );
 }
 
 /** Shows the position of the visible range within the whole run. */
 function drawOverview() {
-  const across = time => gutter + time / end * (width - gutter - EDGE);
+  const across = (time) => gutter + time / end * (width - gutter - EDGE);
   pen.fillStyle = colours.panel;
   pen.fillRect(0, 0, width, OVERVIEW);
   pen.fillStyle = colours.faint;
   pen.globalAlpha = 0.5;
-  pen.fillRect(across(view.from), 1, Math.max(4, across(view.to) - across(view.from)), OVERVIEW - 2);
+  pen.fillRect(
+    across(view.from),
+    1,
+    Math.max(4, across(view.to) - across(view.from)),
+    OVERVIEW - 2,
+  );
   pen.globalAlpha = 1;
   for (const event of events) {
     if (event.kind !== "violation" && event.kind !== "election") continue;
@@ -441,27 +584,39 @@ function drawOverview() {
   }
 }
 
-/** Draws each node's name and its state at the pointer's time (by default, at the end of the view).
-*/ function drawGutter() { const time = pointer && pointer.x >= gutter ? timeAt(pointer.x) :
-view.to; pen.fillStyle = colours.ground; pen.fillRect(0, OVERVIEW, gutter, height); pen.textAlign =
-"left"; pen.fillStyle = colours.faint; pen.fillText("faults", 8, OVERVIEW + AXIS + FAULT_ROW / 2);
-run.nodes.forEach((name, node) => { const top = laneTop(node); pen.fillStyle = colours.ink; pen.font
-= "bold 14px system-ui, 'DejaVu Sans', sans-serif"; pen.fillText(fitted(name, gutter - 14), 8, top +
-12); pen.font = "11px system-ui, 'DejaVu Sans', sans-serif"; pen.fillStyle = colours.faint; const
-told = stateLines(node, time); told.forEach((text, row) => pen.fillText(fitted(text, gutter - 12),
-8, top + 30 + row * 14)); }); }
+/** Draws each node's name, and its state at the pointer's time or at the end of the view. */
+function drawGutter() {
+  const time = pointer && pointer.x >= gutter ? timeAt(pointer.x) : view.to;
+  pen.fillStyle = colours.ground;
+  pen.fillRect(0, OVERVIEW, gutter, height);
+  pen.textAlign = "left";
+  pen.fillStyle = colours.faint;
+  pen.fillText("faults", 8, OVERVIEW + AXIS + FAULT_ROW / 2);
+  run.nodes.forEach((name, node) => {
+    const top = laneTop(node);
+    pen.fillStyle = colours.ink;
+    pen.font = "bold 14px system-ui, 'DejaVu Sans', sans-serif";
+    pen.fillText(fitted(name, gutter - 14), 8, top + 12);
+    pen.font = "11px system-ui, 'DejaVu Sans', sans-serif";
+    pen.fillStyle = colours.faint;
+    const told = stateLines(node, time);
+    told.forEach((text, row) => pen.fillText(fitted(text, gutter - 12), 8, top + 30 + row * 14));
+  });
+}
 
 function stateLines(node, time) {
   const state = stateAt(node, time);
   if (!state) return ["not there yet"];
-  const held = conditionsAt(node, time).map(span => span.condition);
+  const held = conditionsAt(node, time).map((span) => span.condition);
   if (held.includes("down")) return ["down"];
   return [state.role, `term ${state.term}`, `log ${state.log}`, `commit ${state.commit}`, ...held];
 }
 
 const stateAt = (node, time) => states[node][lastBefore(states[node], time)];
-const conditionsAt = (node, time) => conditions.filter(
-  span => span.node === node && span.begin <= time && time <= span.end);
+const conditionsAt = (node, time) =>
+  conditions.filter(
+    (span) => span.node === node && span.begin <= time && time <= span.end,
+  );
 
 function line(x1, y1, x2, y2) {
   pen.beginPath();
@@ -490,15 +645,20 @@ function find(px, py) {
   if (px < gutter) return null;
   if (py < lanesTop) {
     const row = Math.floor((py - OVERVIEW - AXIS) / FAULT_ROW);
-    const fault = faults.findLast(each => each.row === row && x(each.begin) - 3 <= px
-      && px <= Math.max(x(each.end), x(each.begin) + 60));
+    const fault = faults.findLast((each) =>
+      each.row === row && x(each.begin) - 3 <= px &&
+      px <= Math.max(x(each.end), x(each.begin) + 60)
+    );
     return fault ? { fault } : null;
   }
   let best = 6, message = null;
   for (const each of visibleMessages()) {
     for (const arrow of arrowsOf(each)) {
       const away = distance(px, py, arrow);
-      if (away < best) { best = away; message = each; }
+      if (away < best) {
+        best = away;
+        message = each;
+      }
     }
   }
   if (message) return { message };
@@ -514,19 +674,32 @@ function told({ message, fault, node, time }) {
       fields.push(["received", message.received.map(seconds).join(", ")]);
       fields.push(["under way", `${((message.received[0] - message.sent) * 1000).toFixed(2)} ms`]);
     } else fields.push(["received", "never"]);
-    fields.push(["term", message.term], ["entries", message.entries], ["log term", message.logTerm],
-      ["index", message.index], ["commit", message.commit], ["vote", nodeName(message.vote)],
-      ["reject", message.reject ? "yes" : "no"], ["round", message.round]);
+    fields.push(
+      ["term", message.term],
+      ["entries", message.entries],
+      ["log term", message.logTerm],
+      ["index", message.index],
+      ["commit", message.commit],
+      ["vote", nodeName(message.vote)],
+      ["reject", message.reject ? "yes" : "no"],
+      ["round", message.round],
+    );
     return [`${message.type} ${nodeName(message.source)} → ${nodeName(message.target)}`, fields];
   }
   if (fault) {
-    return [`${fault.kind} (step ${fault.number})`, [["begin", seconds(fault.begin)], ["end", seconds(fault.end)],
-      ["kind", fault.family], ["affected", fault.notes.join(", ") || "—"]]];
+    return [`${fault.kind} (step ${fault.number})`, [
+      ["begin", seconds(fault.begin)],
+      ["end", seconds(fault.end)],
+      ["kind", fault.family],
+      ["affected", fault.notes.join(", ") || "—"],
+    ]];
   }
   const state = stateAt(node, time), fields = [["at", seconds(time)]];
   if (state) {
-    fields.push(["role", state.role], ["term", state.term], ["vote", nodeName(state.vote)],
-      ["commit", state.commit], ["log", state.log]);
+    fields.push(["role", state.role], ["term", state.term], ["vote", nodeName(state.vote)], [
+      "commit",
+      state.commit,
+    ], ["log", state.log]);
   }
   for (const span of conditionsAt(node, time)) {
     fields.push([span.condition, `${span.why}, ${seconds(span.begin)} to ${seconds(span.end)}`]);
@@ -546,7 +719,9 @@ function showTooltip(found, px, py) {
   tooltip.classList.toggle("pinned", Boolean(pinned));
   const left = px + 16 + tooltip.offsetWidth > width ? px - tooltip.offsetWidth - 12 : px + 14;
   tooltip.style.left = `${clamp(left, 0, Math.max(0, width - tooltip.offsetWidth))}px`;
-  tooltip.style.top = `${clamp(py + 14, 0, Math.max(0, stage.clientHeight - tooltip.offsetHeight))}px`;
+  tooltip.style.top = `${
+    clamp(py + 14, 0, Math.max(0, stage.clientHeight - tooltip.offsetHeight))
+  }px`;
 }
 
 function made(tag, text) {
@@ -569,7 +744,7 @@ function zoom(factor, around = (view.from + view.to) / 2) {
   show(around - (around - view.from) * factor, around + (view.to - around) * factor);
 }
 
-const move = share => {
+const move = (share) => {
   const by = clamp((view.to - view.from) * share, -view.from, end - view.to);
   show(view.from + by, view.to + by);
 };
@@ -602,14 +777,14 @@ function positionOf(event) {
   return { x: event.clientX - box.left, y: event.clientY - box.top };
 }
 
-canvas.addEventListener("pointerdown", event => {
+canvas.addEventListener("pointerdown", (event) => {
   if (event.button > 0) return;
   canvas.setPointerCapture(event.pointerId);
   pointers.set(event.pointerId, positionOf(event));
   moved = 0;
 });
 
-canvas.addEventListener("pointermove", event => {
+canvas.addEventListener("pointermove", (event) => {
   const now = positionOf(event), before = pointers.get(event.pointerId);
   if (before) {
     const others = [...pointers].filter(([id]) => id !== event.pointerId).map(([, each]) => each);
@@ -633,7 +808,7 @@ canvas.addEventListener("pointermove", event => {
 });
 
 for (const name of ["pointerup", "pointercancel"]) {
-  canvas.addEventListener(name, event => {
+  canvas.addEventListener(name, (event) => {
     if (name === "pointerup" && pointers.has(event.pointerId) && moved <= 3) {
       const at = positionOf(event), found = find(at.x, at.y);
       pinned = pinned ? null : found;
@@ -648,11 +823,14 @@ for (const name of ["pointerup", "pointercancel"]) {
 
 canvas.addEventListener("pointerleave", () => {
   pointer = null;
-  if (!pinned) { hovered = null; showTooltip(null); }
+  if (!pinned) {
+    hovered = null;
+    showTooltip(null);
+  }
   redraw();
 });
 
-canvas.addEventListener("wheel", event => {
+canvas.addEventListener("wheel", (event) => {
   event.preventDefault();
   if (event.shiftKey || Math.abs(event.deltaX) > Math.abs(event.deltaY)) {
     move((event.deltaX || event.deltaY) / 800);
@@ -660,12 +838,22 @@ canvas.addEventListener("wheel", event => {
 }, { passive: false });
 
 const KEYS = {
-  ArrowLeft: () => move(-0.15), ArrowRight: () => move(0.15), "+": () => zoom(0.6), "=": () => zoom(0.6),
-  "-": () => zoom(1 / 0.6), "0": () => show(0, end), n: () => step(1), p: () => step(-1),
-  Escape: () => { pinned = hovered = null; showTooltip(null); redraw(); },
+  ArrowLeft: () => move(-0.15),
+  ArrowRight: () => move(0.15),
+  "+": () => zoom(0.6),
+  "=": () => zoom(0.6),
+  "-": () => zoom(1 / 0.6),
+  "0": () => show(0, end),
+  n: () => step(1),
+  p: () => step(-1),
+  Escape: () => {
+    pinned = hovered = null;
+    showTooltip(null);
+    redraw();
+  },
 };
 
-document.addEventListener("keydown", event => {
+document.addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || !(event.key in KEYS)) return;
   event.preventDefault();
   KEYS[event.key]();
@@ -676,13 +864,18 @@ document.addEventListener("keydown", event => {
 function fillHeader() {
   const bad = Boolean(run.violation);
   byId("title").textContent = `seed ${run.seed}, ${counted(run.nodes.length, "node")}`;
-  byId("verdict").textContent = bad ? `Property violated: ${run.violation}` : "All properties hold.";
+  byId("verdict").textContent = bad
+    ? `Property violated: ${run.violation}`
+    : "All properties hold.";
   byId("verdict").className = bad ? "bad" : "good";
-  const lost = messages.filter(message => !message.received.length).length;
-  const elections = events.filter(event => event.kind === "election").length;
-  byId("facts").textContent = `${end.toFixed(1)} virtual seconds · ${counted(elections, "election")} · `
-    + `${counted(faults.length, "fault")} · ${counted(messages.length, "message")}, ${lost} never received`
-    + (run.digest ? ` · digest ${run.digest}` : "");
+  const lost = messages.filter((message) => !message.received.length).length;
+  const elections = events.filter((event) => event.kind === "election").length;
+  byId("facts").textContent =
+    `${end.toFixed(1)} virtual seconds · ${counted(elections, "election")} · ` +
+    `${counted(faults.length, "fault")} · ${
+      counted(messages.length, "message")
+    }, ${lost} never received` +
+    (run.digest ? ` · digest ${run.digest}` : "");
   byId("command").textContent = run.command;
   byId("copy").addEventListener("click", async () => {
     await navigator.clipboard.writeText(run.command);
@@ -693,7 +886,7 @@ function fillHeader() {
 function fillFilter() {
   for (const kind of KINDS) {
     const button = made("button", "");
-    const count = messages.filter(message => message.kind === kind).length;
+    const count = messages.filter((message) => message.kind === kind).length;
     button.type = "button";
     button.className = "filter";
     button.textContent = `${kind} ${count}`;
@@ -710,7 +903,8 @@ function fillFilter() {
 
 function colourOf(event) {
   if (event.kind !== "fault") return EVENT_COLOURS[event.kind] || "faint";
-  return faults.find(each => each.begin === event.time && event.text.startsWith(each.kind))?.family || "faint";
+  return faults.find((each) => each.begin === event.time && event.text.startsWith(each.kind))
+    ?.family || "faint";
 }
 
 function fillEvents() {
@@ -728,15 +922,22 @@ function fillEvents() {
 }
 
 function fillLegend() {
-  const entries = [...ROLES.map(role => [role, role]), ["down", "down"], ["paused", "paused-line"],
-    ...["network", "process", "disk", "clock"].map(family => [`${family} fault`, family])];
+  const entries = [...ROLES.map((role) => [role, role]), ["down", "down"], [
+    "paused",
+    "paused-line",
+  ], ...["network", "process", "disk", "clock"].map((family) => [`${family} fault`, family])];
   for (const [text, colour] of entries) {
     const entry = made("span", text);
     entry.style.setProperty("--swatch", `var(--${colour})`);
     byId("legend").append(entry);
   }
-  for (const [text, colour, dash] of [["commit index", "commit", "solid"], ["end of the log", "log", "solid"],
-    ["sent and never received", "faint", "dashed"]]) {
+  for (
+    const [text, colour, dash] of [["commit index", "commit", "solid"], [
+      "end of the log",
+      "log",
+      "solid",
+    ], ["sent and never received", "faint", "dashed"]]
+  ) {
     const entry = made("span", text);
     entry.className = "stroke";
     entry.style.setProperty("--swatch", `var(--${colour})`);
@@ -757,7 +958,10 @@ byId("fit").addEventListener("click", () => show(0, end));
 byId("previous").addEventListener("click", () => step(-1));
 byId("next").addEventListener("click", () => step(1));
 addEventListener("hashchange", followAddress);
-matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => { readColours(); redraw(); });
+matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
+  readColours();
+  redraw();
+});
 new ResizeObserver(layOut).observe(stage);
 fillHeader();
 fillFilter();
