@@ -1,5 +1,6 @@
-"""Memory use of other processes."""
+"""The memory, children and state of other processes, from Linux's /proc."""
 
+import contextlib
 import os
 from pathlib import Path
 
@@ -11,3 +12,25 @@ def resident_bytes(pid: int) -> int:
     except FileNotFoundError:
         return 0
     return pages * os.sysconf("SC_PAGE_SIZE")
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the living child processes of a process.
+
+    The list is empty if the process has ended, or if the system does not list children in `/proc`.
+    """
+    children: list[int] = []
+    # Linux lists each child under the thread that created it.
+    for thread in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            children += map(int, thread.read_text().split())
+    return children
+
+
+def has_ended(pid: int) -> bool:
+    """Return whether a process has ended, even if its parent has not waited for it yet."""
+    try:
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    except OSError:
+        return True
+    return state == "Z"

@@ -96,12 +96,18 @@ def test_a_signal_never_interrupts_a_command(tmp_path: Path) -> None:
     """Otherwise a replica that receives a signal could get another result than the others."""
     (tmp_path / "interrupted.py").write_text(
         """
-import os, signal, time
+import logging, os, signal
 
 def interrupt(number, frame):
     raise ValueError("interrupted")
 
+def signal_again(record):
+    if "signal handler" in record.getMessage():
+        signal.raise_signal(signal.SIGUSR1)
+    return True
+
 signal.signal(signal.SIGUSR1, interrupt)
+logging.getLogger("liferaft.node").addFilter(signal_again)  # while the first exception is handled
 
 class Worker:
     def __init__(self) -> None:
@@ -123,7 +129,7 @@ class Worker:
         _, errors = process.communicate(timeout=TIMEOUT)
 
     assert (["1000", "2000"], 0) == (answers, process.returncode)
-    assert "a signal handler of the application raised" in errors
+    assert 1 == errors.count("a signal handler of the application raised")
 
 
 def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:

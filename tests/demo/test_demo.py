@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.ops.local_cluster import children_of
 from tests.running import output_of, running
+from tools.processes import children_of
 
 pytestmark = pytest.mark.processes
 

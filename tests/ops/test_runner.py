@@ -3,7 +3,7 @@
 import asyncio
 import time
 
-from liferaft.ops.runner import new_event_loop
+from liferaft.operating_system import new_event_loop
 
 
 def test_the_loop_does_not_cache_its_clock() -> None:

@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from liferaft.errors import DiskFailed
+from liferaft.operating_system import CAN_FORK
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.fork import CAN_FORK, FROZEN_BY_PYTHON_MAX, Progress, run_forked
+from liferaft.storage.fork import FROZEN_BY_PYTHON_MAX, Progress, run_forked
 
 
 @pytest.fixture(autouse=True)

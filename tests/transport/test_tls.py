@@ -80,10 +80,21 @@ async def serve(tls: Tls | None) -> CalleeStub:
     return await liferaft.aserve(EchoObject(), Echo, "127.0.0.1:0", tls=tls)
 
 
-async def said_over(host: CalleeStub, tls: Tls | None) -> str:
-    stub = await liferaft.aconnect(Echo, host.address, tls=tls, timeout=1)
+async def said_over(host: CalleeStub, tls: Tls | None, seconds: float = 0.25) -> str:
+    """Call the server, or raise the error of the last attempt to connect.
+
+    A client tries until its timeout. On a busy machine the first attempt may not have ended by
+    then, so there is no error to report yet, and the timeout must be longer.
+    """
     try:
-        return await stub.say("hello")
+        stub = await liferaft.aconnect(Echo, host.address, tls=tls, timeout=seconds)
+    except Unreachable as error:
+        if "TLS" in str(error) or "certificate" in str(error) or seconds > 30:
+            raise
+        return await said_over(host, tls, 2 * seconds)
+    try:
+        with liferaft.deadline(60):
+            return await stub.say("hello")
     finally:
         await liferaft.aclose(stub)
 

@@ -17,7 +17,7 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from liferaft.ops.runner import new_event_loop
+from liferaft.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
 from tools.bench.load import Offered

@@ -26,7 +26,7 @@ from liferaft.api import aclose, aconnect
 from liferaft.errors import Overloaded
 from liferaft.ops.local_cluster import LocalCluster
 from tools.bench.load import Offered, measure, offer
-from tools.memory import resident_bytes
+from tools.processes import resident_bytes
 
 DIGESTS: Final = 200
 """The number of digests per command, which take about 0.1 ms in total on each replica."""

@@ -20,7 +20,7 @@ from tools.bench.rpc_clients import Client, Load
 from tools.bench.rpc_service import HOST, Orders
 from tools.bench.samples import Options, Sample, in_turns, size_text
 from tools.bench.worker import Worker, running, worker_command
-from tools.memory import resident_bytes
+from tools.processes import resident_bytes
 
 SIZES: Final = (200, 65_536)
 IDLE_CONNECTIONS: Final = 1_000

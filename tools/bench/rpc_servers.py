@@ -18,7 +18,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from liferaft.ops.runner import new_event_loop
+from liferaft.operating_system import new_event_loop
 from tools.bench.rpc_service import HOST, LENGTH, Order, OrderBook, Orders, Receipt
 
 GRPC_METHOD: Final = "/bench.Orders/Place"

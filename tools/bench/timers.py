@@ -9,7 +9,7 @@ import msgspec
 
 import liferaft
 from liferaft.ops.local_cluster import LocalCluster
-from tools.memory import resident_bytes
+from tools.processes import resident_bytes
 
 BATCH: Final = 500
 """The number of timers that one command sets. Setting all at once would block the event loop."""

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import liferaft
 from liferaft.ops.local_cluster import LocalCluster
 from liferaft.rpc.context.reads import Reads
-from tools.memory import resident_bytes
+from tools.processes import resident_bytes
 
 OBJECTS: Final = ["Counters=tools.bench.waiting:Counters"]
 IN_FLIGHT: Final = 64

@@ -23,7 +23,7 @@ from liferaft import api
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import LiferaftError
-from liferaft.ops.runner import new_event_loop
+from liferaft.operating_system import new_event_loop
 from liferaft.raft.config import RaftConfig
 from liferaft.recipes.todo import AsyncTodo, TodoList
 from liferaft.replicated.node_factory import replicated_node

@@ -23,7 +23,7 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
 from tools.hostile.attacks import ATTACKS, Attacker, Target
-from tools.memory import resident_bytes
+from tools.processes import resident_bytes
 
 CLIENTS: Final = 4
 IN_FLIGHT: Final = 4

@@ -43,7 +43,7 @@ class HistoryRecorder:
         self._open: Final[dict[int | str, tuple[str, Hashable]]] = {}
         self._process_count = 0
         self._descriptor: int | None = os.open(
-            self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o666
+            self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666
         )
 
     def __enter__(self) -> Self:

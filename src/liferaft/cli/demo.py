@@ -11,6 +11,7 @@ from rich.console import Console
 from liferaft.cli.exits import ExitStatus
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, SilentDisplay
 from liferaft.demo.scenario import OBJECT, Demo, DemoOptions, Summary
+from liferaft.operating_system import check_can_run_node
 from liferaft.ops.local_cluster import LocalCluster
 
 _DEFAULTS = DemoOptions()
@@ -47,6 +48,7 @@ def demo(
     json
         Print only the result, as a JSON object.
     """
+    check_can_run_node()
     options = DemoOptions(nodes=nodes, loss=loss, delay=delay, duration=duration, seed=seed)
     options.check()
     try:

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 from cyclopts import App, ArgumentCollection, Parameter, Token
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.operating_system import check_can_run_node
 from liferaft.ops.child import watch_stdin
 from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.ops.settings import NodeSettings, read_settings
@@ -51,6 +52,7 @@ def run(
         Configuration file (TOML), whose keys are the names of these options. See
         docs/reference/configuration.md.
     """
+    check_can_run_node()
     logging.basicConfig(level=settings.log_level.upper(), format=LOG_FORMAT, stream=sys.stderr)
     raise_limit()
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory

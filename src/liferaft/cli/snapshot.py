@@ -1,7 +1,6 @@
 """`liferaft snapshot`: saves a backup of a running cluster, verifies it, and restores it."""
 
 import asyncio
-import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.config import parse_peers
 from liferaft.errors import ConfigurationError, DamagedSnapshot, Unreachable
+from liferaft.operating_system import sync_all
 from liferaft.raft.types import Configuration
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk
@@ -41,13 +41,14 @@ def save(addresses: str, file: Path, /, *, connection: ConnectionOptions | None 
     file
         The path of the backup. An existing file is replaced.
     """
+    disk = SystemDisk(is_read_only=True)
     partial_file = file.with_name(file.name + _NEW_SUFFIX)
     try:
         with partial_file.open("wb") as target:
             asyncio.run(ask_leader(addresses, connection, partial(_save, write=target.write)))
             target.flush()
-            os.fsync(target.fileno())
-        content = verify_snapshot(SystemDisk(is_read_only=True), str(partial_file))
+            sync_all(target.fileno())
+        content = verify_snapshot(disk, str(partial_file))
         partial_file.replace(file)
     finally:
         partial_file.unlink(missing_ok=True)

@@ -6,7 +6,6 @@ also if this process is killed (see `liferaft.ops.child`).
 """
 
 import asyncio
-import contextlib
 import random as random_module
 import shutil
 import signal
@@ -23,6 +22,7 @@ from liferaft import api
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
+from liferaft.operating_system import check_can_run_node
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl
 from liferaft.ops.settings import environment_without_settings
@@ -53,28 +53,6 @@ class NodeDidNotStart(LiferaftError):
     """The process of a node ended or hung before it listened. The message has its last log line."""
 
 
-def children_of(pid: int) -> list[int]:
-    """Return the living child processes of a process.
-
-    The list is empty if the process has ended, or if the system does not list children in `/proc`.
-    """
-    children: list[int] = []
-    # Linux lists each child under the thread that created it.
-    for thread in Path(f"/proc/{pid}/task").glob("*/children"):
-        with contextlib.suppress(OSError):
-            children += map(int, thread.read_text().split())
-    return children
-
-
-def has_ended(pid: int) -> bool:
-    """Return whether a process has ended, even if its parent has not waited for it yet."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return True
-    return state == "Z"
-
-
 class LocalCluster:
     """Nodes n1, n2, ... as processes on the loopback interface.
 
@@ -95,6 +73,7 @@ class LocalCluster:
         segment_bytes: int = SEGMENT_BYTES,
         options: Sequence[str] = (),
     ) -> None:
+        check_can_run_node()
         if size < 1:
             raise ConfigurationError(f"a cluster of {size} nodes: give 1 or more")
         self.nodes: tuple[NodeId, ...] = tuple(f"n{n}" for n in range(1, size + 1))

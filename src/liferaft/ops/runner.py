@@ -12,6 +12,7 @@ import threading
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Final, Self
@@ -23,6 +24,7 @@ from liferaft.api import aserve
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ConfigurationError
+from liferaft.operating_system import new_event_loop
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.ops.settings import NodeSettings
 from liferaft.raft.effects import RoleChanged
@@ -207,24 +209,33 @@ class NodeThread(threading.Thread):
         self._must_stop: asyncio.Event | None = None
         self._error: BaseException | None = None
         self._has_ended = False
+        self._handler_errors: dict[int, BaseException] = {}
         self._wakeup_writer, self._wakeup_reader = socket.socketpair()
         self._wakeup_writer.setblocking(False)
 
     def run_until_stopped(self) -> None:
         """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
+        for number in signal.valid_signals():
+            if callable(handler := signal.getsignal(number)):
+                signal.signal(number, partial(self._call_handler, handler))
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._signalled)
         # The system may deliver a signal to any thread. A signal for a different thread would not
         # interrupt join(), so the main thread waits on this socket, to which Python writes at every
         # signal.
-        signal.set_wakeup_fd(self._wakeup_writer.fileno())
+        signal.set_wakeup_fd(self._wakeup_writer.fileno(), warn_on_full_buffer=False)
         self.start()
+        logged = 0
         while not self._has_ended:
-            try:
-                select.select([self._wakeup_reader], [], [])
-                self._wakeup_reader.recv(4096)
-            except BaseException:  # noqa: BLE001 - a handler of the application may raise anything
-                _log.exception("a signal handler of the application raised an exception; ignored")
+            select.select([self._wakeup_reader], [], [])
+            self._wakeup_reader.recv(4096)
+            for error in list(self._handler_errors.values())[logged:]:
+                logged += 1
+                _log.error(
+                    "a signal handler of the application raised an exception; it is ignored, and"
+                    " further exceptions of this handler are not logged",
+                    exc_info=error,
+                )
         self.join()
         signal.set_wakeup_fd(-1)
         if self._error is not None:
@@ -239,7 +250,8 @@ class NodeThread(threading.Thread):
             self._error = error
         finally:
             self._has_ended = True
-            self._wakeup_writer.send(b"\0")
+            with suppress(BlockingIOError):  # the socket is full, so the main thread wakes up
+                self._wakeup_writer.send(b"\0")
 
     async def _host(self) -> None:
         self._must_stop = asyncio.Event()
@@ -247,6 +259,22 @@ class NodeThread(threading.Thread):
         if self._is_stop_requested:  # `request_stop` was called before the event loop existed
             return
         await self._serve(self._must_stop)
+
+    def _call_handler(
+        self,
+        handler: Callable[[int, FrameType | None], object],
+        number: int,
+        frame: FrameType | None,
+    ) -> None:
+        """Call a signal handler of the application, and keep its first exception for the log.
+
+        A `try` in the main thread could not catch every exception: a second signal may arrive while
+        the `except` block runs.
+        """
+        try:
+            handler(number, frame)
+        except BaseException as error:  # noqa: BLE001 - `run_until_stopped` logs it
+            self._handler_errors.setdefault(number, error)
 
     def _signalled(self, _number: int, _frame: FrameType | None) -> None:
         """Stop the node at the first signal, and exit immediately at the second."""
@@ -261,12 +289,3 @@ class NodeThread(threading.Thread):
         if self._loop is not None and self._must_stop is not None:
             with suppress(RuntimeError):  # the node has stopped, and its event loop is closed
                 self._loop.call_soon_threadsafe(self._must_stop.set)
-
-
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop."""
-    try:
-        import uvloop  # noqa: PLC0415 - not available on Windows
-    except ImportError:
-        return asyncio.new_event_loop()
-    return uvloop.new_event_loop()

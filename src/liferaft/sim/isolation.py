@@ -9,9 +9,11 @@ it occurs again with the same seed.
 import multiprocessing
 import signal
 from collections.abc import Sequence
+from multiprocessing.connection import Connection
 from typing import Final
 
 from liferaft.errors import LiferaftError
+from liferaft.operating_system import CAN_FORK
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.report.events import TurnObserver
@@ -30,7 +32,7 @@ def run_isolated(
     observers: Sequence[TurnObserver] = (),
     fault_log: FaultLog | None = None,
 ) -> SimulationResult:
-    """Like `run_seed`, but in a forked process; a failure that does not repeat has no `command`.
+    """Like `run_seed`, but in a new process; a failure that does not repeat has no `command`.
 
     Observers collect their data in this process, so a run with observers is not isolated. Such a
     run must be the last in this process, because it can leave state in the user's modules.
@@ -39,11 +41,11 @@ def run_isolated(
         return run_seed(seed, options, observers=observers, fault_log=fault_log)
     # Import the user's modules once, instead of in each forked process.
     user_workload(options.target, options.workload, options.invariants)
-    outcome = _run_forked(seed, options)
+    outcome = _run_in_process(seed, options)
     if isinstance(outcome, SimulationResult):
         return outcome
     for count in range(1, REPETITIONS + 1):
-        again = _run_forked(seed, options)
+        again = _run_in_process(seed, options)
         if (
             isinstance(again, SimulationResult)
             or again.violated_property != outcome.violated_property
@@ -54,18 +56,12 @@ def run_isolated(
     raise outcome
 
 
-def _run_forked(seed: int, options: SimulationOptions) -> SimulationResult | SimulationFailed:
-    def run() -> None:
-        # Let Ctrl-C end the child process without a traceback.
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
-        try:
-            sender.send(run_seed(seed, options))
-        except SimulationFailed as failure:
-            sender.send((failure.violation, failure.command, failure.steps))
-
-    context = multiprocessing.get_context("fork")
+def _run_in_process(seed: int, options: SimulationOptions) -> SimulationResult | SimulationFailed:
+    context = (
+        multiprocessing.get_context("fork") if CAN_FORK else multiprocessing.get_context("spawn")
+    )
     receiver, sender = context.Pipe(duplex=False)
-    process = context.Process(target=run)
+    process = context.Process(target=_run_and_report, args=(seed, options, sender))
     with receiver:
         with sender:
             process.start()
@@ -78,6 +74,15 @@ def _run_forked(seed: int, options: SimulationOptions) -> SimulationResult | Sim
         finally:
             process.join()
     return outcome if isinstance(outcome, SimulationResult) else SimulationFailed(seed, *outcome)
+
+
+def _run_and_report(seed: int, options: SimulationOptions, sender: Connection) -> None:
+    # Let Ctrl-C end the child process without a traceback.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    try:
+        sender.send(run_seed(seed, options))
+    except SimulationFailed as failure:
+        sender.send((failure.violation, failure.command, failure.steps))
 
 
 USER_CLUSTERS: Final = Simulator(run_isolated, known_marks)

@@ -12,7 +12,6 @@ disk is fast: see `DiskSpeed`.
 import asyncio
 import contextlib
 import errno
-import fcntl
 import os
 import shutil
 import threading
@@ -26,8 +25,16 @@ from typing import Final, Protocol, TypeVar
 from typing_extensions import override
 
 from liferaft.errors import DataDirectoryError, DiskFailed
-from liferaft.storage.fork import (
+from liferaft.operating_system import (
     CAN_FORK,
+    allocate,
+    check_can_run_node,
+    lock_file,
+    sync_all,
+    sync_data,
+    unlock_file,
+)
+from liferaft.storage.fork import (
     STALL_TIMEOUT,
     STALL_TIMEOUT_MAX,
     Progress,
@@ -294,12 +301,12 @@ class SystemFile(File):
     @override
     def allocate(self, size: int) -> None:
         before = self.size()
-        os.posix_fallocate(self._descriptor, 0, size)
+        allocate(self._descriptor, size)
         self._unwritten = range(before, size)
 
     @override
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        sync_data(self._descriptor)
 
     @override
     def close(self) -> None:
@@ -312,9 +319,11 @@ class SystemDisk(Disk):
     """The operating system's files. One thread, which ends with `close`, does the work of `run`.
 
     With `is_read_only`, files are opened for reading only, so the system refuses every write.
+    Raises `ConfigurationError` on Windows.
     """
 
     def __init__(self, *, is_read_only: bool = False) -> None:
+        check_can_run_node()
         self._access = os.O_RDONLY if is_read_only else os.O_RDWR
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
@@ -445,7 +454,7 @@ class SystemDisk(Disk):
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_all(descriptor)
         finally:
             os.close(descriptor)
 
@@ -482,7 +491,7 @@ def _unlock(descriptor: int) -> None:
     made by flock(2) belongs to the open file, which parent and child share.
     """
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        unlock_file(descriptor)
     finally:
         os.close(descriptor)
 
@@ -497,7 +506,7 @@ def _wait_for_lock(descriptor: int) -> None:
     until = time.monotonic() + LOCK_RELEASE_TIMEOUT
     while True:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(descriptor)
         except BlockingIOError:
             if not _has_ended(_lock_holder(descriptor)) or time.monotonic() >= until:
                 raise
@@ -533,7 +542,7 @@ def is_locked(path: str) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         return False
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        lock_file(descriptor, is_shared=True)
     except BlockingIOError:
         return True
     finally:

@@ -37,8 +37,6 @@ import msgspec
 
 from liferaft.errors import DiskFailed
 
-CAN_FORK: Final = hasattr(os, "fork")
-
 _log = logging.getLogger("liferaft.storage")
 
 FROZEN_BY_PYTHON_MAX: Final = 2_000

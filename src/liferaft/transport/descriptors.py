@@ -4,14 +4,11 @@ Each socket uses a file descriptor, and a process without a free one cannot crea
 segment. So a server refuses new clients before it runs out of descriptors.
 """
 
-import contextlib
 import os
-import sys
 from collections.abc import Callable
 from typing import Final
 
-if sys.platform != "win32":  # Windows has no such limit
-    import resource
+from liferaft.operating_system import after_fork, open_files_max, raise_open_files_max
 
 RAISED_TO_MAX: Final = 65_536
 """The highest limit that `raise_limit` sets.
@@ -30,23 +27,13 @@ def raise_limit() -> None:
 
     The usual soft limit of 1,024 protects programs that call select(), which asyncio does not.
     """
-    if sys.platform == "win32":
-        return
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = RAISED_TO_MAX if hard == resource.RLIM_INFINITY else min(hard, RAISED_TO_MAX)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with contextlib.suppress(ValueError, OSError):  # the process can run with the lower limit
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    raise_open_files_max(RAISED_TO_MAX)
 
 
 def connections_max() -> int | None:
     """Return how many connections a server may accept; None if there is no limit."""
-    if sys.platform == "win32":
-        return None
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY:
-        return None
-    return soft - min(OTHER_FILES, soft // 2)
+    limit = open_files_max()
+    return None if limit is None else limit - min(OTHER_FILES, limit // 2)
 
 
 _sockets: Final[dict[int, tuple[int, int] | None]] = {}
@@ -93,5 +80,4 @@ def _close_inherited() -> None:
     _sockets.clear()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_close_inherited)
+after_fork(_close_inherited)

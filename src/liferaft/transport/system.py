@@ -4,6 +4,7 @@ import functools
 from collections.abc import Callable
 
 from liferaft.errors import AddressError, ConfigurationError
+from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.transport.address import Address
 from liferaft.transport.base import FRAME_BYTES_MAX, Listener, Transport
 from liferaft.transport.names import NameConnector
@@ -101,3 +102,5 @@ class SystemNetwork:
 def _check_kind(address: Address) -> None:
     if address.kind == "memory":
         raise AddressError(f"{address} exists only inside one process: use host:port or unix:/path")
+    if address.kind == "unix" and not HAS_UNIX_SOCKETS:
+        raise AddressError(f"{address} is a Unix socket, which this system lacks: use host:port")

@@ -12,10 +12,10 @@ import pytest
 from rich.console import Console
 
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.ops.local_cluster import children_of
 from tests.running import output_of, running
 from tools.chaos.faults.schedule import FAULTS, chosen, skipped
 from tools.chaos.progress import LiveProgress, RunState
+from tools.processes import children_of
 
 CHAOS = (sys.executable, "-m", "tools.chaos")
 TIMEOUT = 280.0

@@ -13,7 +13,7 @@ from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes.kv import AsyncKeyValue
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table
-from tools.memory import resident_bytes
+from tools.processes import resident_bytes
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

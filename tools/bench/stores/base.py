@@ -15,9 +15,10 @@ from typing import Final, Self
 import msgspec
 
 from liferaft.errors import NoLeader
-from liferaft.ops.local_cluster import children_of, free_addresses
+from liferaft.ops.local_cluster import free_addresses
 from tools.bench.load import Calls
 from tools.bench.worker import running
+from tools.processes import children_of
 
 NODES: Final = range(3)
 KEYS: Final = tuple(b"k%015d" % number for number in range(10_000))

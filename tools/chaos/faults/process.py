@@ -5,10 +5,10 @@ import contextlib
 from typing import Final
 
 from liferaft.errors import LiferaftError
-from liferaft.ops.local_cluster import children_of, has_ended
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from tools.chaos.faults.context import Fault, FaultContext, Lane, becomes_true
+from tools.processes import children_of, has_ended
 
 CHILD_TIMEOUT: Final = 10.0
 """Seconds in which a node must begin a requested snapshot."""

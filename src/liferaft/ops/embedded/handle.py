@@ -11,6 +11,7 @@ from typing_extensions import TypeForm
 
 from liferaft.api import aclose, close, connect_in_background
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
+from liferaft.operating_system import check_can_run_node
 from liferaft.ops.embedded.classes import source_of
 from liferaft.ops.embedded.messages import Start
 from liferaft.ops.embedded.process import NodeProcess, new_socket_path
@@ -38,7 +39,7 @@ class Node:
     names a directory. See docs/guides/embedding.md.
 
     Raises `ConfigurationError` or `AddressError` for invalid settings, and `ConfigurationError` for
-    a class that another process cannot load.
+    a class that another process cannot load, and on Windows.
 
     Args:
         objects: a mapping of object names to classes, or one class to host under its class name.
@@ -56,6 +57,7 @@ class Node:
         data: str | os.PathLike[str] | None = None,
         **settings: object,
     ) -> None:
+        check_can_run_node()
         if isinstance(objects, Mapping):
             self._classes = {name: source_of(cls) for name, cls in objects.items()}
         else:

@@ -11,12 +11,8 @@ Each connection is used on a single event loop. The code that makes the calls is
 
 import asyncio
 import logging
-import os
-import sys
-import time
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from random import Random
 from typing import Any, Final
 
@@ -31,6 +27,7 @@ from liferaft.errors import (
     StubClosed,
     Unreachable,
 )
+from liferaft.operating_system import after_fork, suspended_seconds
 from liferaft.rpc.client.addresses import AddressBook
 from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, Inquirer, is_silent
 from liferaft.rpc.protocol.core import RpcProtocol, Side
@@ -110,7 +107,7 @@ class ClientConnection(CallDriver):
             token=token,
             metadata=metadata,
             frame_bytes_max=network.frame_bytes_max,
-            suspended=_suspended,
+            suspended=suspended_seconds,
         )
         super().__init__(
             calls,
@@ -586,29 +583,12 @@ class _ConnectionEvents:
             self._connection.set_sending_paused(is_paused=False)
 
 
-def _suspended() -> float:
-    """Return how many seconds this machine was suspended since it booted.
-
-    On Linux and macOS the clock of event loops stops while a laptop sleeps.
-    """
-    return _now_with_suspend() - time.monotonic()
-
-
-_now_with_suspend: Callable[[], float] = time.monotonic
-if hasattr(time, "CLOCK_BOOTTIME"):
-    _now_with_suspend = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-elif sys.platform == "darwin":
-    # On macOS, CLOCK_MONOTONIC advances while the machine is suspended; `time.monotonic` does not.
-    _now_with_suspend = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-
-
 def _after_fork() -> None:
     for connection in list(_open):
         connection.after_fork()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+after_fork(_after_fork)
 
 
 class FailoverConnection:

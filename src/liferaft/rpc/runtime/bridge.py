@@ -9,7 +9,6 @@ import asyncio
 import concurrent.futures
 import contextlib
 import logging
-import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -18,6 +17,7 @@ from typing import Any, ClassVar, Final, TypeVar
 from typing_extensions import override
 
 from liferaft.errors import ConfigurationError, StubClosed, UsageError
+from liferaft.operating_system import after_fork, new_event_loop
 from liferaft.rpc.runtime.threads import complete
 
 logger = logging.getLogger("liferaft.rpc")
@@ -212,7 +212,7 @@ class Bridge(LoopRunner):
     _inherited: ClassVar[list["Bridge | None"]] = []
 
     def __init__(self) -> None:
-        super().__init__(_new_loop())
+        super().__init__(new_event_loop())
         self._users = 0
         self._released: asyncio.Future[None] = self.loop.create_future()
         self._thread = threading.Thread(target=self._run, name="liferaft-loop", daemon=True)
@@ -281,13 +281,4 @@ class Bridge(LoopRunner):
             loop.close()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=Bridge.after_fork)
-
-
-def _new_loop() -> asyncio.AbstractEventLoop:
-    try:
-        import uvloop  # noqa: PLC0415 - it does not exist on Windows
-    except ImportError:
-        return asyncio.new_event_loop()
-    return uvloop.new_event_loop()
+after_fork(Bridge.after_fork)

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import functools
 import inspect
-import os
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -18,6 +17,7 @@ from typing import Any, ClassVar, Final, NoReturn
 import msgspec
 
 from liferaft.errors import InvalidArgument, StubClosed, UsageError
+from liferaft.operating_system import after_fork
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.bridge import (
     FORKED,
@@ -237,8 +237,7 @@ class StubCore:
         return f"{self.connection.interface.name}.{method.name}"
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=StubCore.after_fork)
+after_fork(StubCore.after_fork)
 
 
 def _as_generator(items: Iterable[Any]) -> Iterator[Any]:

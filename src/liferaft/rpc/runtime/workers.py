@@ -7,7 +7,6 @@ import contextvars
 import functools
 import inspect
 import itertools
-import os
 import types
 from collections.abc import Awaitable, Callable
 from concurrent import futures
@@ -16,6 +15,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from liferaft.errors import DeadlineExceeded, OutcomeUnknown, UsageError
+from liferaft.operating_system import after_fork
 from liferaft.rpc.context import call_chain, cancellation
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.threads import CallThread, ThreadPool, complete
@@ -413,5 +413,4 @@ def _leave_call() -> None:
     call_chain.current.set(())
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_leave_call)
+after_fork(_leave_call)

@@ -13,12 +13,13 @@ import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.ops.local_cluster import LocalCluster, children_of, has_ended
+from liferaft.ops.local_cluster import LocalCluster
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.options import ChaosOptions
 from tools.chaos.progress import SilentProgress
 from tools.chaos.run import ChaosRound, chaos_cluster
 from tools.chaos.strace import Injection, Trace
+from tools.processes import children_of, has_ended
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 

@@ -1,0 +1,136 @@
+"""The system calls that differ between Linux, macOS and Windows.
+
+Linux and macOS run everything. Windows runs clients, `serve` and the simulator, but no node: a node
+needs file locks, Unix sockets and the sync of a directory. Every module of liferaft can be imported
+on all three systems.
+
+The tests run on Linux, and imitate the other systems by removing the names that they lack.
+"""
+
+import asyncio
+import contextlib
+import errno
+import os
+import socket
+import sys
+import time
+from collections.abc import Callable
+from typing import Final
+
+from liferaft.errors import ConfigurationError
+
+if sys.platform != "win32":
+    import fcntl
+    import resource
+
+CAN_FORK: Final = hasattr(os, "fork")
+HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
+
+
+def check_can_run_node() -> None:
+    """Raise `ConfigurationError` if this system cannot run a node or open a node's files."""
+    if sys.platform == "win32":
+        raise ConfigurationError(
+            "a node and its files need Linux or macOS (or WSL): on Windows, liferaft supports only"
+            " clients, liferaft.serve and the simulator"
+        )
+
+
+# Processes and time.
+
+
+def after_fork(callback: Callable[[], object]) -> None:
+    """Call `callback` in each forked child of this process."""
+    if CAN_FORK:
+        os.register_at_fork(after_in_child=callback)
+
+
+def new_event_loop() -> asyncio.AbstractEventLoop:
+    """Return a uvloop loop (about three times as fast) if available, otherwise an asyncio loop."""
+    try:
+        import uvloop  # noqa: PLC0415 - not available on Windows
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
+
+
+def suspended_seconds() -> float:
+    """Return how long this machine was suspended since it booted.
+
+    On Linux and macOS, `time.monotonic` and the clock of event loops stop while a laptop sleeps. On
+    Windows they continue, so the result is 0.
+    """
+    if hasattr(time, "CLOCK_BOOTTIME"):
+        return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+    if sys.platform == "darwin":
+        return time.clock_gettime(time.CLOCK_MONOTONIC) - time.monotonic()
+    return 0.0
+
+
+def open_files_max() -> int | None:
+    """Return this process's limit on open files; None if it has no limit."""
+    if sys.platform == "win32":
+        return None
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return None if soft == resource.RLIM_INFINITY else soft
+
+
+def raise_open_files_max(wanted: int) -> None:
+    """Raise this process's limit on open files to `wanted`, or as far as the system allows."""
+    limit = open_files_max()
+    if limit is None:
+        return
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+    if limit < wanted:
+        with contextlib.suppress(ValueError, OSError):  # the process can run with the lower limit
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+# Files. All functions raise `OSError`.
+
+
+def sync_data(descriptor: int) -> None:
+    """Return when the contents and the length of a file are on stable storage."""
+    if hasattr(os, "fdatasync") and sys.platform != "darwin":
+        os.fdatasync(descriptor)
+    else:
+        sync_all(descriptor)
+
+
+def sync_all(descriptor: int) -> None:
+    """Return when a file or a directory is on stable storage, with all its metadata."""
+    if sys.platform == "darwin":
+        # On macOS, fsync leaves the data in the cache of the drive: see its fsync(2).
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # Network file systems lack the operation. After any other error, data may be lost, and
+            # a second sync could hide that.
+            if error.errno != errno.ENOTSUP:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def allocate(descriptor: int, size_bytes: int) -> None:
+    """Extend a shorter file to `size_bytes` with zeros, and reserve the space if the system can.
+
+    macOS reserves nothing. Its file system writes each change to new blocks, so a write can find
+    the disk full even in reserved space.
+    """
+    if hasattr(os, "posix_fallocate"):
+        os.posix_fallocate(descriptor, 0, size_bytes)
+    elif os.fstat(descriptor).st_size < size_bytes:
+        os.ftruncate(descriptor, size_bytes)
+
+
+def lock_file(descriptor: int, *, is_shared: bool = False) -> None:
+    """Lock a file without waiting; raises `BlockingIOError` if another lock prevents that."""
+    fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+
+
+def unlock_file(descriptor: int) -> None:
+    """Release the lock on a file, also for the forked children that have the file open."""
+    fcntl.flock(descriptor, fcntl.LOCK_UN)

@@ -1,0 +1,203 @@
+"""macOS and Windows, imitated by removing the names that they lack."""
+
+import errno
+import fcntl
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from liferaft.operating_system import allocate, sync_all, sync_data
+
+# Each text runs as sitecustomize, so that it also applies to the processes that liferaft starts.
+WITHOUT_LINUX = """
+import asyncio, os, sys, time, types
+import liferaft.errors
+del os.fdatasync, os.posix_fallocate, time.CLOCK_BOOTTIME
+
+def imitate(platform):
+    # Only liferaft sees the other name. The standard library would load that system's extensions.
+    sys.modules["sys"] = types.SimpleNamespace(platform=platform)
+    import liferaft.operating_system
+    sys.modules["sys"] = sys
+"""
+MACOS = f"""{WITHOUT_LINUX}
+import fcntl
+def control(descriptor, command, *more, real=fcntl.fcntl):
+    if command != fcntl.F_FULLFSYNC:
+        return real(descriptor, command, *more)
+    os.fsync(descriptor)
+    open("synced", "w").close()
+fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control
+imitate("darwin")
+"""
+WINDOWS = f"""{WITHOUT_LINUX}
+import functools, multiprocessing.connection, signal, socket
+sys.modules.update(fcntl=None, resource=None, termios=None, uvloop=None)
+socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it
+del os.fork, os.register_at_fork, os.pread, os.pwrite, os.statvfs, os.geteuid, os.setpgrp
+del os.O_CLOEXEC, os.O_DIRECTORY, socket.AF_UNIX
+del signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGALRM, signal.setitimer
+imitate("win32")
+"""
+
+COUNTER = """
+import liferaft
+
+class Counter:
+    def __init__(self) -> None:
+        self.count = 0
+
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+    @liferaft.query
+    def get(self) -> int:
+        return self.count
+
+async def work(counter, random) -> None:
+    await counter.add()
+"""
+
+
+def run_on(system: str, directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    (directory / "sitecustomize.py").write_text(system)
+    (directory / "counter.py").write_text(COUNTER)
+    return subprocess.run(
+        [sys.executable, *arguments],
+        cwd=directory,
+        env=os.environ | {"PYTHONPATH": str(directory)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def output_on(system: str, directory: Path, program: str) -> str:
+    done = run_on(system, directory, "-c", f"import liferaft\nfrom counter import *\n{program}")
+    assert 0 == done.returncode, done.stderr
+    assert "sitecustomize" not in done.stderr
+    return done.stdout
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("system", [MACOS, WINDOWS], ids=["macOS", "Windows"])
+def test_a_client_calls_a_server(system: str, tmp_path: Path) -> None:
+    program = """
+with liferaft.serve(Counter(), Counter, "127.0.0.1:0") as server:
+    print(liferaft.connect(Counter, server.address).add())
+"""
+    assert "1\n" == output_on(system, tmp_path, program)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize("system", [MACOS, WINDOWS], ids=["macOS", "Windows"])
+def test_every_module_can_be_imported(system: str, tmp_path: Path) -> None:
+    program = """
+import importlib, pkgutil
+for module in pkgutil.walk_packages(liferaft.__path__, "liferaft."):
+    if module.name != "liferaft.__main__":
+        importlib.import_module(module.name)
+"""
+    assert "" == output_on(system, tmp_path, program)
+
+
+@pytest.mark.processes
+def test_a_node_on_macos_keeps_its_state_and_syncs_to_the_drive(tmp_path: Path) -> None:
+    program = """
+for _ in range(2):
+    with liferaft.Node(Counter, data="data") as node:
+        print(node.stub(Counter).add())
+"""
+    assert "1\n2\n" == output_on(MACOS, tmp_path, program)
+    assert (tmp_path / "synced").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "arguments", [(), ("counter:Counter", "--workload", "counter:work"), ("--jobs", "2")]
+)
+def test_the_simulator_runs_on_windows(arguments: tuple[str, ...], tmp_path: Path) -> None:
+    command = ("-m", "liferaft", "sim", "--seeds", "2", "--seconds", "2", *arguments)
+
+    done = run_on(WINDOWS, tmp_path, *command)
+
+    assert 0 == done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "command",
+    [
+        "node --id n1 --peers n1=127.0.0.1:1 --data data --object counter:Counter",
+        "demo",
+        "wal verify .",
+    ],
+)
+def test_a_node_on_windows_refuses_with_one_sentence(command: str, tmp_path: Path) -> None:
+    done = run_on(WINDOWS, tmp_path, "-m", "liferaft", *command.split())
+
+    (line,) = done.stderr.splitlines()
+    assert "need Linux or macOS" in line
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.processes
+def test_windows_refuses_an_embedded_node_and_unix_sockets(tmp_path: Path) -> None:
+    program = """
+for use in (lambda: liferaft.Node(Counter), lambda: liferaft.serve(Counter(), Counter, "unix:/a")):
+    try:
+        use()
+    except liferaft.LiferaftError as error:
+        print(error)
+"""
+    node, socket = output_on(WINDOWS, tmp_path, program).splitlines()
+
+    assert "need Linux or macOS" in node
+    assert "use host:port" in socket
+
+
+@pytest.mark.parametrize(
+    ("number", "expected"),
+    [(0, ["full"]), (errno.ENOTSUP, ["full", "fsync"]), (errno.EIO, ["full", "raised"])],
+)
+def test_macos_uses_fsync_only_where_the_full_sync_does_not_exist(
+    number: int, expected: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls: list[str] = []
+
+    def full_sync(descriptor: int, command: int) -> None:
+        assert 51 == command
+        calls.append("full")
+        if number:
+            raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", full_sync)
+    monkeypatch.setattr(os, "fsync", lambda _: calls.append("fsync"))
+    for sync in (sync_data, sync_all):
+        try:
+            sync(-1)
+        except OSError:
+            calls.append("raised")
+
+    assert 2 * expected == calls
+
+
+def test_without_fallocate_a_file_grows_and_never_shrinks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "posix_fallocate")
+    with (tmp_path / "file").open("w+b", buffering=0) as file:
+        file.write(b"abc")
+        allocate(file.fileno(), 5)
+        allocate(file.fileno(), 2)
+
+    assert b"abc\0\0" == (tmp_path / "file").read_bytes()
