@@ -4,7 +4,7 @@ Start it with the addresses of each cluster's nodes, such as
 `python sharded.py a=127.0.0.1:7401,127.0.0.1:7402 b=127.0.0.1:7411,127.0.0.1:7412`.
 """
 
-import sys
+import argparse
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 
@@ -46,7 +46,12 @@ class ShardedStore:
 
 def main() -> None:
     """Write 100 keys, read them again, and print how many keys each cluster stores."""
-    store = ShardedStore(dict(argument.split("=", 1) for argument in sys.argv[1:]))
+    parser = argparse.ArgumentParser(description="Store 100 keys in several clusters.")
+    parser.add_argument("clusters", nargs="+", metavar="NAME=ADDRESS", help="a cluster of KeyValue")
+    clusters = parser.parse_args().clusters
+    if not all("=" in each for each in clusters):
+        parser.error("give each cluster as NAME=ADDRESS, for example a=127.0.0.1:7401")
+    store = ShardedStore(dict(each.split("=", 1) for each in clusters))
     keys = [f"user-{number}".encode() for number in range(100)]
     for key in keys:
         store.put(key, b"value of " + key)

@@ -7,9 +7,9 @@
 The list may be on one server or on a cluster; only the address differs.
 """
 
+import argparse
 import contextlib
 import getpass
-import sys
 import time
 from collections.abc import Sequence
 
@@ -76,9 +76,11 @@ def interact(todo: Todo) -> None:
 
 def main() -> None:
     """Connect, and execute the command in the arguments or prompt for commands."""
-    if len(sys.argv) < 2:
-        raise SystemExit(f"usage: client.py ADDRESS[,ADDRESS...] [COMMAND]; commands: {COMMANDS}")
-    address, *words = sys.argv[1:]
+    parser = argparse.ArgumentParser(description="Use a shared to-do list.")
+    parser.add_argument("address", help="the server, or the nodes separated by commas")
+    parser.add_argument("command", nargs=argparse.REMAINDER, help=f"one of: {COMMANDS}")
+    options = parser.parse_args()
+    address, words = options.address, options.command
     try:
         todo = liferaft.connect(Todo, address, name="Todo")
         try:

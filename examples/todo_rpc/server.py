@@ -9,9 +9,8 @@ import contextlib
 import signal
 
 import liferaft
+from liferaft import Leak, LeakyNetwork, SystemNetwork
 from liferaft.recipes.todo import Todo, TodoList
-from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.system import SystemNetwork
 
 
 def main() -> None:
@@ -33,7 +32,7 @@ def main() -> None:
         ) as server:
             print(f"the list is served at {server.address}; Ctrl-C stops it", flush=True)
             with contextlib.suppress(KeyboardInterrupt):
-                signal.pause()
+                server.wait()
             print(f"{server.calls_served} calls were served")
     except liferaft.AddressError as error:
         raise SystemExit(f"server.py: {error}") from None

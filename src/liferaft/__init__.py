@@ -75,12 +75,12 @@ if TYPE_CHECKING:
         uuid4,
     )
     from liferaft.replicated.versions.gate import version
+    from liferaft.rpc.client.stub_creator import CallerStubCreator
     from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.context.cancellation import cancelled
     from liferaft.rpc.context.deadline import deadline
     from liferaft.rpc.context.reads import Within
     from liferaft.rpc.protocol.incoming import MemoryLimits
-    from liferaft.rpc.runtime.stub import CallerStubCreator
     from liferaft.rpc.schema.description import Description
     from liferaft.rpc.schema.generation import interface_class, python_source
     from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises, role
@@ -88,6 +88,8 @@ if TYPE_CHECKING:
     from liferaft.rpc.server.callee_stub import CalleeStub
     from liferaft.rpc.server.server import Limits
     from liferaft.rpc.wire.custom import codec
+    from liferaft.transport.leaky import Leak, LeakyNetwork, LeakySocket
+    from liferaft.transport.system import SystemNetwork
     from liferaft.transport.tls import Tls
 
 __all__ = [
@@ -108,6 +110,9 @@ __all__ = [
     "InterfaceMismatch",
     "InvalidArgument",
     "InvariantViolated",
+    "Leak",
+    "LeakyNetwork",
+    "LeakySocket",
     "LiferaftError",
     "Limits",
     "MemoryLimits",
@@ -126,6 +131,7 @@ __all__ = [
     "SessionExpired",
     "StorageError",
     "StubClosed",
+    "SystemNetwork",
     "Tls",
     "Tokens",
     "Unauthenticated",
@@ -180,11 +186,13 @@ _MODULES: Final = {
     **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
     "version": "liferaft.replicated.versions.gate",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
-    "CallerStubCreator": "liferaft.rpc.runtime.stub",
+    "CallerStubCreator": "liferaft.rpc.client.stub_creator",
     "codec": "liferaft.rpc.wire.custom",
     "Limits": "liferaft.rpc.server.server",
     "MemoryLimits": "liferaft.rpc.protocol.incoming",
     "Node": "liferaft.ops.embedded.handle",
+    **dict.fromkeys(("Leak", "LeakyNetwork", "LeakySocket"), "liferaft.transport.leaky"),
+    "SystemNetwork": "liferaft.transport.system",
     "Tls": "liferaft.transport.tls",
     "Tokens": "liferaft.rpc.server.access",
     "new_token": "liferaft.rpc.server.access",

@@ -4,34 +4,29 @@ Each function has a blocking form and an asyncio form, whose name begins with "a
 forms share one background thread that runs an event loop. The thread ends when the last stub is
 closed.
 
-`serve` makes a `CalleeStub` (`rpc.server`). `connect` makes a connection, which chooses the server
-and reconnects, and a stub with the methods of the interface (`rpc.runtime.stub`).
+`serve` makes a `CalleeStub` (`rpc.server`). `connect` makes a stub with a `CallerStubCreator`
+(`rpc.client`).
 """
 
-import functools
-import random as random_module
-from collections.abc import Callable, Sequence
-from typing import TypeVar, get_args
+from collections.abc import Sequence
+from typing import TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.errors import ConfigurationError, InterfaceError
-from liferaft.rpc.client.balancing import Balance, BalancedConnection
-from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
-from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
+from liferaft.rpc.client.balancing import Balance
+from liferaft.rpc.client.stub_creator import CallerStubCreator
+from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.bridge import Bridge
-from liferaft.rpc.runtime.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.runtime.stub import CallerStubCreator, StubCore, core_of
+from liferaft.rpc.runtime.interception import Interceptor
+from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.schema.description import Description
-from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 from liferaft.rpc.server.server import Limits
-from liferaft.transport.address import parse_address, parse_addresses
 from liferaft.transport.base import Network
-from liferaft.transport.system import SystemNetwork
+from liferaft.transport.system import choose_network
 from liferaft.transport.tls import Tls
 
 InterfaceT = TypeVar("InterfaceT")
@@ -61,7 +56,7 @@ def serve(
     `async def` in the object, or the reverse. For that reason, type checkers do not check the
     object against the interface.
 
-    Raises `InterfaceError` if the class uses timers or `NotYet`, which need a `liferaft.Node`.
+    Timers and `NotYet` need a node: use `liferaft.Node` for a class that has them.
 
     Args:
         implementation: the object whose methods are called.
@@ -84,9 +79,9 @@ def serve(
     """
     stub = CalleeStub(
         implementation,
-        Interface.of(interface),
-        parse_address(address),
-        network=_network(network, tls, is_insecure=is_insecure),
+        interface,
+        address,
+        network=choose_network(network, tls, is_insecure=is_insecure),
         name=name,
         threads=threads,
         is_serial=is_serial,
@@ -119,9 +114,9 @@ async def aserve(
     """Serve an object on the running event loop until `astop` is called; see `serve`."""
     stub = CalleeStub(
         implementation,
-        Interface.of(interface),
-        parse_address(address),
-        network=_network(network, tls, is_insecure=is_insecure),
+        interface,
+        address,
+        network=choose_network(network, tls, is_insecure=is_insecure),
         name=name,
         threads=threads,
         is_serial=is_serial,
@@ -178,24 +173,20 @@ def connect(
         is_insecure: allow sending the token to another machine without `tls`.
         network: another transport, for tests.
     """
-    reflected = Interface.of(interface)
-    _check_form(reflected, is_async=False)
-    new_connection = _connector(
-        reflected,
-        address,
-        name=name + read_mode_suffix(reads),
+    creator = CallerStubCreator(
+        interface,
+        name=name,
         timeout=timeout,
         balance=balance,
+        reads=reads,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
-        metadata=read_mode_metadata(reads),
+        tls=tls,
         token=token,
-        is_insecure=is_insecure or tls is not None,
-        network=_network(network, tls, is_insecure=is_insecure),
+        is_insecure=is_insecure,
+        network=network,
     )
-    core = StubCore.connect(new_connection)
-    stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
-    return stub
+    return creator.connect(address)
 
 
 async def aconnect(
@@ -218,61 +209,20 @@ async def aconnect(
     The methods of the interface must be `async def`, or return async iterators. The stub belongs to
     this event loop: on a different event loop its methods raise `ConfigurationError`.
     """
-    reflected = Interface.of(interface)
-    _check_form(reflected, is_async=True)
-    new_connection = _connector(
-        reflected,
-        address,
-        name=name + read_mode_suffix(reads),
+    creator = CallerStubCreator(
+        interface,
+        name=name,
         timeout=timeout,
         balance=balance,
+        reads=reads,
         interceptors=interceptors,
         callback_interceptors=callback_interceptors,
-        metadata=read_mode_metadata(reads),
+        tls=tls,
         token=token,
-        is_insecure=is_insecure or tls is not None,
-        network=_network(network, tls, is_insecure=is_insecure),
+        is_insecure=is_insecure,
+        network=network,
     )
-    core = await StubCore.aconnect(new_connection)
-    stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
-    return stub
-
-
-def connect_in_background(
-    interface: TypeForm[InterfaceT],
-    address: str,
-    *,
-    name: str,
-    timeout: float | None,
-    reads: Reads,
-    interceptors: Sequence[Interceptor],
-    tls: Tls | None,
-    token: str,
-    is_insecure: bool,
-) -> InterfaceT:
-    """Return a stub without waiting until it is connected. `liferaft.Node.stub` uses this.
-
-    The stub is async if the interface has `async def` methods, and blocking otherwise.
-    """
-    reflected = Interface.of(interface)
-    is_async = any(each.is_async for each in reflected.methods.values())
-    _check_form(reflected, is_async=is_async)
-    new_connection = _connector(
-        reflected,
-        address,
-        name=name + read_mode_suffix(reads),
-        timeout=timeout,
-        balance="failover",
-        interceptors=interceptors,
-        callback_interceptors=(),
-        metadata=read_mode_metadata(reads),
-        token=token,
-        is_insecure=is_insecure or tls is not None,
-        network=SystemNetwork(tls=tls, is_insecure=is_insecure),
-    )
-    core = StubCore.connect_in_background(new_connection, is_async=is_async)
-    stub: InterfaceT = CallerStubCreator(reflected).create_as_declared(core)
-    return stub
+    return await creator.aconnect(address)
 
 
 def describe(
@@ -319,26 +269,7 @@ async def adescribe(
     network: Network | None = None,
 ) -> Description:
     """Return the description of an object from the running event loop; see `describe`."""
-    directory = await aconnect_directory(
-        address, timeout=timeout, tls=tls, token=token, is_insecure=is_insecure, network=network
-    )
-    try:
-        return read_description(await directory.describe(name))
-    finally:
-        await aclose(directory)
-
-
-async def aconnect_directory(
-    address: str,
-    *,
-    timeout: float | None = 10.0,  # noqa: ASYNC109 - as in aconnect
-    tls: Tls | None = None,
-    token: str = "",
-    is_insecure: bool = False,
-    network: Network | None = None,
-) -> ObjectDirectory:
-    """Connect to a server's directory, the built-in object that lists all served objects."""
-    return await aconnect(
+    directory = await aconnect(
         ObjectDirectory,
         address,
         name=DIRECTORY_OBJECT,
@@ -348,6 +279,10 @@ async def aconnect_directory(
         is_insecure=is_insecure,
         network=network,
     )
+    try:
+        return read_description(await directory.describe(name))
+    finally:
+        await aclose(directory)
 
 
 def close(stub: object) -> None:
@@ -358,78 +293,3 @@ def close(stub: object) -> None:
 async def aclose(stub: object) -> None:
     """Close a stub and wait until its socket is closed."""
     await core_of(stub).aclose()
-
-
-def _check_form(interface: Interface, *, is_async: bool) -> None:
-    """Raise `InterfaceError` unless all methods are async (with `is_async`) or all blocking."""
-    wrong = [each.name for each in interface.methods.values() if each.is_async != is_async]
-    if not wrong:
-        return
-    forms = [("connect", "def"), ("aconnect", "async def")]
-    (function, form), (other_function, other_form) = forms[::-1] if is_async else forms
-    advice = f"pass an interface that declares all methods with `{form}`"
-    if len(wrong) == len(interface.methods):
-        advice = f"use liferaft.{other_function}, or {advice}"
-    else:
-        advice = f"{advice}, or all with `{other_form}` for liferaft.{other_function}"
-    raise InterfaceError(
-        f"{interface.name}.{wrong[0]} is declared with `{other_form}`, but liferaft.{function}"
-        f" requires `{form}` methods: {advice}. The same server accepts both forms"
-    )
-
-
-def _connector(
-    interface: Interface,
-    address: str,
-    *,
-    name: str,
-    timeout: float | None,
-    balance: Balance,
-    interceptors: Sequence[Interceptor],
-    callback_interceptors: Sequence[Interceptor],
-    metadata: dict[str, str] | None,
-    token: str,
-    is_insecure: bool,
-    network: Network,
-) -> Callable[[], Connection]:
-    """Check the options, and return a function that makes a connection with them."""
-    addresses = parse_addresses(address)
-    if token and not is_insecure and not all(each.is_loopback for each in addresses):
-        raise ConfigurationError(
-            f"the token would be sent to {address} without encryption: use tls=, or pass"
-            " is_insecure=True to allow this"
-        )
-    if balance not in get_args(Balance):
-        known = ", ".join(map(repr, get_args(Balance)))
-        raise ConfigurationError(f"balance is {balance!r}: it must be one of {known}")
-    make = functools.partial(
-        ClientConnection,
-        interface=interface,
-        network=network,
-        random=random_module.SystemRandom(),
-        object=name,
-        timeout=timeout,
-        is_balanced=balance != "failover",
-        token=token,
-        metadata=metadata,
-        interceptors=interceptors,
-        callback_interceptors=callback_interceptors,
-    )
-
-    def new_connection() -> Connection:
-        connection: Connection
-        if balance == "failover":
-            connection = FailoverConnection(addresses, make)
-        else:
-            connection = BalancedConnection([make([each]) for each in addresses], balance)
-        return InterceptedConnection(connection, interceptors) if interceptors else connection
-
-    return new_connection
-
-
-def _network(network: Network | None, tls: Tls | None, *, is_insecure: bool) -> Network:
-    if network is None:
-        return SystemNetwork(tls=tls, is_insecure=is_insecure)
-    if tls is not None:
-        raise ConfigurationError("network= and tls= exclude each other: give tls= to the network")
-    return network

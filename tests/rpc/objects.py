@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.runtime.stub import CallerStubCreator, core_of
+from liferaft.rpc.runtime.stub import borrowing_stub, core_of
 from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
 from liferaft.rpc.server.server import Limits, Server
 from liferaft.transport.address import parse_address, parse_addresses
@@ -153,7 +153,7 @@ async def connected(
 ) -> AsyncIterator[Any]:
     connection = connection_to(network, interface, addresses, **how)
     try:
-        yield CallerStubCreator(Interface.of(interface)).create(connection)
+        yield borrowing_stub(connection)
     finally:
         await connection.aclose()
 

@@ -35,7 +35,7 @@ def call(
     address
         Address of the server: 127.0.0.1:7400, unix:/path, or several separated by commas.
     method
-        Method name: todo.add, or only add if the server has one object.
+        Method name: Todo.add, or only add if the server has one object.
     arguments
         Arguments as JSON, by position or by name (--priority 2). A string needs no quotes unless it
         is valid JSON itself. For a stream, write - and pass its items on standard input, one JSON

@@ -46,7 +46,7 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.dispatch import Sender, is_allowed
 from liferaft.rpc.protocol.outgoing import Timing
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface, oneway, role
 from liferaft.rpc.wire.buffers import LARGE_BYTES, encode_without_copy, mark_large_bytes
 from liferaft.rpc.wire.codec import encode
@@ -209,11 +209,10 @@ class PeerConnections:
         self, address: str, interface: TypeForm[StubT], name: str
     ) -> AsyncIterator[StubT]:
         """Connect to an object on a separate connection, so that heartbeats are not delayed."""
-        creator = CallerStubCreator(Interface.of(interface))
-        connection = self._connection(address, creator.interface, name)
+        connection = self._connection(address, Interface.of(interface), name)
         connection.open()
         try:
-            yield creator.create(connection)
+            yield borrowing_stub(connection)
         finally:
             await connection.aclose()
 

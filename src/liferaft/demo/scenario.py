@@ -44,7 +44,7 @@ class DemoOptions(msgspec.Struct, frozen=True):
     loss: float = 0.1
     delay: float = 0.02
     duplicate: float = 0.02
-    duration: float = 25.0
+    duration: float = 15.0
     seed: int = 1
 
     @property

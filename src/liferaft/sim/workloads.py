@@ -50,7 +50,7 @@ from liferaft.recipes.todo import AsyncTodo, Item, NoSuchItem, TodoList
 from liferaft.replicated.loader import find_named, load_objects
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import World
@@ -83,17 +83,16 @@ class Client:
         threads.
         """
         if object_name not in self._stubs:
-            creator = CallerStubCreator(Interface.of(interface))
             self._renewals += 1
             connection = self._world.connection(
                 f"{self.name} to {object_name} {self._renewals}",
-                creator,
+                Interface.of(interface),
                 object_name=object_name,
                 timeout=self.timeout,
             )
             connection.open()
             self.connections[object_name] = connection
-            self._stubs[object_name] = creator.create(connection)
+            self._stubs[object_name] = borrowing_stub(connection)
         return self._stubs[object_name]
 
     @property

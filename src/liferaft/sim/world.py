@@ -43,7 +43,7 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.membership import MembershipTracker, Programs
 from liferaft.sim.checks.replicas import CheckedMachine, ReplicaChecker
@@ -511,7 +511,7 @@ class World:
     def connection(
         self,
         name: str,
-        creator: CallerStubCreator,
+        interface: Interface,
         *,
         object_name: str = "",
         timeout: float,
@@ -527,7 +527,7 @@ class World:
         members = [node_id for node_id in self.node_ids if node_id in self.members.names]
         return ClientConnection(
             [Address("memory", node_id) for node_id in nodes or members],
-            interface=creator.interface,
+            interface=interface,
             object=object_name,
             network=self.network.host(name),
             random=self.random(name),

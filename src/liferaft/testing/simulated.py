@@ -17,7 +17,7 @@ from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.environment.loop import VirtualLoop
@@ -148,10 +148,10 @@ class SimulatedCluster:
         the same meaning as in `liferaft.connect`. The client knows the addresses of `nodes`, in
         this order; by default those of all nodes.
         """
-        creator = CallerStubCreator(Interface.of(interface))
+        reflected = Interface.of(interface)
         for node_id in nodes:
             self._check_exists(node_id)
-        return self._on_loop(lambda: self._connect(creator, name, timeout, reads, nodes))
+        return self._on_loop(lambda: self._connect(reflected, name, timeout, reads, nodes))
 
     # Nodes.
 
@@ -299,17 +299,16 @@ class SimulatedCluster:
 
     def _connect(
         self,
-        creator: CallerStubCreator,
+        interface: Interface,
         name: str,
         timeout: float,
         reads: Reads,
         nodes: Sequence[NodeId],
     ) -> Any:
-        interface = creator.interface.name
-        name = name or (interface if interface in self._names else self._only_name())
+        name = name or (interface.name if interface.name in self._names else self._only_name())
         connection = self.world.connection(
             f"client-{len(self._connections) + 1}",
-            creator,
+            interface,
             object_name=name + read_mode_suffix(reads),
             timeout=timeout,
             nodes=nodes,
@@ -317,7 +316,7 @@ class SimulatedCluster:
         )
         connection.open()
         self._connections.append(connection)
-        return creator.create(connection)
+        return borrowing_stub(connection)
 
     def _only_name(self) -> str:
         if len(self._names) > 1:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.transport.address import Address
-from liferaft.transport.base import FRAME_BYTES_MAX, Listener, Transport
+from liferaft.transport.base import FRAME_BYTES_MAX, Listener, Network, Transport
 from liferaft.transport.names import NameConnector
 from liferaft.transport.stream import FRAME_TIMEOUT
 from liferaft.transport.tcp import connect_tcp, listen_tcp
@@ -104,3 +104,12 @@ def _check_kind(address: Address) -> None:
         raise AddressError(f"{address} exists only inside one process: use host:port or unix:/path")
     if address.kind == "unix" and not HAS_UNIX_SOCKETS:
         raise AddressError(f"{address} is a Unix socket, which this system lacks: use host:port")
+
+
+def choose_network(network: Network | None, tls: Tls | None, *, is_insecure: bool) -> Network:
+    """Return the network for the options of a client or a server; raises `ConfigurationError`."""
+    if network is None:
+        return SystemNetwork(tls=tls, is_insecure=is_insecure)
+    if tls is not None:
+        raise ConfigurationError("network= and tls= exclude each other: give tls= to the network")
+    return network

@@ -12,15 +12,13 @@ import pytest
 from liferaft.errors import LiferaftError, Refused
 from liferaft.recipes.todo import AsyncTodo, NoSuchItem, TodoList
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.world import World
 from liferaft.transport.address import Address
-
-CREATOR = CallerStubCreator(Interface.of(AsyncTodo))
 
 
 def simulated(test: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], None]:
@@ -45,13 +43,13 @@ def client(world: World, name: str, *node_ids: str) -> tuple[ClientConnection, A
     """Return a client that knows these nodes only."""
     connection = ClientConnection(
         [Address("memory", node_id) for node_id in node_ids],
-        interface=CREATOR.interface,
+        interface=Interface.of(AsyncTodo),
         network=world.network.host(name),
         random=Random(name),
         timeout=20.0,
     )
     connection.open()
-    return connection, CREATOR.create(connection)
+    return connection, borrowing_stub(connection)
 
 
 @simulated

@@ -12,7 +12,7 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, Inquirer
 from liferaft.rpc.protocol.dispatch import Redirected
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import Server
 from liferaft.rpc.wire.buffers import CallFrame
@@ -72,7 +72,7 @@ async def replicas(
 async def client(leaky: LeakyNetwork, addresses: str) -> AsyncIterator[tuple[Any, Any]]:
     connection = connection_to(leaky, Counter, addresses)
     try:
-        yield connection, CallerStubCreator(INTERFACE).create(connection)
+        yield connection, borrowing_stub(connection)
     finally:
         await connection.aclose()
 
@@ -298,7 +298,7 @@ async def test_closing_the_connection_cancels_the_inquiry() -> None:
     leaky = LeakyNetwork(network, seed=1)
     async with replicas(network, {A: None, B: A}):
         connection: ClientConnection = connection_to(leaky, Counter, "memory:a,memory:b")
-        counter: Any = CallerStubCreator(INTERFACE).create(connection)
+        counter: Any = borrowing_stub(connection)
         await counter.increment()
         leaky.cut_all()
         call = asyncio.ensure_future(counter.increment())

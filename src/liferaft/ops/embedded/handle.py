@@ -9,13 +9,14 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.api import aclose, close, connect_in_background
+from liferaft.api import aclose, close
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, StubClosed, UsageError
 from liferaft.operating_system import check_can_run_node
 from liferaft.ops.embedded.classes import source_of
 from liferaft.ops.embedded.messages import Start
 from liferaft.ops.embedded.process import NodeProcess, new_socket_path
 from liferaft.ops.settings import CONFIG_VARIABLE, NodeSettings, read_settings
+from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.server.access import read_token
@@ -236,9 +237,8 @@ class Node:
             token = read_token(config.token) if config.token else ""
         # Give the stub the addresses of all peers, so that it keeps working if this node fails.
         addresses = dict.fromkeys([f"unix:{self._socket_path}", *config.peers.values()])
-        stub = connect_in_background(
+        creator = CallerStubCreator(
             interface,
-            ",".join(addresses),
             name=name,
             timeout=timeout,
             reads=reads,
@@ -247,6 +247,7 @@ class Node:
             token=token,
             is_insecure=config.is_insecure,
         )
+        stub = creator.connect_in_background(",".join(addresses))
         self._stubs.add(stub)
         return stub
 

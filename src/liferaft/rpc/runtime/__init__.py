@@ -2,7 +2,7 @@
 
 Making calls:
 
-- `stub`: the objects whose methods a user calls, and `CallerStubCreator`
+- `stub`: the objects whose methods a user calls
 - `bridge`: the background event loop for code that blocks
 - `interception`: interceptors around calls, and the interface of all connections
 - `driver`: `CallDriver` makes calls over one connection at a time

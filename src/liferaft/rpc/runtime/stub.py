@@ -1,6 +1,6 @@
 """Stubs: objects whose methods call another process.
 
-`CallerStubCreator` makes a class with the methods of an interface. `StubCore` is the state of one
+Each interface gets a class with its methods, made by reflection. `StubCore` is the state of one
 stub. Async methods use the connection directly, on its event loop. Blocking methods pass the call
 to that loop and wait. A stub does not deal with frames or sessions.
 """
@@ -288,36 +288,29 @@ def _close_when_unused(connection: Connection, runner: LoopRunner) -> None:
         runner.release()
 
 
-class CallerStubCreator:
-    """Makes stubs: objects with exactly the methods of an interface."""
+def declared_stub(core: StubCore) -> Any:
+    """Return a stub whose `def` methods block, and whose `async def` methods are awaited."""
+    return _new_stub(core, _declared_method)
 
-    def __init__(self, interface: Interface) -> None:
-        self.interface = interface
 
-    def create(self, connection: Connection) -> Any:
-        """Return a stub that borrows an existing connection on the running event loop.
+def borrowing_stub(connection: Connection) -> Any:
+    """Return a stub that borrows an existing connection on the running event loop.
 
-        All methods are awaited, even those that the interface declares with `def`; one-way methods
-        stay as they are declared. Nodes and the simulator use such stubs.
-        """
-        core = StubCore(connection, LoopRunner(asyncio.get_running_loop()))
-        return self._stub(core, _method_on_loop)
+    All methods are awaited, even those that the interface declares with `def`; one-way methods stay
+    as they are declared. Nodes and the simulator use such stubs.
+    """
+    return _new_stub(StubCore(connection, LoopRunner(asyncio.get_running_loop())), _method_on_loop)
 
-    def create_as_declared(self, core: StubCore) -> Any:
-        """Return a stub whose `def` methods block, and whose `async def` methods are awaited."""
-        return self._stub(core, _declared_method)
 
-    def _stub(
-        self, core: StubCore, make_method: Callable[[MethodSignature], Callable[..., Any]]
-    ) -> Any:
-        stub = _make_class(self.interface, make_method)()
-        setattr(stub, _CORE, core)
-        return stub
+def _new_stub(core: StubCore, make_method: Callable[[MethodSignature], Callable[..., Any]]) -> Any:
+    stub = _make_class(core.connection.interface, make_method)()
+    setattr(stub, _CORE, core)
+    return stub
 
 
 def reference_stub(connection: Connection, runner: LoopRunner) -> Any:
     """Return a stub for an object that the other end passed by reference."""
-    return CallerStubCreator(connection.interface).create_as_declared(StubCore(connection, runner))
+    return declared_stub(StubCore(connection, runner))
 
 
 def core_of(stub: object) -> StubCore:

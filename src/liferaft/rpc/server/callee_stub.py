@@ -23,8 +23,9 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import Tokens
 from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Limits, Server
-from liferaft.transport.address import Address
+from liferaft.transport.address import parse_address
 from liferaft.transport.base import Network
+from liferaft.transport.system import SystemNetwork
 
 OWN_CALL_DRAIN: Final = 5.0
 """If a method stops its own server, the server waits up to this many seconds for clients to receive
@@ -42,10 +43,10 @@ class CalleeStub:
     def __init__(
         self,
         implementation: object,
-        interface: Interface,
-        address: Address,
+        interface: TypeForm[object],
+        address: str,
         *,
-        network: Network,
+        network: Network | None = None,
         name: str | None = None,
         threads: int = 8,
         is_serial: bool = False,
@@ -55,14 +56,18 @@ class CalleeStub:
         memory: MemoryLimits | None = None,
         tokens: Tokens | None = None,
     ) -> None:
-        """Prepare the server. Raises `InterfaceError` if the implementation lacks a method."""
+        """Prepare the server without starting it; `liferaft.serve` describes the parameters.
+
+        For TLS, pass `network=SystemNetwork(tls=...)`. Raises `InterfaceError` if the
+        implementation lacks a method, and `AddressError` for an invalid address.
+        """
         self._tokens = tokens
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self._makers: dict[str, Callable[[], ObjectDispatcher]] = {}
         self._dispatchers: dict[str, ObjectDispatcher] = {}
-        self._address = address
-        self._network = network
+        self._address = parse_address(address)
+        self._network = network or SystemNetwork()
         self._random = random_module.SystemRandom()
         self._limits = limits
         self._memory = memory

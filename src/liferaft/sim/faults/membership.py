@@ -20,7 +20,7 @@ from liferaft.raft.effects import ConfigurationChanged, Effect
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.runtime.stub import CallerStubCreator
+from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.environment.fault_log import note
 from liferaft.sim.environment.network import Undo
@@ -96,10 +96,9 @@ class Operator:
     async def _admin(self, address: Address, timeout: float) -> AsyncIterator[NodeAdmin]:  # noqa: ASYNC109 - passed to the stub
         self._calls += 1
         host = f"{self._name} {self._calls}"
-        creator = CallerStubCreator(Interface.of(NodeAdmin))
         connection = ClientConnection(
             [address],
-            interface=creator.interface,
+            interface=Interface.of(NodeAdmin),
             object=ADMIN_OBJECT,
             network=self._world.network.host(host),
             random=self._world.random(host),
@@ -107,7 +106,7 @@ class Operator:
         )
         connection.open()
         try:
-            yield creator.create(connection)
+            yield borrowing_stub(connection)
         finally:
             await connection.aclose()
 
