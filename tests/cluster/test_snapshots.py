@@ -27,7 +27,7 @@ from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.storage.directory import segment_numbers
 from liferaft.storage.snapshots.store import newest_valid, open_snapshots, snapshot_directory
 from liferaft.transport.memory import MemoryNetwork
-from tests.cluster.harness import ListMachine, NodeCluster
+from tests.cluster.harness import AwaitedProposal, ListMachine, NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
 
@@ -89,6 +89,34 @@ async def test_a_follower_that_is_far_behind_is_sent_a_snapshot() -> None:
 
     assert prepared == 1
     assert len(cluster.machines["n3"].lines) == 209
+
+
+async def test_a_conflicting_log_that_is_longer_than_the_installed_snapshot_is_reset() -> None:
+    """Otherwise the next start discards the log, with the entries acknowledged in the meantime."""
+    cluster = NodeCluster()
+    await cluster.start()
+    await cluster.write(1)
+    deposed = await cluster.leader()
+    name = deposed.config.node_id
+    others = [node_id for node_id in cluster.peers if node_id != name]
+    await cluster.stop(*others)
+    deposed.driver.propose([b"lost"] * 200, [AwaitedProposal() for _ in range(200)])
+    await asyncio.sleep(1)
+    assert deposed.driver.core.last_index > 200
+    await cluster.stop(name)
+    await cluster.start(*others)
+    await cluster.write(25)  # one snapshot; a second one would cover the entries in question
+    await cluster.start(name)
+    await cluster.wait_equal()
+    await cluster.write(1)
+    await cluster.wait_equal()
+    prepared, stored = cluster.machines[name].prepared, cluster.nodes[name].driver.core.last_index
+    await cluster.stop()
+    await cluster.start(name)
+    recovered = cluster.nodes[name].driver.core.last_index
+    await cluster.stop()
+
+    assert (1, stored) == (prepared, recovered)
 
 
 async def test_a_fetch_continues_after_a_restart(

@@ -19,7 +19,7 @@ from liferaft.raft.log import LogSummary
 from liferaft.raft.messages import AppendEntries, Message, RequestVote, RequestVoteReply, TimeoutNow
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, HardState, Promotion, Snapshot
-from tests.raft.harness import Cluster
+from tests.raft.harness import Cluster, sent
 
 ABC = ("a", "b", "c")
 
@@ -265,6 +265,25 @@ def test_removing_voters_can_commit_entries() -> None:
 
     assert 1 == stuck
     assert cluster["a"].commit_index == cluster["a"].last_index == 4
+
+
+def test_only_voters_are_asked_and_only_their_votes_count() -> None:
+    """A removed node may not know of its removal, and grants votes as a learner does."""
+    configuration = Configuration(voters=ABC, learners=("learner",), retired=("removed",))
+    core = RaftCore(
+        "a", RaftConfig(), configuration, HardState(), LogSummary(), now=0.0, random=Random(1)
+    )
+    core.step(TimePassed(), core.deadline)
+    core.take_effects()
+    core.step(Received(RequestVoteReply(1, "b", "a", is_granted=True, is_prevote=True)), 0.0)
+    asked = [message.target for message in sent(core.take_effects())]
+    core.step(Stored(1), 0.0)
+    for source in ("learner", "removed"):
+        core.step(Received(RequestVoteReply(1, source, "a", is_granted=True)), 0.0)
+
+    assert ("candidate", ["b", "c"]) == (core.role, asked)
+    core.step(Received(RequestVoteReply(1, "b", "a", is_granted=True)), 0.0)
+    assert "leader" == core.role
 
 
 def test_trap_27_a_learner_grants_votes() -> None:

@@ -213,6 +213,20 @@ def test_trap_30_the_configuration_of_an_installed_snapshot_is_in_effect() -> No
     assert other == core.configuration
 
 
+def test_a_configuration_after_an_installed_snapshot_is_discarded_with_the_log() -> None:
+    """The last entry of a deposed leader is a change, at a higher index than the snapshot."""
+    cluster = Cluster(3)
+    cluster.elect("a")
+    cluster.propose("a", b"x", b"y")
+    cluster.change("a", msgspec.structs.replace(ABC, learners=("d",)))
+    core, snapshot = cluster["a"], Snapshot(2, 2, ABC)
+    assert snapshot.index < core.state.configurations.latest_index
+    core.step(offer(snapshot), core.state.now)
+    core.step(SnapshotFetched(snapshot), core.state.now)
+
+    assert (2, ABC) == (core.last_index, core.configuration)
+
+
 def test_a_failed_fetch_is_reported_and_can_be_repeated() -> None:
     core = core_of(hard_state=HardState(3))
     snapshot = Snapshot(4, 2, ABC)
@@ -245,6 +259,17 @@ def test_the_log_is_compacted_up_to_keep_entries_before_the_snapshot() -> None:
     cluster = cluster_without_c()
 
     assert [Compact(5)] == [e for e in cluster.nodes["a"].effects if isinstance(e, Compact)]
+
+
+def test_entries_applied_while_a_snapshot_is_written_are_not_compacted() -> None:
+    cluster = Cluster(3, config=CONFIG)
+    cluster.elect("a")
+    cluster.propose("a", b"x", b"y", b"z")
+    cluster.settle()
+    core = cluster["a"]
+    core.step(SnapshotStored(Snapshot(2, 1, ABC)), core.state.now)
+
+    assert (1, 4) == (core.statistics().base_index, core.statistics().last_applied)
 
 
 def test_a_restarted_node_continues_from_its_snapshot() -> None:

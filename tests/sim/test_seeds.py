@@ -3,12 +3,15 @@
 Shrinking shortens a failing run that still violates the same property.
 """
 
+from collections.abc import Iterator
+
 import pytest
 
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, known_marks, simulate
 from liferaft.sim.seeds import Outcome, SeedFailure, run_seeds, shrink, summarize
-from tests.sim.breakers import forget_the_vote
+from tests.mutation.catalog import MUTANTS
+from tests.mutation.mutant import applied
 
 SHORT = SimulationOptions(seconds=1.0, profile="network")
 
@@ -33,9 +36,15 @@ def test_a_failed_seed_is_reported_and_the_others_are_summarized() -> None:
     assert (1, False, (failure,)) == (summary.seeds, summary.is_ok, summary.failures)
 
 
+@pytest.fixture
+def votes_are_not_stored() -> Iterator[None]:
+    with applied(MUTANTS["do_not_store_the_vote"]):
+        yield
+
+
 @pytest.mark.slow
-def test_shrinking_removes_most_faults(monkeypatch: pytest.MonkeyPatch) -> None:
-    forget_the_vote(monkeypatch)
+@pytest.mark.usefixtures("votes_are_not_stored")
+def test_shrinking_removes_most_faults() -> None:
     options = SimulationOptions(seconds=6.0)
     with pytest.raises(SimulationFailed) as caught:
         simulate(0, options)

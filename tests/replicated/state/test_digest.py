@@ -88,6 +88,15 @@ def test_the_order_of_a_set_does_not_change_the_bytes() -> None:
     assert 1 == len(states)
 
 
+def test_equal_sets_with_different_orders_give_the_same_bytes() -> None:
+    """The two numbers collide in the hash table, so the order of insertion decides."""
+    numbers = [0, 8]
+    one, other = set(numbers), {*reversed(numbers)}
+
+    assert list(one) != list(other)
+    assert encoded_state("holder", Holder(one)) == encoded_state("holder", Holder(other))
+
+
 class Slotted:
     __slots__ = ("value",)
 

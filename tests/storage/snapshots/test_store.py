@@ -133,6 +133,15 @@ async def test_two_snapshots_are_kept_and_the_log_after_the_older_one(disk: Faul
     assert (await open_store(disk)).covered == 5
 
 
+async def test_the_newest_of_two_snapshots_is_used_after_a_restart(disk: FaultyDisk) -> None:
+    store = await open_store(disk)
+    await take(store, 3)
+    newer = await take(store, 5)
+    disk.crash()
+
+    assert newer == (await open_store(disk)).newest
+
+
 async def test_a_damaged_snapshot_is_renamed_and_the_older_one_is_used(disk: FaultyDisk) -> None:
     store = await open_store(disk)
     older = await take(store, 3)

@@ -3,25 +3,13 @@
 import pytest
 
 from liferaft.errors import InvariantViolated
-from liferaft.raft.effects import Outbox
-from liferaft.raft.types import HardState
-from tests.sim.breakers import Breaker, vote_twice_in_a_term, win_with_a_minority
-from tests.tools.core_sim.breakers import count_pre_votes_as_votes
+from tests.mutation.catalog import MUTANTS
+from tests.mutation.mutant import applied
 from tools.exhaustive.search import explore
 from tools.exhaustive.world import Bounds
 
 TINY = Bounds(terms=1, entries=1, duplicates=0, crashes=0, heartbeats=0, in_flight=1)
 WITH_A_CRASH = Bounds(terms=1, entries=0, duplicates=0, crashes=1, heartbeats=0, in_flight=2)
-
-
-def send_before_the_sync(patch: pytest.MonkeyPatch) -> None:
-    """Trap 1: a crash can lose a vote that is sent before it is stored."""
-
-    def broken(self: Outbox, hard_state: HardState) -> bool:
-        del self, hard_state
-        return True
-
-    patch.setattr(Outbox, "is_stored", broken)
 
 
 @pytest.mark.slow
@@ -54,26 +42,21 @@ def test_check_quorum_can_depose_a_leader_at_any_moment() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "breaker",
+    "name",
     [
-        vote_twice_in_a_term,
-        win_with_a_minority,
-        count_pre_votes_as_votes,
-        send_before_the_sync,
+        "vote_twice_in_a_term",
+        "win_with_a_minority",
+        "count_prevotes_as_votes",
+        "treat_the_vote_as_always_stored",
     ],
-    ids=lambda breaker: breaker.__name__,
 )
-def test_a_guard_that_is_missing_is_found(
-    breaker: Breaker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    breaker(monkeypatch)
-
-    with pytest.raises(InvariantViolated):
+def test_the_search_detects_a_mutant(name: str) -> None:
+    with applied(MUTANTS[name]), pytest.raises(InvariantViolated):
         explore(WITH_A_CRASH)
 
 
 @pytest.mark.slow
-def test_the_same_search_finds_no_violation_with_the_guard_in_place() -> None:
+def test_the_same_search_finds_no_violation_without_a_mutant() -> None:
     explored = explore(WITH_A_CRASH)
 
     assert explored.is_complete

@@ -1,0 +1,11 @@
+"""All mutants, by name."""
+
+from tests.mutation.mutants import clients, disk, elections, membership, replication, snapshots
+
+ALL = [
+    mutant
+    for module in (elections, replication, membership, snapshots, disk, clients)
+    for mutant in module.MUTANTS
+]
+MUTANTS = {mutant.name: mutant for mutant in ALL}
+assert len(ALL) == len(MUTANTS), "two mutants have the same name"

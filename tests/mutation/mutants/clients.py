@@ -1,0 +1,241 @@
+"""Mutants of commands, client sessions, reads and locks."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+MUTANTS = (
+    Mutant(
+        "answer_with_the_result_of_another_entry",
+        Edit("Proposals.claim", "term != entry.term", "False"),
+        failure=40,
+        test="test_an_entry_of_another_term_at_the_index_means_that_the_command_is_lost",
+    ),
+    Mutant(
+        "keep_clients_waiting_after_a_step_down",
+        Edit("Executor._role_changed", "self.proposals.lose_all(effect.leader)", "pass"),
+        failure=40,
+        test="test_trap_40_waiting_clients_learn_at_once_that_the_node_lost_its_leadership",
+    ),
+    Mutant(
+        "answer_a_command_before_its_commit",
+        Edit(
+            "Proposals.accepted",
+            "self._accepted[index] = (effect.term, proposal)",
+            "self._accepted[index] = (effect.term, proposal)\n"
+            "from msgspec import Raw\n"
+            "from liferaft.rpc.wire import codec, frames\n"
+            "if request := getattr(proposal, 'request', None):\n"
+            "    reply = frames.Reply(request.call.number, Raw(codec.encode(None)))\n"
+            "    request.answer(codec.encode(reply))",
+        ),
+        failure=40,
+        simulation={"profile": "mixed"},
+    ),
+    Mutant(
+        "restore_without_the_sessions",
+        Edit("ReplicatedMachine.install", "self.sessions.replace(contents.sessions)", "pass"),
+        failure=41,
+        test="test_a_restored_machine_answers_old_calls_from_the_sessions_and_runs_nothing_twice",
+        simulation={"profile": "mixed"},
+    ),
+    Mutant(
+        "execute_a_repeated_command_again",
+        Edit("ReplicatedMachine._execute_once", "call.number in session.replies", "False"),
+        failure=41,
+        test="test_a_repeated_command_gets_the_stored_reply_and_does_not_run_again",
+    ),
+    Mutant(
+        "execute_an_acknowledged_command_again",
+        Edit("ReplicatedMachine._execute_once", "call.number < session.acked_below", "False"),
+        failure=41,
+        test="test_an_old_copy_of_an_acknowledged_call_does_not_run_again",
+    ),
+    Mutant(
+        "ignore_all_stored_replies",
+        Edit("ReplicatedMachine._execute_once", "call.number in session.replies", "False"),
+        Edit("ReplicatedMachine.answered", "number not in session.replies", "True"),
+        failure=41,
+        simulation={"profile": "mixed"},
+    ),
+    Mutant(
+        "execute_a_command_of_an_expired_session",
+        Edit(
+            "ReplicatedMachine._execute_once",
+            "return encode_expired(call.number)",
+            "session = Session(0.0)",
+        ),
+        failure=42,
+        test="test_a_forgotten_session_gets_an_error_and_never_a_second_execution",
+    ),
+    Mutant(
+        "never_expire_sessions",
+        Edit("SessionTable._forget_idle", "log_time - oldest.last_active <= idle_max", "True"),
+        failure=42,
+        test="test_a_session_that_was_idle_for_too_long_is_removed_when_another_opens",
+    ),
+    Mutant(
+        "treat_a_delayed_call_as_acknowledged",
+        Edit(
+            "ReplicatedMachine._execute_once",
+            "if call.acked_below > session.acked_below: self.sessions.acknowledge(session, "
+            "call.acked_below)",
+            "self.sessions.acknowledge(session, call.number)",
+        ),
+        failure=43,
+        test="test_a_delayed_call_is_not_treated_as_a_repeat",
+    ),
+    Mutant(
+        "read_before_the_no_op",
+        Edit("begin_reads", "state.commit_index < leader.term_start", "False"),
+        failure=44,
+        test="test_a_new_leader_answers_no_read_before_it_commits_an_entry_of_its_term",
+    ),
+    Mutant(
+        "confirm_a_read_by_an_earlier_round",
+        Edit("begin_reads", "leader.begin_round(state.now)", "pass"),
+        failure=44,
+        test="test_answers_to_an_earlier_round_do_not_confirm_a_read",
+    ),
+    Mutant(
+        "reuse_read_numbers_after_a_restart",
+        Edit("forward_reads", "1 + state.random.getrandbits(READ_NUMBER_BITS)", "1"),
+        failure=44,
+        test="test_trap_44_a_reply_from_before_a_restart_answers_no_new_read",
+    ),
+    Mutant(
+        "read_before_the_index_is_applied",
+        Edit(
+            "Reads.answer",
+            "self._confirmed and self._confirmed[0][0] <= applied_index",
+            "self._confirmed",
+        ),
+        failure=44,
+        test="test_a_confirmed_read_waits_until_its_index_is_applied",
+    ),
+    Mutant(
+        "confirm_a_read_without_a_quorum",
+        Edit("answer_confirmed", "quorum_reached(rounds, state.configuration)", "leader.round"),
+        failure=44,
+        simulation={"profile": "clock"},
+    ),
+    Mutant(
+        "read_the_applied_state_at_once",
+        Edit(
+            "ask_read",
+            "role.reads_asked.append(event.read_id)",
+            "outbox.answer(ReadReady((event.read_id,), state.last_applied))",
+        ),
+        failure=44,
+        test="test_a_read_is_answered_after_a_round_of_heartbeats",
+    ),
+    # The test delivers the reply after 0.1 s.
+    Mutant(
+        "start_the_lease_at_the_reply",
+        Edit(
+            "Leader.acknowledge", "progress.acked_at = started", "progress.acked_at = started + 0.1"
+        ),
+        failure=45,
+        test="test_trap_45_a_lease_starts_with_the_round_and_is_shortened_by_the_clock_error",
+    ),
+    Mutant(
+        "ignore_the_clock_error_of_a_lease",
+        Edit(
+            "has_lease",
+            "state.config.election_timeout * (1 - error)",
+            "state.config.election_timeout",
+        ),
+        failure=45,
+        test="test_trap_45_a_lease_starts_with_the_round_and_is_shortened_by_the_clock_error",
+    ),
+    Mutant(
+        "keep_the_lease_after_a_transfer",
+        Edit("continue_transfer", "leader.is_lease_void = True", "pass"),
+        failure=45,
+        test="test_trap_45_after_timeout_now_there_is_no_lease_in_that_term",
+    ),
+    Mutant(
+        "seed_each_replica_differently",
+        Edit(
+            "ReplicatedMachine._execute_once",
+            "context.entry = entry",
+            "context.generator.seed(id(self))",
+        ),
+        failure=46,
+        test="test_time_and_random_numbers_come_from_the_entry",
+    ),
+    Mutant(
+        "store_a_traceback_in_the_reply",
+        Edit(
+            "ReplicatedObject._failure_of",
+            "encode_raised(call.number, error, declared, has_traceback=is_query)",
+            "encode_raised(call.number, error, declared, has_traceback=True)",
+        ),
+        failure=46,
+        test="test_an_undeclared_exception_carries_no_path_of_this_machine",
+    ),
+    Mutant(
+        "hash_a_set_in_its_own_order",
+        Edit(
+            "_ordered",
+            "sorted((_encode(_ordered(each)) for each in value))",
+            "[_encode(_ordered(each)) for each in value]",
+        ),
+        failure=46,
+        test="test_equal_sets_with_different_orders_give_the_same_bytes",
+    ),
+    Mutant(
+        "continue_with_a_different_state",
+        Edit(
+            "Comparison._conclude",
+            "found.verdict in (Verdict.DIFFERS, Verdict.SPLIT)",
+            "found.verdict is Verdict.SPLIT",
+        ),
+        failure=46,
+        test="test_a_replica_with_another_state_stops_and_the_others_continue",
+    ),
+    Mutant(
+        "continue_without_a_majority_for_one_state",
+        Edit("verdict", "Verdict.UNDECIDED if is_open else Verdict.SPLIT", "Verdict.UNDECIDED"),
+        failure=46,
+        test="test_without_a_majority_for_one_state_all_nodes_stop",
+    ),
+    Mutant(
+        "compare_results_from_before_a_snapshot",
+        Edit("Checkpoints.begin", "self._has_all_results = index == 0", "pass"),
+        failure=46,
+        test="test_a_replica_that_starts_with_a_snapshot_finds_the_same_checkpoints",
+    ),
+    Mutant(
+        "give_each_replica_its_own_time",
+        Edit(
+            "ReplicatedMachine._apply_prefix",
+            "command.wall_now",
+            "__import__('asyncio').get_running_loop().time()",
+        ),
+        failure=46,
+        simulation={"profile": "mixed"},
+    ),
+    Mutant(
+        "let_the_exception_of_a_command_escape",
+        Edit("ReplicatedObject.execute", "BaseException", "ZeroDivisionError"),
+        failure=47,
+        test="test_a_declared_exception_is_the_result_of_the_command",
+    ),
+    Mutant(
+        "continue_after_an_internal_error",
+        Edit("Driver._run", "self.fail(failure)", "pass"),
+        failure=47,
+        test="test_trap_47_an_exception_in_apply_stops_the_node",
+    ),
+    Mutant(
+        "reuse_a_fencing_token",
+        Edit("LeaseLock.acquire", "self._last_token += 1", "self._last_token = 1"),
+        failure=48,
+        test="test_a_released_lock_is_free_and_its_next_token_is_greater",
+    ),
+    Mutant(
+        "accept_an_old_fencing_token",
+        Edit("Fence.check", "token < self.greatest", "False"),
+        failure=48,
+        test="test_trap_48_a_former_holder_cannot_change_the_protected_object",
+    ),
+)

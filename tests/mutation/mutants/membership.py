@@ -1,0 +1,257 @@
+"""Mutants of membership changes, the identity of nodes, and upgrades."""
+
+from tests.mutation.mutant import Edit, Mutant
+
+MUTANTS = (
+    Mutant(
+        "ignore_an_appended_configuration",
+        Edit("RaftState.append", "self.configurations.append(entries)", "pass"),
+        failure=22,
+        test="test_trap_22_a_configuration_is_in_effect_while_its_entry_is_in_the_log",
+    ),
+    Mutant(
+        "keep_a_truncated_configuration",
+        Edit("RaftState.truncate_from", "self.configurations.truncate_from(index)", "pass"),
+        failure=22,
+        test="test_trap_22_a_configuration_is_in_effect_while_its_entry_is_in_the_log",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "change_members_before_the_no_op",
+        Edit("_is_too_early", "state.commit_index < leader.term_start", "False"),
+        failure=23,
+        test="test_trap_23_no_change_before_an_entry_of_the_current_term_is_committed",
+    ),
+    Mutant(
+        "allow_overlapping_changes",
+        Edit(
+            "_check_ready",
+            "is_uncommitted or state.configuration.voters_outgoing",
+            "state.configuration.voters_outgoing",
+        ),
+        failure=23,
+        test="test_no_change_while_a_change_of_learners_is_not_committed",
+    ),
+    Mutant(
+        "commit_by_the_new_majority_alone",
+        Edit(
+            "quorum_reached", "majority_reached(values, configuration.voters_outgoing)", "reached"
+        ),
+        failure=24,
+        test="test_trap_24_joint_consensus_needs_the_old_majority",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "elect_by_the_new_majority_alone",
+        Edit(
+            "vote_result",
+            "results.append(_majority_vote(votes, configuration.voters_outgoing))",
+            "pass",
+        ),
+        failure=24,
+        test="test_an_election_is_decided_as_soon_as_no_vote_can_change_it",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "never_end_the_joint_phase",
+        Edit("continue_change", "_append(state, leader, after_joint(configuration))", "pass"),
+        failure=25,
+        test="test_trap_25_a_new_leader_completes_the_change_of_its_predecessor",
+    ),
+    Mutant(
+        "do_not_finish_an_inherited_joint_phase",
+        Edit(
+            "continue_change",
+            "_append(state, leader, after_joint(configuration))",
+            "if state.configurations.latest_index >= leader.term_start: _append(state, leader, "
+            "after_joint(configuration))",
+        ),
+        failure=25,
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "keep_leading_after_the_own_removal",
+        Edit("RaftCore._advance", "resign_if_removed(state, leader, self._outbox)", "pass"),
+        failure=26,
+        test="test_trap_26_a_leader_does_not_count_itself_for_its_own_removal",
+    ),
+    Mutant(
+        "let_a_learner_refuse_votes",
+        Edit(
+            "_can_grant",
+            "has_live_leader(state)",
+            "has_live_leader(state) or state.node_id in state.configuration.learners",
+        ),
+        failure=27,
+        test="test_trap_27_a_learner_grants_votes",
+    ),
+    Mutant(
+        "ignore_requests_of_removed_nodes",
+        Edit("inform_removed", "request.source not in leader.progress", "False"),
+        failure=28,
+        test="test_trap_28_a_removed_node_that_was_unreachable_learns_of_its_removal",
+    ),
+    Mutant(
+        "reuse_the_name_of_a_removed_node",
+        Edit("configuration:checked", "set(configuration.retired)", "set()"),
+        failure=28,
+        test="test_trap_28_the_name_of_a_removed_node_cannot_be_used_again",
+    ),
+    Mutant(
+        "accept_a_log_without_an_identity",
+        Edit("storage:_bind", "raise _identity_missing(path)", "pass"),
+        failure=28,
+        test="test_a_log_without_an_identity_is_refused",
+    ),
+    Mutant(
+        "run_on_another_disk",
+        Edit(
+            "ClusterNode.check_own_disk", "self.member_table.own.disk_id in ('', disk_id)", "True"
+        ),
+        failure=28,
+        test="test_a_node_stops_if_the_members_know_another_disk_for_its_name",
+    ),
+    Mutant(
+        "run_on_an_older_copy_of_the_data",
+        Edit(
+            "RollbackCheck.verify",
+            "acknowledged <= EntryId(core.current_term, core.last_index)",
+            "True",
+        ),
+        failure=28,
+        test="test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote",
+    ),
+    Mutant(
+        "join_with_another_disk",
+        Edit(
+            "ClusterDiscovery._join_if_member",
+            "report.members[own] not in ('', directory.disk_id)",
+            "False",
+        ),
+        failure=28,
+        test="test_a_node_whose_name_belongs_to_another_disk_ends",
+    ),
+    Mutant(
+        "accept_any_disk_of_a_member",
+        Edit(
+            "MemberTable.is_other_disk", "bool(known and disk_id and (known != disk_id))", "False"
+        ),
+        failure=28,
+        test="test_an_unknown_disk_is_accepted",
+    ),
+    Mutant(
+        "count_votes_of_removed_nodes",
+        Edit(
+            "vote_requests", "configuration.voters", "configuration.voters + configuration.retired"
+        ),
+        Edit(
+            "conclude_election",
+            "vote_result(role.votes, state.configuration)",
+            "VoteResult.WON if not state.configuration.voters_outgoing and 2 * "
+            "sum(role.votes.values()) > len(state.configuration.voters) else "
+            "vote_result(role.votes, state.configuration)",
+        ),
+        failure=28,
+        test="test_only_voters_are_asked_and_only_their_votes_count",
+    ),
+    Mutant(
+        "do_not_notify_removed_nodes",
+        Edit("RaftCore._request_vote", "inform_removed(state, request, self._outbox)", "pass"),
+        Edit("forget_departed", "is_informed or state.now >= progress.contact + timeout", "True"),
+        failure=28,
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "do_not_forward_requests_of_removed_nodes",
+        Edit("inform_removed", "request.is_prevote and state.leader is not None", "False"),
+        failure=28,
+        test="test_a_follower_forwards_the_request_of_a_removed_node_to_the_leader",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "accept_messages_of_another_cluster",
+        Edit("Mailbox.deliver", "cluster != own", "False"),
+        failure=29,
+        test="test_a_message_of_another_cluster_is_dropped_and_logged_once",
+    ),
+    Mutant(
+        "found_a_cluster_without_agreement",
+        Edit(
+            "ClusterDiscovery._process_report",
+            "founding and all((s.proposal == founding.cluster for s in self._seen.values()))",
+            "founding",
+        ),
+        failure=29,
+        test="test_a_cluster_is_founded_when_all_founders_see_the_same_disks",
+    ),
+    Mutant(
+        "accept_the_directory_of_another_node",
+        Edit("storage:_bind", "found != identity", "False"),
+        failure=29,
+        test="test_the_directory_of_another_node_or_cluster_is_refused",
+    ),
+    Mutant(
+        "count_learners_in_commits",
+        Edit(
+            "advance_commit_index",
+            "quorum_reached(match_index, state.configuration)",
+            "min(sorted(match_index.values())[-(len(state.configuration.voters) // 2 + 1) :])",
+        ),
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "count_votes_of_learners",
+        Edit(
+            "vote_requests", "configuration.voters", "configuration.voters + configuration.learners"
+        ),
+        Edit(
+            "conclude_election",
+            "vote_result(role.votes, state.configuration)",
+            "VoteResult.WON if not state.configuration.voters_outgoing and 2 * "
+            "sum(role.votes.values()) > len(state.configuration.voters) else "
+            "vote_result(role.votes, state.configuration)",
+        ),
+        test="test_only_voters_are_asked_and_only_their_votes_count",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "end_the_joint_phase_before_it_is_committed",
+        Edit(
+            "continue_change",
+            "state.configurations.latest_index > state.commit_index",
+            "state.configurations.latest_index > state.commit_index and not "
+            "state.configuration.voters_outgoing",
+        ),
+        test="test_trap_24_joint_consensus_needs_the_old_majority",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "keep_running_after_the_own_removal",
+        Edit("ClusterNode._configuration_changed", "own in configuration.retired", "False"),
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "ignore_announced_addresses",
+        Edit("PeerConnections.reach_announced", "node_id in self.addresses", "True"),
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "ignore_the_levels_of_absent_members",
+        Edit(
+            "MemberTable._target",
+            "min(levels) if len(infos) == len(all_members) else 0",
+            "min(info.level for info in self._infos.values())",
+        ),
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "enable_the_highest_level_of_any_member",
+        Edit(
+            "MemberTable._target",
+            "min(levels) if len(infos) == len(all_members) else 0",
+            "max(info.level for info in self._infos.values())",
+        ),
+        Edit("ClusterNode._check_level", "configuration.level > own", "False"),
+        simulation={"changes": "all"},
+    ),
+)
