@@ -1,10 +1,9 @@
 """All long-running tests with new random seeds: `python -m tests.soak --seconds 3600`.
 
-The parts share the time and run one after the other: simulations of Raft cores and of whole
-clusters, the schedules for replicated objects, the state machines of hypothesis, fuzzing, bit flips
-in files of a node, hostile clients, and fault injection on real processes. `--part` gives all the
-time to one part. The exit status is 1 if a part has found a fault; its output shows how to repeat
-it.
+The parts share the time and run one after the other: simulations of clusters, the schedules for
+replicated objects, the state machines of hypothesis, fuzzing, bit flips in files of a node, hostile
+clients, and fault injection on real processes. `--part` gives all the time to one part. The exit
+status is 1 if a part has found a fault; its output shows how to repeat it.
 """
 
 import argparse
@@ -18,8 +17,7 @@ from tests.fuzz.targets import TARGETS
 from tests.replicated.schedules.harness import SEEDS
 
 SHARES = {
-    "core": 0.15,
-    "clusters": 0.2,
+    "clusters": 0.35,
     "schedules": 0.1,
     "machines": 0.1,
     "fuzz": 0.1,
@@ -30,7 +28,7 @@ SHARES = {
 """Share of the time that each part gets."""
 
 SECONDS_MIN = 60
-CORE_BATCH, FULL_BATCH = 200, 40
+BATCH = 40
 """Seeds between two checks of the time limit."""
 ATTACKS = 9
 MACHINES = (
@@ -55,15 +53,15 @@ def main(arguments: Sequence[str]) -> int:
     return 1 if found else 0
 
 
-def _seeds(command: Sequence[str], batch: int, seconds: float) -> bool:
+def _clusters(seconds: float) -> bool:
     """Simulate new seeds until the time is up or one fails."""
     first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
     while time.monotonic() < end:
-        seeds = ("--first-seed", str(first), "--seeds", str(batch))
-        nodes = str((3, 5, 4, 7)[first // batch % 4])
-        if not _run(*command, *seeds, "--nodes", nodes, "--jobs", "2"):
+        seeds = ("--first-seed", str(first), "--seeds", str(BATCH))
+        nodes = str((3, 5, 4, 7)[first // BATCH % 4])
+        if not _run("liferaft", "sim", *seeds, "--nodes", nodes, "--jobs", "2"):
             return False
-        first += batch
+        first += BATCH
     return True
 
 
@@ -105,8 +103,7 @@ def _run(module: str, *arguments: str) -> bool:
 
 
 _PARTS: Mapping[str, Callable[[float], bool]] = {
-    "core": lambda seconds: _seeds(["tools.core_sim"], CORE_BATCH, seconds),
-    "clusters": lambda seconds: _seeds(["liferaft", "sim"], FULL_BATCH, seconds),
+    "clusters": _clusters,
     "schedules": _schedules,
     "machines": _machines,
     "fuzz": lambda seconds: _run(

@@ -4,7 +4,6 @@ Run them from the root of the repository, for example `python -m tools.chaos`:
 
 - `tools.bench`: benchmarks;
 - `tools.chaos`: fault injection on real processes;
-- `tools.core_sim`: simulation of Raft cores without the rest of the node;
 - `tools.exhaustive`: every order of events in a small Raft cluster;
 - `tools.hostile`: malicious clients against a server.
 

@@ -38,10 +38,10 @@ RARE = frozenset(
 )
 """Coverage marks that need hundreds or thousands of seeds.
 
-tools/core_sim has schedules for the first two. The next two need a session that expires while its
-client still waits. The snapshot marks need a follower that receives the log while it fetches a
-snapshot. The last two need the removal of all voters that an absent node or client knows, which
-happens in one of sixty runs with many membership changes.
+Unit tests cover the first two. The next two need a session that expires while its client still
+waits. The snapshot marks need a follower that receives the log while it fetches a snapshot. The
+last two need the removal of all voters that an absent node or client knows, which happens in one of
+sixty runs with many membership changes.
 """
 
 

@@ -16,11 +16,11 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from liferaft.sim.isolation import USER_CLUSTERS
+from liferaft.sim.isolation import run_isolated
 from liferaft.sim.options import Changes, SimulationOptions, checked
 from liferaft.sim.report.recording import Recording
 from liferaft.sim.report.timeline import RunSummary
-from liferaft.sim.run import CLUSTERS, SimulationFailed, SimulationResult, Simulator
+from liferaft.sim.run import SimulationFailed, SimulationResult
 from liferaft.sim.seeds import Outcome, SeedFailure, Summary, run_seeds
 from liferaft.sim.seeds import shrink as shrink_run
 
@@ -39,7 +39,7 @@ Positive = Annotated[int, Parameter(validator=Number(gte=1))]
 @Parameter(name="*")
 @dataclass(frozen=True)
 class RunOptions:
-    """The options that every kind of simulation has."""
+    """The options that select the runs and their output."""
 
     seeds: Positive = 100
     """Number of seeds. Each is a separate run."""
@@ -120,18 +120,30 @@ def sim(
         and raises or returns False if the object's state is wrong. Repeat the option for several.
     """
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
-    options = SimulationOptions(
-        clients=clients,
-        commands_per_second=commands_per_second,
-        burst=burst,
-        target=target,
-        workload=workload,
-        invariants=tuple(invariant or ()),
+    runs = runs or RunOptions()
+    options = checked(
+        SimulationOptions(
+            nodes=runs.nodes,
+            clients=clients,
+            commands_per_second=commands_per_second,
+            burst=burst,
+            seconds=runs.seconds,
+            profile=runs.profile,
+            changes=runs.changes,
+            keep=_parse_keep(runs.keep),
+            target=target,
+            workload=workload,
+            invariants=tuple(invariant or ()),
+        )
     )
-    if not target:
-        return run_simulations(runs or RunOptions(), options)
-    _fix_hash_seed()
-    return run_simulations(runs or RunOptions(), options, USER_CLUSTERS)
+    if target:
+        _fix_hash_seed()
+    if runs.seed is not None:
+        return _run_one(runs.seed, runs, options)
+    for name, path in (("--events", runs.events), ("--trace", runs.trace)):
+        if path is not None:
+            raise ConfigurationError(f"{name} describes a single run: also pass --seed")
+    return _run_many(runs, options)
 
 
 def _fix_hash_seed() -> None:
@@ -145,28 +157,6 @@ def _fix_hash_seed() -> None:
         os.execve(sys.executable, command, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
 
 
-def run_simulations(
-    runs: RunOptions, options: SimulationOptions, simulator: Simulator = CLUSTERS
-) -> int:
-    """Run the seeds, print the results, and return the exit status."""
-    options = checked(
-        msgspec.structs.replace(
-            options,
-            nodes=runs.nodes,
-            seconds=runs.seconds,
-            profile=runs.profile,
-            changes=runs.changes,
-            keep=_parse_keep(runs.keep),
-        )
-    )
-    if runs.seed is not None:
-        return _run_one(runs.seed, runs, options, simulator)
-    for name, path in (("--events", runs.events), ("--trace", runs.trace)):
-        if path is not None:
-            raise ConfigurationError(f"{name} describes a single run: also pass --seed")
-    return _run_many(runs, options, simulator)
-
-
 def _parse_keep(text: str) -> tuple[int, ...] | None:
     if not text:
         return None
@@ -176,10 +166,10 @@ def _parse_keep(text: str) -> tuple[int, ...] | None:
         raise ConfigurationError(f"--keep is {text!r}: use numbers such as 1,4,9") from None
 
 
-def _run_one(seed: int, runs: RunOptions, options: SimulationOptions, simulator: Simulator) -> int:
+def _run_one(seed: int, runs: RunOptions, options: SimulationOptions) -> int:
     recording = Recording(runs.events, runs.trace)
     # With --shrink the files describe the shortest run, so they are written at the end.
-    result = _recorded(seed, options, simulator, Recording() if runs.shrink else recording)
+    result = _recorded(seed, options, Recording() if runs.shrink else recording)
     if isinstance(result, SimulationResult):
         if runs.json:
             print(msgspec.json.encode(result).decode())
@@ -193,18 +183,18 @@ def _run_one(seed: int, runs: RunOptions, options: SimulationOptions, simulator:
         else:
             _print_violation(report, seed, result.violation, result.command)
         if runs.shrink and result.command:
-            options = _shrink(seed, options, simulator, result, report)
+            options = _shrink(seed, options, result, report)
     if runs.shrink and recording.observers:
-        _recorded(seed, options, simulator, recording)
+        _recorded(seed, options, recording)
     return ExitStatus.OK if isinstance(result, SimulationResult) else ExitStatus.NEGATIVE
 
 
 def _recorded(
-    seed: int, options: SimulationOptions, simulator: Simulator, recording: Recording
+    seed: int, options: SimulationOptions, recording: Recording
 ) -> SimulationResult | SimulationFailed:
     """Run the seed, and write the recording even if a property is violated."""
     try:
-        result = simulator.run(
+        result = run_isolated(
             seed, options, observers=recording.observers, fault_log=recording.fault_log
         )
     except SimulationFailed as failure:
@@ -214,10 +204,10 @@ def _recorded(
     return result
 
 
-def _run_many(runs: RunOptions, options: SimulationOptions, simulator: Simulator) -> int:
+def _run_many(runs: RunOptions, options: SimulationOptions) -> int:
     report = _report_console()
     started_at = time.perf_counter()
-    summary = _run_all(runs, options, simulator, report)
+    summary = _run_all(runs, options, report)
     elapsed = time.perf_counter() - started_at
     if runs.json:
         print(msgspec.json.encode(summary).decode())
@@ -225,17 +215,15 @@ def _run_many(runs: RunOptions, options: SimulationOptions, simulator: Simulator
         _print_summary(Console(highlight=False), summary, elapsed, is_verbose=runs.verbose)
     seed = next((failure.seed for failure in summary.failures if failure.command), None)
     if runs.shrink and seed is not None:
-        again = _recorded(seed, options, simulator, Recording())
+        again = _recorded(seed, options, Recording())
         if isinstance(again, SimulationFailed) and again.command:
-            _shrink(seed, options, simulator, again, report)
+            _shrink(seed, options, again, report)
         else:
             report.print(f"seed {seed}: {_NOT_REPEATABLE}", soft_wrap=True)
     return ExitStatus.OK if summary.is_ok else ExitStatus.NEGATIVE
 
 
-def _run_all(
-    runs: RunOptions, options: SimulationOptions, simulator: Simulator, report: Console
-) -> Summary:
+def _run_all(runs: RunOptions, options: SimulationOptions, report: Console) -> Summary:
     """Run all seeds and show the progress."""
     columns = (
         TextColumn("{task.description}"),
@@ -261,22 +249,17 @@ def _run_all(
             runs.first_seed,
             runs.seeds,
             options,
-            simulator=simulator,
             jobs=min(runs.jobs, os.cpu_count() or 1),
             on_seed=show,
         )
 
 
 def _shrink(
-    seed: int,
-    options: SimulationOptions,
-    simulator: Simulator,
-    failure: SimulationFailed,
-    report: Console,
+    seed: int, options: SimulationOptions, failure: SimulationFailed, report: Console
 ) -> SimulationOptions:
     """Search for a shorter run with the same violation, print it, and return its options."""
     report.print(f"seed {seed}: searching for a shorter run with the same violation ...")
-    shorter, shortest = shrink_run(seed, options, failure, simulator=simulator)
+    shorter, shortest = shrink_run(seed, options, failure)
     kept = "all" if shorter.keep is None else str(len(shorter.keep))
     report.print(f"remaining faults: {kept}")
     _print_violation(report, seed, shortest.violation, shortest.command)

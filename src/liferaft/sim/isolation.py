@@ -15,7 +15,7 @@ from liferaft.errors import LiferaftError
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.report.events import TurnObserver
-from liferaft.sim.run import SimulationFailed, SimulationResult, Simulator, known_marks, run_seed
+from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed
 from liferaft.sim.workloads import user_workload
 
 REPETITIONS: Final = 5
@@ -32,10 +32,11 @@ def run_isolated(
 ) -> SimulationResult:
     """Like `run_seed`, but in a forked process; a failure that does not repeat has no `command`.
 
-    Observers collect their data in this process, so a run with observers is not isolated. Such a
-    run must be the last in this process, because it can leave state in the user's modules.
+    A run without a user's class needs no isolation. Observers collect their data in this process,
+    so a run with observers is not isolated either. Such a run must be the last in this process,
+    because it can leave state in the user's modules.
     """
-    if observers:
+    if observers or not options.target:
         return run_seed(seed, options, observers=observers, fault_log=fault_log)
     # Import the user's modules once, instead of in each forked process.
     user_workload(options.target, options.workload, options.invariants)
@@ -78,7 +79,3 @@ def _run_forked(seed: int, options: SimulationOptions) -> SimulationResult | Sim
         finally:
             process.join()
     return outcome if isinstance(outcome, SimulationResult) else SimulationFailed(seed, *outcome)
-
-
-USER_CLUSTERS: Final = Simulator(run_isolated, known_marks)
-"""The simulation of whole clusters that host a user's class."""

@@ -2,7 +2,7 @@
 
 import shlex
 from collections.abc import Sequence
-from typing import ClassVar, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -36,9 +36,6 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     user's own class and functions as `module:name`; if empty, the built-in ones are used.
     """
 
-    program: ClassVar[tuple[str, ...]] = ("liferaft", "sim")
-    """The command that accepts these options."""
-
     nodes: int = 3
     clients: int = 4
     commands_per_second: float = 60.0
@@ -59,7 +56,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     def command(self, seed: int) -> str:
         """Return the command that repeats the run of a seed."""
-        words = [*self.program, *([self.target] if self.target else []), "--seed", str(seed)]
+        words = ["liferaft", "sim", *([self.target] if self.target else []), "--seed", str(seed)]
         for field in msgspec.structs.fields(self):
             value = getattr(self, field.name)
             if field.name != "target" and value != field.default:

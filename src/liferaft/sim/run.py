@@ -12,7 +12,7 @@ import logging
 import random as random_module
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
 import msgspec
 
@@ -52,11 +52,6 @@ class SimulationResult(msgspec.Struct, frozen=True):
     faults: dict[str, int]
     marks: dict[str, int]
     schedule: tuple[FaultStep, ...]
-
-    @property
-    def acknowledged(self) -> int:
-        """The number of acknowledged writes that the workload checks individually."""
-        return self.outcomes.get("acknowledged", 0)
 
 
 class SimulationFailed(LiferaftError):
@@ -148,7 +143,7 @@ objects, and hardly any of them are in reference cycles.
 
 
 @contextmanager
-def undisturbed() -> Iterator[None]:
+def _undisturbed() -> Iterator[None]:
     """Disable logging, because errors are expected here, and reduce garbage collection."""
     logger = logging.getLogger("liferaft")
     silence, propagated = logging.NullHandler(), logger.propagate
@@ -180,7 +175,7 @@ def simulate(
     options = options or SimulationOptions()
     simulation = Simulation(seed, options, workload, observers, fault_log)
     try:
-        with undisturbed():
+        with _undisturbed():
             return run_simulated(simulation.run)
     except Exception as violation:  # noqa: BLE001 - any exception is a failure of the run
         first = simulation.first_violation or violation
@@ -420,30 +415,6 @@ def _drawn_burst(seed: int, options: SimulationOptions) -> int:
     return random_module.Random(f"{seed} burst").choice((1, 1, 1, 3, 10, 20))
 
 
-class SeedRunner(Protocol):
-    """The signature of `run_seed`."""
-
-    def __call__(
-        self,
-        seed: int,
-        options: SimulationOptions,
-        *,
-        observers: Sequence[TurnObserver] = (),
-        fault_log: FaultLog | None = None,
-    ) -> SimulationResult:
-        """Run one seed."""
-
-
-class Simulator(NamedTuple):
-    """The functions that define a kind of simulation. Worker processes import them by name.
-
-    `run` runs one seed; `marks` returns the names of all marks that runs with the options can hit.
-    """
-
-    run: SeedRunner
-    marks: Callable[[SimulationOptions], tuple[str, ...]]
-
-
 def run_seed(
     seed: int,
     options: SimulationOptions,
@@ -471,9 +442,5 @@ def run_seed(
 
 
 def known_marks(options: SimulationOptions) -> tuple[str, ...]:
-    """Return the names of all marks that a simulation of whole clusters can hit."""
+    """Return the names of all marks that runs with the options can hit."""
     return MARKS if options.changes == "no" else (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
-
-
-CLUSTERS: Final = Simulator(run_seed, known_marks)
-"""The simulation of whole clusters."""

@@ -21,8 +21,9 @@ from pathlib import Path
 import msgspec
 
 from liferaft.sim.checks.coverage import MARKS
+from liferaft.sim.isolation import run_isolated
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import CLUSTERS, SeedRunner, SimulationFailed, SimulationResult, Simulator
+from liferaft.sim.run import SimulationFailed, SimulationResult, known_marks
 
 
 class SeedFailure(msgspec.Struct, frozen=True):
@@ -65,25 +66,22 @@ def run_seeds(
     seeds: int,
     options: SimulationOptions,
     *,
-    simulator: Simulator = CLUSTERS,
     jobs: int = 1,
     on_seed: OnSeed = lambda _: None,
 ) -> Summary:
     """Run `seeds` consecutive seeds and return a summary; call `on_seed` after each of them."""
     numbers = range(first_seed, first_seed + seeds)
     outcomes: dict[int, Outcome] = {}
-    for outcome in _run_all(simulator.run, numbers, options, jobs):
+    for outcome in _run_all(numbers, options, jobs):
         outcomes[outcome.seed] = outcome
         on_seed(outcome)
-    return summarize(first_seed, [outcomes[seed] for seed in numbers], simulator.marks(options))
+    return summarize(first_seed, [outcomes[seed] for seed in numbers], known_marks(options))
 
 
-def _run_all(
-    run: SeedRunner, numbers: range, options: SimulationOptions, jobs: int
-) -> Iterator[Outcome]:
+def _run_all(numbers: range, options: SimulationOptions, jobs: int) -> Iterator[Outcome]:
     if jobs == 1:
         for seed in numbers:
-            yield _try_seed(run, seed, options)
+            yield _try_seed(seed, options)
         return
     # Start new interpreters, because forked ones would share the open files of the parent.
     context = multiprocessing.get_context("spawn")
@@ -92,7 +90,7 @@ def _run_all(
         running: set[Future[Outcome]] = set()
         while True:
             running |= {
-                pool.submit(_try_seed, run, seed, options)
+                pool.submit(_try_seed, seed, options)
                 for seed in islice(remaining, 2 * jobs - len(running))
             }
             if not running:
@@ -107,9 +105,9 @@ def _prepare_job() -> None:
     sys.path.insert(0, str(Path.cwd()))
 
 
-def _try_seed(run: SeedRunner, seed: int, options: SimulationOptions) -> Outcome:
+def _try_seed(seed: int, options: SimulationOptions) -> Outcome:
     try:
-        return run(seed, options)
+        return run_isolated(seed, options)
     except SimulationFailed as failure:
         return SeedFailure(seed, failure.violated_property, failure.violation, failure.command)
 
@@ -163,7 +161,6 @@ def shrink(
     options: SimulationOptions,
     failure: SimulationFailed,
     *,
-    simulator: Simulator = CLUSTERS,
     tries_max: int = 200,
     on_try: OnTry = lambda _tries, _failure: None,
 ) -> tuple[SimulationOptions, SimulationFailed]:
@@ -171,7 +168,7 @@ def shrink(
 
     At most `tries_max` runs are made.
     """
-    shrinker = _Shrinker(simulator, seed, options, failure, tries_max=tries_max, on_try=on_try)
+    shrinker = _Shrinker(seed, options, failure, tries_max=tries_max, on_try=on_try)
     shrinker.drop_steps([number for number, _ in failure.steps])
     shrinker.drop_clients()
     shrinker.cut_time(dict(failure.steps))
@@ -183,7 +180,6 @@ class _Shrinker:
 
     def __init__(
         self,
-        simulator: Simulator,
         seed: int,
         options: SimulationOptions,
         failure: SimulationFailed,
@@ -193,7 +189,6 @@ class _Shrinker:
     ) -> None:
         self.options = options
         self.failure = failure
-        self._run = simulator.run
         self._seed = seed
         self._tries = 0
         self._tries_max = tries_max
@@ -247,7 +242,7 @@ class _Shrinker:
             return False
         self._tries += 1
         try:
-            self._run(self._seed, options)
+            run_isolated(self._seed, options)
         except SimulationFailed as failure:
             if failure.command and failure.violated_property == self.failure.violated_property:
                 self.options, self.failure = options, failure

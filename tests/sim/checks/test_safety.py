@@ -67,7 +67,6 @@ def test_a_correct_run_passes_and_is_counted() -> None:
     noop = Entry(1, 1, int(EntryKind.NOOP), b"")
     elect(checker, leader, [Persist(1, None, (noop,)), Apply((noop,))])
     checker.observe("b", follower, [Stored(0), Stored(1)], [Apply((noop,))])
-    checker.acknowledged(1, 1)
 
     assert (4, 1, 1) == (checker.events, checker.elections, checker.committed_index)
     assert [noop] == list(checker.applied)
@@ -278,16 +277,6 @@ def test_a_node_with_a_lost_disk_may_restart_empty() -> None:
     checker.observe("a", core_of(), [], [])
 
     assert 0 == checker.committed_index
-
-
-@pytest.mark.parametrize(("index", "term"), [(2, 1), (1, 2)], ids=["not applied", "other term"])
-def test_acknowledged_commands_must_be_applied(index: int, term: int) -> None:
-    checker = SafetyChecker()
-    effects: list[Effect] = [Apply(entries_of([1]))]
-    checker.observe("a", core_of(terms=[1]), [], effects)
-    checker.acknowledged(1, 1)
-    with pytest.raises(InvariantViolated, match=f"acknowledged: entry {index} of term {term}"):
-        checker.acknowledged(index, term)
 
 
 def test_a_follower_may_rewrite_its_log() -> None:

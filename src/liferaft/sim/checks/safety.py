@@ -18,7 +18,6 @@ Properties of Figure 3 of the paper, and what a client may rely on:
   never decrease, and it votes at most once in a term.
 - *kept promise*: after a crash, a node has every term, vote and entry that it had reported as
   stored, except entries that it was overwriting when it crashed.
-- *acknowledged*: every command that was acknowledged to a client is applied.
 - *a snapshot never rolls back*: a restored snapshot contains committed entries only, and more of
   them than the node had applied.
 
@@ -621,18 +620,6 @@ class SafetyChecker:
     def snapshot_damaged(self, node_id: NodeId) -> None:
         """Record that the simulation damaged a node's newest snapshot: it may start without it."""
         self._nodes[node_id].covered = 0
-
-    def acknowledged(self, index: int, term: int) -> None:
-        """Check that an entry that was acknowledged to a client is applied."""
-        if index > len(self._applied) or self._applied[index - 1].term != term:
-            raise InvariantViolated(
-                f"acknowledged: entry {index} of term {term} was acknowledged to a client, but "
-                + (
-                    f"only {len(self._applied)} are applied"
-                    if index > len(self._applied)
-                    else f"one of term {self._applied[index - 1].term} is applied there"
-                )
-            )
 
     def observe(
         self, node_id: NodeId, core: RaftCore, events: Sequence[Event], effects: Sequence[Effect]

@@ -5,7 +5,7 @@ so it does not influence the run. All times are seconds on the event loop's cloc
 clock.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, Literal
@@ -56,7 +56,6 @@ class FaultLog:
     """Records when faults were active and when nodes were down or paused during one run."""
 
     def __init__(self) -> None:
-        self.now: Callable[[], float] = lambda: running_loop().true_time
         self.faults: Final[list[FaultSpan]] = []
         self.nodes: Final[list[NodeSpan]] = []
         self.violated_at: float | None = None
@@ -66,19 +65,19 @@ class FaultLog:
     @contextmanager
     def fault(self, number: int, kind: str, family: str) -> Iterator[None]:
         """Record a fault as active for the duration of the `with` block."""
-        span = FaultSpan(number, kind, family, self.now())
+        span = FaultSpan(number, kind, family, running_loop().true_time)
         self.faults.append(span)
         token = _fault.set(span)
         try:
             yield
         finally:
             _fault.reset(token)
-            span.end = self.now()
+            span.end = running_loop().true_time
 
     def begin(self, node_id: NodeId, condition: Condition, why: str) -> None:
         """Record that a node is down or paused from now on, unless that is already recorded."""
         if self.ended_at is None and (node_id, condition) not in self._open:
-            span = NodeSpan(node_id, condition, why, self.now())
+            span = NodeSpan(node_id, condition, why, running_loop().true_time)
             self._open[node_id, condition] = span
             self.nodes.append(span)
 
@@ -86,14 +85,14 @@ class FaultLog:
         """Record that a node is no longer down or paused, if it was."""
         span = self._open.pop((node_id, condition), None)
         if span is not None:
-            span.end = self.now()
+            span.end = running_loop().true_time
 
     def violated(self) -> None:
         """Record the time of the first violation."""
         if self.violated_at is None:
-            self.violated_at = self.now()
+            self.violated_at = running_loop().true_time
 
     def finish(self) -> None:
         """Record the end of the run. Nodes that stop later are not recorded."""
         if self.ended_at is None:
-            self.ended_at = self.now()
+            self.ended_at = running_loop().true_time
