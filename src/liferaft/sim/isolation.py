@@ -17,7 +17,7 @@ from liferaft.operating_system import CAN_FORK
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.report.events import TurnObserver
-from liferaft.sim.run import SimulationFailed, SimulationResult, Simulator, known_marks, run_seed
+from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed
 from liferaft.sim.workloads import user_workload
 
 REPETITIONS: Final = 5
@@ -34,10 +34,11 @@ def run_isolated(
 ) -> SimulationResult:
     """Like `run_seed`, but in a new process; a failure that does not repeat has no `command`.
 
-    Observers collect their data in this process, so a run with observers is not isolated. Such a
-    run must be the last in this process, because it can leave state in the user's modules.
+    A run without a user's class needs no isolation. Observers collect their data in this process,
+    so a run with observers is not isolated either. Such a run must be the last in this process,
+    because it can leave state in the user's modules.
     """
-    if observers:
+    if observers or not options.target:
         return run_seed(seed, options, observers=observers, fault_log=fault_log)
     # Import the user's modules once, instead of in each forked process.
     user_workload(options.target, options.workload, options.invariants)
@@ -83,7 +84,3 @@ def _run_and_report(seed: int, options: SimulationOptions, sender: Connection) -
         sender.send(run_seed(seed, options))
     except SimulationFailed as failure:
         sender.send((failure.violation, failure.command, failure.steps))
-
-
-USER_CLUSTERS: Final = Simulator(run_isolated, known_marks)
-"""The simulation of whole clusters that host a user's class."""
