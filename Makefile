@@ -1,103 +1,73 @@
-# Each target creates .venv first if it needs it, so `make demo` works in a fresh clone.
+# Each target installs what it needs into .venv, so it works in a fresh clone.
 PYTHON ?= python3
 BIN    := .venv/bin
+PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
+PYTEST := $(BIN)/python -m pytest -q -n 2 --dist worksteal
+JS     := $(shell find clients src tests -name '*.js' -o -name '*.mjs')
 
 # Unset it, or each of the many test processes would compile all modules again.
 export PYTHONDONTWRITEBYTECODE :=
+export DENO_NO_UPDATE_CHECK := 1
 
-.PHONY: setup demo test verify fix lint types layers unit docs wheel-test lock clean
-.PHONY: soak chaos hostile core-sim exhaustive seeds bench budgets
+.PHONY: help demo test test-slow lint fix docs bench soak setup clean
 
-setup: .venv/.ready
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-10s %s\n", $$1, $$2}' Makefile
 
-.venv/.ready: pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "liferaft needs Python 3.11 or newer: make PYTHON=python3.12 setup" >&2; exit 1; }
-	@$(PYTHON) -m venv .venv || { echo "the venv module is missing: apt install python3-venv" >&2; exit 1; }
-	@$(BIN)/python -m pip install -q --no-cache-dir --upgrade 'pip>=25.1'
-	@$(BIN)/python -m pip install -q --no-cache-dir -c constraints.txt -e '.[all]' --group dev --group bench --group fuzz
-	@touch $@
-
-demo: .venv/.ready
+demo: .venv/.cli ## Run three nodes and four clients, kill the leader, and check the result
 	@$(BIN)/liferaft demo
+	@printf '%s\n' '' 'To try next, after `. .venv/bin/activate`:' \
+	  '  liferaft demo --keep                    keep the cluster, and call it yourself' \
+	  '  liferaft sim --seed 1 --trace run.html  simulate faults; open run.html in a browser' \
+	  '  python examples/todo_rpc/server.py      share a to-do list (examples/todo_rpc/README.md)' \
+	  'The tutorial takes five minutes: docs/tutorial/remote-object.md'
 
-test: lint types layers unit
+test: lint ## Static checks, the fast tests, and a sample of the slow ones
+	@$(PYTEST) -m 'not slow or sample' $(ARGS)
 
-# Static checks that change no file. `make fix` corrects what ruff can correct.
-verify: lint types layers
+test-slow: setup ## All other tests; .ci/run lists the programs that they need
+	@$(PYTEST) -m 'slow and not sample' $(ARGS)
 
-lint: .venv/.ready
+lint: setup ## Check style, format, imports and types of Python and JavaScript
 	@$(BIN)/ruff check --quiet .
 	@$(BIN)/ruff format --check --quiet .
-
-types: .venv/.ready
+	@$(BIN)/deno lint --quiet --rules-exclude=require-await,no-window $(JS)
+	@$(BIN)/deno fmt --quiet --line-width 100 --check $(JS)
+	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/mypy
 
-layers: .venv/.ready
-	@$(BIN)/lint-imports
-
-unit: .venv/.ready
-	@$(BIN)/python -m pytest -q -n 2 --dist worksteal
-
-fix: .venv/.ready
+fix: setup ## Format the code, and correct what ruff can correct
 	@$(BIN)/ruff check --fix .
 	@$(BIN)/ruff format .
+	@$(BIN)/deno fmt --quiet --line-width 100 $(JS)
 
-docs: .venv/.ready
+docs: setup ## Write docs/reference/cli.md from the docstrings of the commands
 	@$(BIN)/python -m tools.cli_reference
 
-# The code blocks of the README and of docs/, with the wheel installed into an empty environment.
-wheel-test: .venv/.ready
-	@$(PYTHON) -m venv --clear .venv/wheel
-	@.venv/wheel/bin/pip install -q -c constraints.txt '.[cli]'
-	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py -k README
-	@.venv/wheel/bin/pip install -q -c constraints.txt '.[all]' fastapi numpy pandas pydantic pytest
-	@LIFERAFT_DOCS_BIN=$(CURDIR)/.venv/wheel/bin $(BIN)/python -m pytest -q tests/docs/test_pages.py
-
-# Tools for maintainers. `.venv/bin/python -m tools.chaos --help` shows the options of a tool.
-
-# All long-running tests, with new random seeds: make soak SECONDS=3600 [PART=schedules]
-soak: SECONDS ?= 600
-soak: .venv/.ready
-	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART))
-
-# Faults in a cluster of real processes.
-chaos: SECONDS ?= 60
-chaos: .venv/.ready
-	@$(BIN)/python -m tools.chaos --seconds $(SECONDS)
-
-# Malicious clients against a server. SECONDS is the time for each attack.
-hostile: SECONDS ?= 10
-hostile: .venv/.ready
-	@$(BIN)/python -m tools.hostile --seconds $(SECONDS)
-
-# Simulation of Raft cores without the rest of the node.
-core-sim: SEEDS ?= 1000
-core-sim: .venv/.ready
-	@$(BIN)/python -m tools.core_sim --seeds $(SEEDS) --jobs 2
-
-# Every order of events in a small Raft cluster.
-exhaustive: MINUTES ?= 10
-exhaustive: .venv/.ready
-	@$(BIN)/python -m tools.exhaustive --minutes $(MINUTES)
-
-# Write tests/sim/known_seeds.json again, when the tests with removed guards have become slow.
-seeds: .venv/.ready
-	@LIFERAFT_WRITE_SEEDS=1 $(BIN)/python -m pytest -q -n 2 tests/{sim,tools/core_sim}/test_deliberate_faults.py
-
-# About 20 minutes. A shorter run: make bench ARGS='--rounds 3 --seconds 0.7'
-bench: .venv/.ready
+bench: setup ## Compare the speed with etcd and other libraries, and write the benchmark page
 	@$(BIN)/python -m tools.bench compare $(ARGS)
 	@$(BIN)/python -m tools.bench page docs/explanation
 
-# Write tools/bench/budgets.json again, after an intended change of the work per write.
-budgets: .venv/.ready
-	@$(BIN)/python -m tools.bench counts --write
+soak: SECONDS ?= 600
+soak: setup ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
+	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART))
 
-# Pin the installed versions. constraints.txt has no URLs, so it works with any package index.
-lock: .venv/.ready
-	@$(BIN)/python -m pip freeze --exclude-editable --exclude pip | sort > constraints.txt
+setup: .venv/.dev ## Install liferaft with all extras and development tools
 
-clean:
+clean: ## Delete .venv and the caches
 	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .fuzz
 
-SHELL := /bin/bash
+$(BIN)/pip:
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "liferaft needs Python 3.11 or newer: add PYTHON=python3.12 to this command" >&2; exit 1; }
+	@$(PYTHON) -m venv .venv || { echo "the venv module is missing: apt install python3-venv" >&2; exit 1; }
+
+.venv/.cli: pyproject.toml constraints.txt | $(BIN)/pip
+	@echo 'Installing liferaft into .venv'
+	@$(PIP) -e '.[cli]'
+	@touch $@
+
+.venv/.dev: pyproject.toml constraints.txt | $(BIN)/pip
+	@echo 'Installing liferaft and the development tools into .venv'
+	@$(PIP) --upgrade 'pip>=25.1'
+	@$(PIP) -e '.[all]' --group dev --group bench --group fuzz
+	@touch $@ .venv/.cli

@@ -5,7 +5,8 @@ Run them from the root of the repository, for example `python -m tools.chaos`:
 - `tools.bench`: benchmarks;
 - `tools.chaos`: fault injection on real processes;
 - `tools.exhaustive`: every order of events in a small Raft cluster;
-- `tools.hostile`: malicious clients against a server.
+- `tools.hostile`: malicious clients against a server;
+- `tools.picture`: the picture of the README.
 
 The tools import `liferaft`; `liferaft` never imports them.
 """

@@ -4,7 +4,10 @@
 that must always hold on every node.
 """
 
+import argparse
 import random as random_module
+import subprocess
+import sys
 from typing import Any
 
 import liferaft
@@ -68,3 +71,17 @@ async def workload(bank: Any, random: random_module.Random) -> None:
 def no_money_lost(bank: Bank) -> None:
     """Check on one node that the balances add up to the sum of all deposits."""
     assert sum(bank.accounts.values()) == bank.deposited, bank.accounts
+
+
+def main() -> None:
+    """Run `liferaft sim` with this bank."""
+    parser = argparse.ArgumentParser(description="Simulate the bank on clusters with faults.")
+    parser.epilog = "Run it in the top directory, with options of `liferaft sim`: --seeds 100."
+    _, options = parser.parse_known_args()
+    here = "examples.bank.bank"
+    bank = f"{here}:Bank --workload {here}:workload --invariant {here}:no_money_lost".split()
+    sys.exit(subprocess.call([sys.executable, "-m", "liferaft", "sim", *bank, *options]))  # noqa: S603
+
+
+if __name__ == "__main__":
+    main()

@@ -101,6 +101,7 @@ def test_a_node_whose_port_is_in_use(tmp_path: Path, taken_port: int) -> None:
     assert_one_line(liferaft("node", *words), 2, f"{address} is in use")
 
 
+@pytest.mark.slow
 def test_a_directory_of_another_node_is_refused(tmp_path: Path, taken_port: int) -> None:
     """The first start assigns the directory to its node, even if it then fails to listen."""
     peers = f"n1=127.0.0.1:{taken_port},n2=127.0.0.1:7402"
@@ -110,6 +111,7 @@ def test_a_directory_of_another_node_is_refused(tmp_path: Path, taken_port: int)
     assert_one_line(liferaft("node", "--id", "n2", *fixed), 2, "belongs to node n1")
 
 
+@pytest.mark.slow
 def test_a_directory_of_another_cluster_is_refused(tmp_path: Path, taken_port: int) -> None:
     fixed = ["--id", "n1", "--peers", f"n1=127.0.0.1:{taken_port}", "--data", str(tmp_path)]
     fixed += ["--object", TODO]
@@ -118,6 +120,7 @@ def test_a_directory_of_another_cluster_is_refused(tmp_path: Path, taken_port: i
     assert_one_line(liferaft("node", *fixed, "--cluster", "stock"), 2, "cluster payroll")
 
 
+@pytest.mark.slow
 def test_version_and_help() -> None:
     results = [liferaft("--version"), liferaft("--help"), liferaft("node", "--help")]
 

@@ -43,6 +43,7 @@ async def fill(address: str) -> tuple[int, list[str]]:
     return len(stubs), refusals
 
 
+@pytest.mark.slow
 def test_clients_leave_descriptors_for_the_log_and_administration(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     limited = ("sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh")

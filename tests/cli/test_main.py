@@ -63,6 +63,7 @@ def test_an_unexpected_exception_has_a_traceback(monkeypatch: pytest.MonkeyPatch
         main.run([])
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_a_command_exits_silently_when_its_output_is_closed() -> None:
     command = (sys.executable, "-m", "liferaft", "demo", "--duration", "600")

@@ -24,6 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.slow
 def test_members_are_added_replaced_and_removed_without_losing_state(
     cluster: Cluster,
 ) -> None:
@@ -53,6 +54,7 @@ def test_members_are_added_replaced_and_removed_without_losing_state(
     assert 3 == len(left)
 
 
+@pytest.mark.slow
 def test_restarted_nodes_take_the_members_from_their_log(
     cluster: Cluster,
 ) -> None:
@@ -71,6 +73,7 @@ def test_restarted_nodes_take_the_members_from_their_log(
     assert 0 == added.returncode
 
 
+@pytest.mark.slow
 def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
     kinds = cluster.kinds()
     target = next(node for node, kind in kinds.items() if kind == "voter")
@@ -86,6 +89,7 @@ def test_leadership_is_transferred_to_the_given_node(cluster: Cluster) -> None:
     assert "n9 is not a voter of this cluster" in stranger.stderr
 
 
+@pytest.mark.slow
 def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:
     victim = next(node for node, kind in cluster.kinds().items() if kind == "voter")
     refused = cluster.member("remove", victim)
@@ -98,6 +102,7 @@ def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:
     assert table.endswith("voters that may still fail: 0\n")
 
 
+@pytest.mark.slow
 def test_a_learner_becomes_a_voter_when_it_is_promoted(cluster: Cluster) -> None:
     cluster.start("n4", "--join")
     cluster.member("add", "n4", cluster.addresses["n4"], "--learner")
@@ -108,6 +113,7 @@ def test_a_learner_becomes_a_voter_when_it_is_promoted(cluster: Cluster) -> None
     assert ("learner", 0) == (kind, promoted.returncode)
 
 
+@pytest.mark.slow
 def test_a_node_that_is_not_running_cannot_be_added_and_its_name_stays_free(
     cluster: Cluster,
 ) -> None:
@@ -123,6 +129,7 @@ def test_a_node_that_is_not_running_cannot_be_added_and_its_name_stays_free(
     assert 0 == added.returncode
 
 
+@pytest.mark.slow
 def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     dead = next(node for node, kind in cluster.kinds().items() if kind == "voter")
     cluster.kill(dead)
@@ -145,6 +152,7 @@ def test_the_member_list_shows_a_stopped_node(cluster: Cluster) -> None:
     assert "1 of 3 nodes answers, no majority" in (leaderless.stderr)
 
 
+@pytest.mark.slow
 def test_a_command_waits_for_the_election_after_the_leader_was_killed(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -159,6 +167,7 @@ def test_a_command_waits_for_the_election_after_the_leader_was_killed(
     assert re.search(r"unreachable for at least \d+ s, last reached before 20", table)
 
 
+@pytest.mark.slow
 def test_the_member_list_of_a_cluster_that_does_not_answer(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     answer = run("member", "list", address, "--timeout", "0.2")

@@ -53,6 +53,7 @@ def test_a_node_prints_its_address_and_its_data_directory(tmp_path: Path) -> Non
     assert f"node n1 of cluster payroll listens on {address}, data in {tmp_path}" == line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_stops_a_node(tmp_path: Path, number: signal.Signals) -> None:
     with running_node(tmp_path, "--log-level", "warning") as (process, _):
@@ -92,6 +93,7 @@ def test_a_class_in_the_current_directory_is_found(tmp_path: Path) -> None:
     assert line.startswith("node n1 of cluster liferaft listens on")
 
 
+@pytest.mark.slow
 def test_a_signal_never_interrupts_a_command(tmp_path: Path) -> None:
     """Otherwise a replica that receives a signal could get another result than the others."""
     (tmp_path / "interrupted.py").write_text(
@@ -132,6 +134,7 @@ class Worker:
     assert 1 == errors.count("a signal handler of the application raised")
 
 
+@pytest.mark.slow
 def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:
     with running_node(tmp_path), running_node(tmp_path) as (second, line):
         _, errors = second.communicate(timeout=TIMEOUT)
@@ -140,6 +143,7 @@ def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:
     assert "is in use by process" in errors
 
 
+@pytest.mark.slow
 def test_a_damaged_log_ends_with_its_own_status(tmp_path: Path) -> None:
     with running_node(tmp_path) as (process, _):
         process.terminate()
@@ -155,6 +159,7 @@ def test_a_damaged_log_ends_with_its_own_status(tmp_path: Path) -> None:
     assert str(log) in errors
 
 
+@pytest.mark.slow
 def test_call_supports_all_kinds_of_reads(tmp_path: Path) -> None:
     (address,) = free_addresses(1)
     said = {}
@@ -173,6 +178,7 @@ def test_call_supports_all_kinds_of_reads(tmp_path: Path) -> None:
     assert "Todo@" not in listed.stdout
 
 
+@pytest.mark.slow
 def test_an_invalid_lease_clock_error_is_refused(tmp_path: Path) -> None:
     with running_node(tmp_path, "--lease-clock-error", "1.5") as (process, _):
         _, errors = process.communicate(timeout=TIMEOUT)

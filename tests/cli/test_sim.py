@@ -175,6 +175,7 @@ def test_invalid_options_are_reported_on_one_line(
     assert message in printed.err
 
 
+@pytest.mark.slow
 def test_a_violation_is_printed_with_the_command_that_repeats_it(
     in_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -30,6 +30,7 @@ def backup(
     return directory / "todo.backup", saved
 
 
+@pytest.mark.slow
 def test_status_describes_a_saved_backup(
     backup: tuple[Path, subprocess.CompletedProcess[str]],
 ) -> None:
@@ -43,6 +44,7 @@ def test_status_describes_a_saved_backup(
     assert [each for each in file.parent.iterdir() if each.name.endswith(".new")] == []
 
 
+@pytest.mark.slow
 def test_restore_starts_a_new_cluster_with_the_state_of_the_backup(
     backup: tuple[Path, subprocess.CompletedProcess[str]], tmp_path: Path
 ) -> None:
@@ -87,6 +89,7 @@ def test_status_detects_a_changed_backup(
     assert "its checksum is wrong" in refused.stderr
 
 
+@pytest.mark.slow
 def test_a_node_that_is_far_behind_fetches_a_snapshot(tmp_path: Path) -> None:
     """It lacks entries that the others have dropped, so its log continues after their snapshot."""
     few = ("--snapshot-entries", "20", "--keep-entries", "5", "--segment-bytes", "4096")
@@ -110,6 +113,7 @@ def test_a_node_that_is_far_behind_fetches_a_snapshot(tmp_path: Path) -> None:
     assert "log: entries 1 to" not in seen.stdout
 
 
+@pytest.mark.slow
 def test_recover_continues_with_one_node_after_the_majority_was_lost(tmp_path: Path) -> None:
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, stack)

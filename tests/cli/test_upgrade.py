@@ -36,6 +36,7 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
     return run(["upgrade", f"--check={Till.__module__}:{name}", f"--data={data}", f"--old={old}"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "text"),
     [
@@ -52,6 +53,7 @@ def test_the_first_difference_is_printed(
     assert text in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_entries_of_a_replaced_version_are_not_replayed(data: Path, tmp_path: Path) -> None:
     copy = shutil.copytree(data, tmp_path / "data")
     with liferaft.Node({"Till": Second}, data=copy) as node:
@@ -63,6 +65,7 @@ def test_entries_of_a_replaced_version_are_not_replayed(data: Path, tmp_path: Pa
         assert 0 == check("Third", copy)
 
 
+@pytest.mark.slow
 def test_other_code_than_the_active_one_is_not_used_as_the_old_code(
     data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -159,6 +159,7 @@ async def test_a_node_stops_if_the_members_know_another_disk_for_its_name() -> N
     assert isinstance(failure, DataDirectoryError)
 
 
+@pytest.mark.slow
 async def test_a_restart_with_the_newest_data_is_not_reported_as_an_older_copy() -> None:
     cluster = NodeCluster()
     await cluster.start()

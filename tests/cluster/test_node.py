@@ -25,6 +25,7 @@ def node_of(disk: Disk) -> ClusterNode:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.looptime
 async def test_a_full_disk_and_new_space_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     disk = FaultyDisk(random_module.Random(1))

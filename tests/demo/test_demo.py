@@ -18,6 +18,7 @@ DEMO = (sys.executable, "-m", "liferaft", "demo")
 TIMEOUT = 200.0
 
 
+@pytest.mark.slow
 def test_the_demonstration_prints_its_events_and_succeeds() -> None:
     result = subprocess.run(
         [*DEMO, "--duration", "6", "--seed", "7"],
@@ -41,6 +42,7 @@ def test_the_demonstration_prints_its_events_and_succeeds() -> None:
     assert "Result: all checks passed." == lines[-1]
 
 
+@pytest.mark.slow
 def test_json_prints_only_one_object() -> None:
     result = subprocess.run(
         [*DEMO, "--duration", "5", "--nodes", "5", "--json"],
@@ -57,6 +59,7 @@ def test_json_prints_only_one_object() -> None:
     assert (5, 1) == (len(verdict["digests"]), len(set(verdict["digests"].values())))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_ctrl_c_stops_all_processes_and_removes_the_data(
     tmp_path: Path, number: signal.Signals
@@ -76,6 +79,7 @@ def test_ctrl_c_stops_all_processes_and_removes_the_data(
     assert [] == list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_keep_leaves_the_cluster_running_until_ctrl_c() -> None:
     command = (*DEMO, "--duration", "3", "--keep", "--json")
     with running(*command, stderr=subprocess.PIPE) as process:

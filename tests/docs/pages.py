@@ -31,8 +31,7 @@ PAGES = {
     str(page.relative_to(ROOT)): page.read_text(encoding="utf-8")
     for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md")))
 }
-BIN = os.environ.get("LIFERAFT_DOCS_BIN", str(Path(sys.executable).parent))
-"""The directory with `python` and `liferaft`. `make wheel-test` names that of a new environment."""
+BIN = Path(sys.executable).parent
 
 BLOCK = re.compile(r"^(?:<!-- test: ([^\n]*) -->\n)?```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 TIMEOUT = 60.0
@@ -141,10 +140,13 @@ class Shell:
 
 
 @contextlib.contextmanager
-def open_shell(directory: Path) -> Iterator[Shell]:
-    """Start a shell; at the end, kill it with all its background commands."""
+def open_shell(directory: Path, programs: Path = BIN) -> Iterator[Shell]:
+    """Start a shell; at the end, kill it with all its background commands.
+
+    `programs` is the directory with `python` and `liferaft`.
+    """
     os.mkfifo(directory / ".keyboard")  # an input that never ends
-    path = f"{BIN}{os.pathsep}{os.environ['PATH']}"
+    path = f"{programs}{os.pathsep}{os.environ['PATH']}"
     environment = os.environ | {"PATH": path, "PYTHONUNBUFFERED": "1", "no_proxy": "127.0.0.1"}
     environment["REPOSITORY"] = str(ROOT)
     # schemathesis needs seconds to load, and looptime prints a warning from Python 3.12 on.

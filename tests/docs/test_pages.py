@@ -2,6 +2,8 @@
 
 import re
 import shlex
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -12,7 +14,12 @@ from tests.javascript.test_javascript import node
 from tools.chaos.__main__ import APP as CHAOS
 
 TUTORIAL = "docs/tutorial/cluster.md"
-EXECUTABLE = [name for name, page in PAGES.items() if blocks_of(page) and name != TUTORIAL]
+SAMPLES = ("README.md", "docs/guides/todo-list.md")
+EXECUTABLE = [
+    pytest.param(name, marks=[pytest.mark.sample] if name in SAMPLES else [])
+    for name, page in PAGES.items()
+    if blocks_of(page) and name != TUTORIAL
+]
 
 
 @pytest.mark.slow
@@ -24,6 +31,21 @@ def test_the_code_of_a_page_prints_what_the_page_shows(name: str, tmp_path: Path
 
 
 @pytest.mark.slow
+@pytest.mark.processes
+def test_the_readme_works_after_its_installation_command(tmp_path: Path) -> None:
+    """The other tests use the source tree, and an environment with all optional packages."""
+    (command,) = re.findall(r"^\$ (pip install '.*?')", PAGES["README.md"], re.MULTILINE)
+    programs = tmp_path / "venv" / "bin"
+    subprocess.run([sys.executable, "-m", "venv", programs.parent], check=True)
+    install = [*shlex.split(command), "-q", "-c", "constraints.txt"]
+    subprocess.run([programs / "python", "-m", *install], cwd=ROOT, check=True)
+
+    with open_shell(tmp_path, programs) as shell:
+        shell.follow(PAGES["README.md"])
+
+
+@pytest.mark.slow
+@pytest.mark.sample
 @pytest.mark.processes
 def test_the_client_of_the_tutorial_gets_each_ticket_once_when_the_leader_is_killed(
     tmp_path: Path,

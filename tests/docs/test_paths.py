@@ -20,3 +20,14 @@ def test_files_that_a_page_names_exist(page: Path) -> None:
     ]
 
     assert [] == missing
+
+
+def test_names_that_the_architecture_places_in_a_file_are_there() -> None:
+    page = (ROOT / "ARCHITECTURE.md").read_text()
+    pointers = re.findall(r"`([\w.]+)`\s+(?:is\s+)?in\s+`([\w/]+\.py)`", page)
+
+    assert len(pointers) > 10
+    for name, path in pointers:
+        source = (ROOT / "src" / "liferaft" / path).read_text()
+        for part in name.removeprefix("liferaft.").split("."):
+            assert re.search(rf"(def|class) {part}\b", source), f"{name} is not in {path}"

@@ -97,6 +97,7 @@ def test_no_sold_ticket_is_lost_when_the_leading_copy_is_killed(tmp_path: Path) 
             copy.communicate()
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_an_exception_of_a_method_is_not_reported_as_an_outage(tmp_path: Path) -> None:
     program = (

@@ -10,6 +10,7 @@ from liferaft.recipes.kv import KeyValue
 from liferaft.testing.local import LocalClusterFactory
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_each_key_is_stored_by_one_of_two_clusters(local_cluster: LocalClusterFactory) -> None:
     clusters = {name: local_cluster(KeyValue, size=1) for name in "ab"}

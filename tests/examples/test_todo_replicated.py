@@ -49,6 +49,7 @@ def client(address: str, *words: str) -> str:
     return result.stdout
 
 
+@pytest.mark.slow
 def test_the_same_client_works_on_three_nodes_and_the_list_survives_their_restart(
     tmp_path: Path,
 ) -> None:

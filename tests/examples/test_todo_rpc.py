@@ -40,6 +40,7 @@ def run(script: str, *words: str, typed: str = "") -> subprocess.CompletedProces
     )
 
 
+@pytest.mark.slow
 def test_clients_share_the_list_by_commands(address: str) -> None:
     outputs = [
         run("client.py", address, *command.split()).stdout
@@ -51,6 +52,7 @@ def test_clients_share_the_list_by_commands(address: str) -> None:
     assert ["[ ] 2 bake bread", "2 items, 1 done"] == outputs[3].splitlines()[1:]
 
 
+@pytest.mark.slow
 def test_the_interactive_client_continues_after_an_invalid_command(address: str) -> None:
     result = run("client.py", address, typed="bogus\ndone 7\nadd buy milk\nlist\nquit\n")
 
@@ -60,6 +62,7 @@ def test_the_interactive_client_continues_after_an_invalid_command(address: str)
     assert "1 items, 0 done" in result.stdout
 
 
+@pytest.mark.slow
 def test_a_watching_client_sees_items_that_others_add(address: str) -> None:
     with running(sys.executable, f"{EXAMPLES}/client.py", address, "watch") as watcher:
         before = output_of(watcher).readline()
@@ -69,21 +72,15 @@ def test_a_watching_client_sees_items_that_others_add(address: str) -> None:
     assert ("0 items, 0 done\n", "[ ] 1 buy milk\n") == (before, after)
 
 
+@pytest.mark.slow
 def test_several_processes_fill_the_list_exactly_once(address: str) -> None:
     result = run("clients.py", address, "--clients", "3", "--items", "5")
 
     assert "all 15 items are there exactly once, and done\n" == result.stdout
 
 
-@pytest.mark.parametrize(
-    ("words", "said"),
-    [
-        ([], "usage: client.py ADDRESS"),
-        (["127.0.0.1", "list"], "client.py: '127.0.0.1' has no port"),
-    ],
-)
-def test_invalid_arguments_print_one_line(words: list[str], said: str) -> None:
-    result = run("client.py", *words)
+def test_an_invalid_address_prints_one_line() -> None:
+    result = run("client.py", "127.0.0.1", "list")
 
     assert (1, 1) == (result.returncode, len(result.stderr.splitlines()))
-    assert result.stderr.startswith(said)
+    assert result.stderr.startswith("client.py: '127.0.0.1' has no port")

@@ -346,6 +346,7 @@ def _answered_as_described(case: Any) -> None:
     case.call_and_validate()
 
 
+@pytest.mark.slow
 async def test_a_remote_object_is_called_over_a_leaky_socket() -> None:
     inner = MemoryNetwork()
     leak = Leak(loss=0.1, duplicate=0.1, delay_max=0.005)

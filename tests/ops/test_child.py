@@ -63,6 +63,7 @@ async def test_a_child_that_has_ended_may_be_ended_again() -> None:
     assert [-signal.SIGKILL] * 3 == statuses
 
 
+@pytest.mark.slow
 async def test_a_signal_does_not_lose_the_status_of_a_child_that_has_just_ended() -> None:
     """The time between the child's end and its detection is short, so the test tries 40 times."""
     statuses: list[int] = []

@@ -40,6 +40,7 @@ class Writers:
     goal = ACKNOWLEDGED_PER_ROUND
 
 
+@pytest.mark.slow
 async def test_nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() -> None:
     async with LocalCluster(3, objects=["Todo=liferaft.recipes.todo:TodoList"]) as cluster:
         await cluster.wait_leader()

@@ -77,6 +77,7 @@ async def test_a_node_that_stops_or_restarts_during_the_request_has_no_status(
     assert None is await cluster.status("n1")
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 async def test_a_local_cluster_can_kill_pause_and_isolate_nodes_and_cleans_up() -> None:
     async with LocalCluster(3, objects=[TODO]) as cluster:
@@ -107,6 +108,7 @@ async def wait_other_leader(cluster: LocalCluster, *, than: str) -> NodeStatus:
     return leader
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 async def test_a_leader_transfers_leadership_before_it_stops() -> None:
     """When the old leader has ended, another node already leads and knows it."""
@@ -119,6 +121,7 @@ async def test_a_leader_transfers_leadership_before_it_stops() -> None:
     assert "leader" in roles
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 async def test_there_is_no_leader_without_a_majority() -> None:
     async with LocalCluster(3, objects=[TODO]) as cluster:
@@ -129,6 +132,7 @@ async def test_there_is_no_leader_without_a_majority() -> None:
             await cluster.wait_leader(timeout=0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 async def test_log_files_are_kept_only_after_an_error(tmp_path: Path) -> None:
     clusters = [LocalCluster(1, objects=[TODO]) for _ in range(3)]
@@ -146,6 +150,7 @@ async def test_log_files_are_kept_only_after_an_error(tmp_path: Path) -> None:
     assert [False, False, True] == kept
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 async def test_a_node_that_cannot_start_is_reported_with_its_last_log_line(tmp_path: Path) -> None:
     words = r"node n1 did not start: liferaft: .*'no_such_module'"

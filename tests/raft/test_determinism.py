@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import msgspec
+import pytest
 
 PROGRAM = """
 from tests.raft.test_determinism import tape_digest
@@ -45,6 +46,7 @@ def digest_in_a_process(hash_seed: str) -> str:
     return finished.stdout.strip()
 
 
+@pytest.mark.slow
 def test_effects_do_not_depend_on_the_hash_seed() -> None:
     digests = {digest_in_a_process("1"), digest_in_a_process("2"), tape_digest()}
 

@@ -66,6 +66,7 @@ def test_appended_entries_must_continue_the_log() -> None:
         log.append(entries_of([1], first=3))
 
 
+@pytest.mark.slow
 @given(terms=TERMS.filter(bool), more=st.lists(st.integers(6, 9), min_size=1).map(sorted))
 def test_a_truncated_log_can_be_extended_with_other_entries(
     terms: list[int], more: list[int]

@@ -1,5 +1,6 @@
 """Majorities, compared with simpler and slower definitions."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def naive_majority_reached(values: dict[NodeId, int], voters: tuple[NodeId, ...]
     )
 
 
+@pytest.mark.slow
 @given(values=st.dictionaries(NODES, st.integers(0, 9)), voters=VOTERS)
 def test_majority_reached_equals_a_simple_count(
     values: dict[NodeId, int], voters: tuple[NodeId, ...]
@@ -27,6 +29,7 @@ def test_majority_reached_equals_a_simple_count(
     assert naive_majority_reached(values, voters) == majority_reached(values, voters)
 
 
+@pytest.mark.slow
 @given(values=st.dictionaries(NODES, st.integers(0, 9)), voters=VOTERS, outgoing=VOTERS)
 def test_joint_consensus_needs_both_majorities(
     values: dict[NodeId, int], voters: tuple[NodeId, ...], outgoing: tuple[NodeId, ...]
@@ -38,6 +41,7 @@ def test_joint_consensus_needs_both_majorities(
     assert both == quorum_reached(values, configuration)
 
 
+@pytest.mark.slow
 @given(votes=st.dictionaries(NODES, st.booleans()), voters=VOTERS, outgoing=st.none() | VOTERS)
 def test_an_election_is_decided_as_soon_as_no_vote_can_change_it(
     votes: dict[NodeId, bool], voters: tuple[NodeId, ...], outgoing: tuple[NodeId, ...] | None

@@ -108,6 +108,7 @@ def test_after_a_pause_of_all_nodes_a_lease_can_still_be_renewed(size: int) -> N
         assert held.token == cluster.run(renew_during_a_pause).token
 
 
+@pytest.mark.slow
 def test_after_a_pause_of_all_nodes_every_client_session_is_known() -> None:
     with SimulatedCluster(KeyValue, size=1, seed=4) as cluster:
         store = cluster.stub(KeyValue)
@@ -122,6 +123,7 @@ def test_after_a_pause_of_all_nodes_every_client_session_is_known() -> None:
         assert 2 == len(machine.sessions)
 
 
+@pytest.mark.slow
 def test_idle_time_counts_although_the_leader_dies() -> None:
     """Without time entries the lease of 120 s would last for 180 s."""
     with SimulatedCluster({"lock": LeaseLock}, seed=3) as cluster:
@@ -147,6 +149,7 @@ def test_idle_time_counts_for_a_class_that_reads_log_time_without_timers() -> No
         assert after - before >= 12.0 - 5.0
 
 
+@pytest.mark.slow
 def test_a_cluster_that_needs_no_log_time_writes_no_time_entries() -> None:
     with SimulatedCluster(KeyValue, seed=3) as cluster:
         cluster.run(cluster.stub(KeyValue).put(b"k", b"v"))

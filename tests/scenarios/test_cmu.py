@@ -164,6 +164,7 @@ def test_rejoin(seed: int) -> None:
         lab.cluster.run(story)
 
 
+@pytest.mark.slow
 @SEEDS
 def test_backup(seed: int) -> None:
     """Two successive leaders each hold 25 uncommitted commands; their logs are repaired quickly.

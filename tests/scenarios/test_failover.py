@@ -35,6 +35,7 @@ def gap(seed: int, *, is_reset: bool) -> float:
         return cluster.run(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reset", [True, False])
 def test_writes_resume_as_soon_as_a_leader_is_elected(is_reset: bool) -> None:
     """With the default timeouts, a follower campaigns after 0.3 to 0.6 s of silence.
@@ -97,6 +98,7 @@ def after_outage(seed: int) -> float:
         return cluster.run(scene)
 
 
+@pytest.mark.slow
 def test_writes_resume_at_once_when_a_majority_returns_after_a_long_outage() -> None:
     """The client follows a redirect at once, even to a node that refused it for seconds."""
     waits = [after_outage(seed) for seed in range(25)]

@@ -51,7 +51,9 @@ def run(seed: int) -> SimulationResult:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(MARKED, SEEDS, BATCH))
+@pytest.mark.parametrize(
+    "first", [pytest.param(MARKED, marks=pytest.mark.sample), *range(MARKED + BATCH, SEEDS, BATCH)]
+)
 def test_a_cluster_stays_correct_under_random_faults(first: int) -> None:
     results = [run(seed) for seed in range(first, first + BATCH)]
 

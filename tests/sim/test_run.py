@@ -52,6 +52,7 @@ def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     assert {f"{simulate(3, SHORT).digest}\n"} == digests
 
 
+@pytest.mark.slow
 def test_a_cluster_without_faults_loses_nothing() -> None:
     result = simulate(1, SimulationOptions(profile="calm", seconds=2.0))
 
@@ -120,6 +121,7 @@ class FailsAtEnd(BuiltinWorkload):
         raise InvariantViolated("pessimism: nothing is ever right")
 
 
+@pytest.mark.slow
 def test_a_failure_names_the_property_and_the_command_that_repeats_the_run() -> None:
     options = SimulationOptions(profile="calm", seconds=1.0, nodes=5)
 

@@ -65,6 +65,7 @@ def test_a_forgotten_changed_is_found() -> None:
     assert "forgotten liferaft.changed" in str(first_failure(forgetful))
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_run_of_a_users_class() -> None:
     def run() -> SimulationResult:
         return run_seed(5, options())

@@ -287,6 +287,7 @@ def collapse_in_process(count: int, *, unused_bytes: int = HUGE_BYTES) -> tuple[
     return found, growth
 
 
+@pytest.mark.slow
 def test_collapse_memory_changes_no_content() -> None:
     assert 0 <= collapse_in_process(300_000)[0] < 2**30
 
@@ -295,6 +296,7 @@ def test_collapse_memory_does_nothing_in_a_small_process() -> None:
     assert collapse_in_process(1000)[0] == 0
 
 
+@pytest.mark.slow
 def test_collapse_memory_does_not_allocate_memory_for_unused_pages() -> None:
     _, growth = collapse_in_process(100_000, unused_bytes=2**28)
 

@@ -70,6 +70,7 @@ async def write_all(disk: FaultyDisk) -> dict[str, bytes]:
     return {path.removeprefix(f"{DIRECTORY}/"): disk.content(path) for path in disk.paths()}
 
 
+@pytest.mark.slow
 async def test_the_written_bytes_equal_the_golden_files() -> None:
     written, kept = await write_all(FaultyDisk(Random(1))), golden(2)
 

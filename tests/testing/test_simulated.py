@@ -202,6 +202,7 @@ async def test_an_async_test_is_refused_with_advice() -> None:
         SimulatedCluster(Bank).__enter__()
 
 
+@pytest.mark.slow
 def test_a_leader_that_loses_its_disk_does_not_come_back_under_its_name() -> None:
     with SimulatedCluster(TodoList, seed=3) as cluster:
         todo = cluster.stub(Todo)

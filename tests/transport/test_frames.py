@@ -114,6 +114,7 @@ def test_a_frame_of_invalid_size_is_not_sent(size_bytes: int) -> None:
         check_frame(bytes(size_bytes), FRAME_BYTES_MAX)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     sizes=st.lists(st.integers(min_value=1, max_value=3 * SMALL_CHUNK_BYTES), max_size=4),
@@ -159,6 +160,7 @@ def test_the_last_chunk_of_a_large_frame_copies_only_itself() -> None:
     assert peak_bytes < held_bytes + 2**18
 
 
+@pytest.mark.slow
 def test_a_frame_in_tiny_chunks_takes_little_more_memory_than_its_size() -> None:
     splitter = FrameSplitter(LARGE_BYTES_MAX)
     stream = encode_frame(bytes(2**16), LARGE_BYTES_MAX)

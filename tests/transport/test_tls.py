@@ -108,6 +108,7 @@ async def test_calls_and_streams_work_over_tls(files: Files) -> None:
         await liferaft.aclose(stub)
 
 
+@pytest.mark.slow
 async def test_a_server_can_require_client_certificates(files: Files, strangers: Files) -> None:
     async with await serve(files.host(is_mutual=True)) as host:
         assert "hello" == await said_over(host, files.caller("caller"))
@@ -123,6 +124,7 @@ async def test_a_server_can_require_client_certificates(files: Files, strangers:
             await said_over(host, wrong)
 
 
+@pytest.mark.slow
 async def test_a_client_trusts_only_its_authority(files: Files, strangers: Files) -> None:
     async with await serve(files.host()) as host:
         with pytest.raises(Unreachable, match="the server's certificate is not valid"):
@@ -131,6 +133,7 @@ async def test_a_client_trusts_only_its_authority(files: Files, strangers: Files
             await said_over(host, Tls())
 
 
+@pytest.mark.slow
 async def test_the_certificate_must_contain_the_host_name(files: Files) -> None:
     files.issue("elsewhere", hosts=("example.org",))
     async with await serve(files.host("elsewhere")) as host:
@@ -139,6 +142,7 @@ async def test_the_certificate_must_contain_the_host_name(files: Files) -> None:
         assert "hello" == await said_over(host, files.caller(host_name="example.org"))
 
 
+@pytest.mark.slow
 async def test_an_expired_certificate_is_refused(
     files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,6 +157,7 @@ async def test_an_expired_certificate_is_refused(
             await said_over(host, files.caller())
 
 
+@pytest.mark.slow
 async def test_tls_on_one_side_only_is_reported(files: Files) -> None:
     async with await serve(files.host()) as host:
         with pytest.raises(Unreachable, match="only one side uses TLS"):
@@ -162,6 +167,7 @@ async def test_tls_on_one_side_only_is_reported(files: Files) -> None:
             await said_over(host, files.caller())
 
 
+@pytest.mark.slow
 async def test_changed_certificates_are_loaded_while_calls_continue(tmp_path: Path) -> None:
     files = Files(tmp_path)
     async with await serve(files.host()) as host:
@@ -253,6 +259,7 @@ def test_is_loopback(address: str, is_loopback: bool) -> None:
     assert is_loopback == parse_address(address).is_loopback
 
 
+@pytest.mark.slow
 async def test_calls_succeed_over_tls_and_a_leaky_socket(files: Files) -> None:
     leak = Leak(loss=0.2, duplicate=0.2, delay_max=0.002)
     network = LeakyNetwork(SystemNetwork(tls=files.caller()), seed=2, outgoing=leak, incoming=leak)

@@ -244,6 +244,7 @@ async def test_trap_47_an_exception_in_apply_stops_the_node() -> None:
     assert ["the node ends: ZeroDivisionError: a bug"] == [str(f) for f in world.failures]
 
 
+@pytest.mark.slow
 async def test_a_node_with_a_blocked_event_loop_reads_messages_before_it_starts_an_election() -> (
     None
 ):
@@ -310,6 +311,7 @@ async def test_a_failed_driver_rejects_each_command_of_a_batch() -> None:
     assert all(each.outcome.done() for each in waiting)
 
 
+@pytest.mark.slow
 async def test_a_timer_that_fires_early_is_not_set_in_a_busy_loop() -> None:
     async with driven("a", "b", "c") as world:
         now = world.driver.core.deadline - TIMER_RESOLUTION / 10

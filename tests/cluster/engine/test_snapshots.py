@@ -119,6 +119,7 @@ async def test_a_conflicting_log_that_is_longer_than_the_installed_snapshot_is_r
     assert (1, stored) == (prepared, recovered)
 
 
+@pytest.mark.slow
 async def test_a_fetch_continues_after_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

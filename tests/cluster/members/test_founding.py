@@ -83,6 +83,7 @@ def found_under_faults(seed: int) -> None:
     run_simulated(run)
 
 
+@pytest.mark.slow
 def test_nodes_found_one_cluster_in_any_order_with_crashes_and_lost_messages() -> None:
     for seed in range(25):
         found_under_faults(seed)

@@ -434,6 +434,7 @@ def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
         assert cluster.world.nodes["n1"].driver.halt is not None
 
 
+@pytest.mark.slow
 def test_changed_code_is_not_accepted_while_another_node_has_the_state(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -68,7 +68,7 @@ MUTANTS = (
     ),
     Mutant(
         "never_expire_sessions",
-        Edit("SessionTable._forget_idle", "log_time - oldest.last_active <= idle_max", "True"),
+        Edit("SessionTable._expire_idle", "log_time - oldest.last_active <= idle_max", "True"),
         failure=42,
         test="test_a_session_that_was_idle_for_too_long_is_removed_when_another_opens",
     ),

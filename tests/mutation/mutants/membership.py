@@ -105,16 +105,14 @@ MUTANTS = (
     ),
     Mutant(
         "run_on_another_disk",
-        Edit(
-            "ClusterNode.check_own_disk", "self.member_table.own.disk_id in ('', disk_id)", "True"
-        ),
+        Edit("Inbox.check_own_disk", "table.own.disk_id in ('', disk_id)", "True"),
         failure=28,
         test="test_a_node_stops_if_the_members_know_another_disk_for_its_name",
     ),
     Mutant(
         "run_on_an_older_copy_of_the_data",
         Edit(
-            "RollbackCheck.verify",
+            "StaleDiskCheck.verify",
             "acknowledged <= EntryId(core.current_term, core.last_index)",
             "True",
         ),
@@ -251,7 +249,7 @@ MUTANTS = (
             "min(levels) if len(infos) == len(all_members) else 0",
             "max(info.level for info in self._infos.values())",
         ),
-        Edit("ClusterNode._check_level", "configuration.level > own", "False"),
+        Edit("MemberTable.check_level", "configuration.level > self.own.level", "False"),
         simulation={"changes": "all"},
     ),
 )

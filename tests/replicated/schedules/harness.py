@@ -1,8 +1,8 @@
 """The harness for schedules: sequences of faults that break a simpler design of replicated objects.
 
 A schedule is a test in this directory with the decorator `@seeds`. It starts a `SimulatedCluster`
-with its parameter `seed`, and draws its own choices from `cluster.world.random(name)`. `make test`
-runs the seeds 0 to 19, and `make soak PART=schedules` runs new ones. To repeat the seed 4711:
+with its parameter `seed`, and draws its own choices from `cluster.world.random(name)`. The tests
+run the seeds 0 to 19, and `make soak PART=schedules` runs new ones. To repeat the seed 4711:
 
     LIFERAFT_FIRST_SEED=4711 pytest tests/replicated/schedules -k 4711
 """
@@ -28,7 +28,7 @@ seeds = pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))
 
 
 def is_full_size(seed: int) -> bool:
-    """Return whether an expensive schedule runs at full size: `make test` has time for one seed."""
+    """Return whether an expensive schedule runs at full size: CI has time for one seed."""
     return seed == 0 or seed >= SEEDS
 
 

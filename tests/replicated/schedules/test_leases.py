@@ -25,7 +25,7 @@ def test_an_idle_hour_counts_although_the_leader_dies(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Pings and checks of the data directory would be most of the work of the idle nodes.
-    monkeypatch.setattr("liferaft.cluster.node.WATCH_INTERVAL", 600.0)
+    monkeypatch.setattr("liferaft.cluster.disk_watch.WATCH_INTERVAL", 600.0)
     rare_pings = replace(PEER_TIMING, ping_idle=300.0, silence_idle_max=900.0)
     monkeypatch.setattr("liferaft.cluster.peers.PEER_TIMING", rare_pings)
     idle = 3600.0 if is_full_size(seed) else 60.0

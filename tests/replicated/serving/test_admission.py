@@ -90,6 +90,7 @@ def test_a_short_burst_is_accepted() -> None:
     assert host.ask(b"a") is not None
 
 
+@pytest.mark.slow
 def test_a_session_with_one_call_is_accepted_despite_thousands_of_others() -> None:
     host = Host()
     host.run(SETTLED, b"greedy", each_tick=10)
@@ -103,6 +104,7 @@ def test_a_session_with_one_call_is_accepted_despite_thousands_of_others() -> No
     assert max(host.waits[b"modest"]) < 1.5 * WAIT_MAX
 
 
+@pytest.mark.slow
 def test_sessions_that_all_ask_for_more_get_equal_shares() -> None:
     host = Host()
     host.run(SETTLED, b"first", each_tick=10)

@@ -33,6 +33,7 @@ def forget_idle_sessions(cluster: SimulatedCluster) -> None:
     cluster.run(cluster.stub(Tally).add())
 
 
+@pytest.mark.slow
 def test_idle_stubs_work_after_their_session_was_removed() -> None:
     with SimulatedCluster(Tally, seed=1) as cluster:
         stubs = [cluster.stub(Tally) for _ in range(3)]
@@ -48,6 +49,7 @@ def test_idle_stubs_work_after_their_session_was_removed() -> None:
         assert list(range(26, 38)) == cluster.run(add_at_once)
 
 
+@pytest.mark.slow
 def test_an_idle_stub_works_after_a_lost_connection() -> None:
     with SimulatedCluster(Tally, seed=2) as cluster:
         stub = cluster.stub(Tally)
@@ -60,6 +62,7 @@ def test_an_idle_stub_works_after_a_lost_connection() -> None:
         assert [3, 4] == [cluster.run(stub.add()), cluster.run(stub.add())]
 
 
+@pytest.mark.slow
 def test_a_call_whose_outcome_is_unknown_fails_once() -> None:
     """The call was executed, its reply was lost, and the session was removed."""
     with SimulatedCluster(Tally, seed=3) as cluster:
@@ -83,6 +86,7 @@ def test_a_call_whose_outcome_is_unknown_fails_once() -> None:
         assert [4, 5] == [cluster.run(stub.add()), cluster.run(stub.add())]
 
 
+@pytest.mark.slow
 def test_a_cluster_full_of_busy_clients_refuses_new_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     """The calls of a client would have an unknown outcome if its session were removed."""
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 2)

@@ -73,6 +73,7 @@ async def latencies_beside(cluster: SimulatedCluster, greedy: Greedy) -> list[fl
     return latencies
 
 
+@pytest.mark.slow
 def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
     """None of its calls is refused, and each takes at most twice the permitted waiting time."""
     with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
@@ -89,6 +90,7 @@ def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
     assert done > GREEDY_CALLS  # the cluster still makes progress
 
 
+@pytest.mark.slow
 def test_commands_are_refused_on_arrival() -> None:
     """A refusal takes one round trip, and contains the time for the next attempt."""
     with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
@@ -106,6 +108,7 @@ def test_commands_are_refused_on_arrival() -> None:
     assert all(hint is not None and hint > 0 for hint in hints)
 
 
+@pytest.mark.slow
 def test_a_call_that_would_miss_its_deadline_is_refused() -> None:
     """The client would give up before, and the command would delay others."""
     with SimulatedCluster(KeyValue, settings=SLOW) as cluster:

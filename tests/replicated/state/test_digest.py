@@ -72,6 +72,7 @@ print(encoded_state("it", Holder(keys)).hex())
 """
 
 
+@pytest.mark.slow
 def test_the_order_of_a_set_does_not_change_the_bytes() -> None:
     """Two processes with different hash seeds iterate over the same set in different orders."""
     states = {

@@ -214,6 +214,7 @@ def test_names_and_classes_of_served_objects_count() -> None:
     assert [True, False, False] == [can_execute(own, active) for own in others]
 
 
+@pytest.mark.slow
 def test_the_environment_has_python_and_the_distributions_that_the_class_uses() -> None:
     class User:
         def method(self) -> object:

@@ -89,6 +89,7 @@ def test_an_evicted_session_cannot_be_resumed() -> None:
         Sessions(MemoryLimits()).admit(b"x" * 16, is_resumed=True, now=0.0)
 
 
+@pytest.mark.slow
 @given(st.randoms(use_true_random=False))
 def test_the_memory_of_all_sessions_is_counted(chance: random.Random) -> None:
     memory = MemoryLimits(

@@ -55,6 +55,7 @@ def pair() -> tuple[CallStreams, CallStreams]:
     )
 
 
+@pytest.mark.slow
 @given(
     sizes=st.lists(st.integers(0, 3000), max_size=60),
     chance=st.randoms(use_true_random=False),

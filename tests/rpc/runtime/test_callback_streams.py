@@ -289,6 +289,7 @@ class RunWithFaults(Scene):
         return to, await self.reader.broken(self.feed, to)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.usefixtures("one_chance")
 async def test_streams_arrive_intact_and_are_closed_under_random_faults(seed: int) -> None:

@@ -693,6 +693,7 @@ async def test_a_client_cannot_call_the_references_of_another_session() -> None:
         await liferaft.aclose(stranger)
 
 
+@pytest.mark.slow
 def test_creating_and_dropping_many_references_leaks_none() -> None:
     class Maker(Protocol):
         def make(self) -> Account2: ...

@@ -263,6 +263,7 @@ def test_the_documented_conversions(hint: Any, value: Any, received: Any) -> Non
 KEYS = st.none() | st.booleans() | st.integers(-9, 9) | st.text(max_size=3)
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         KEYS | st.dates() | st.datetimes() | st.frozensets(KEYS),

@@ -105,6 +105,7 @@ def test_the_report_names_the_command_that_arms_different_timers() -> None:
     assert re.search(r"the timers.* differs after the command Shop.order_later\('rice'\)", report)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_deterministic_timers_give_equal_replicas_under_faults(seed: int) -> None:
     target = "tests.replicated.schedules.harness:Leases"

@@ -7,6 +7,7 @@ from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import simulate
 
 
+@pytest.mark.slow
 def test_many_power_cuts_happen_during_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disks are mostly idle: only one in fifteen cuts at random moments would lose a write."""
     cuts = writes = 0

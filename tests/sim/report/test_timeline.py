@@ -95,6 +95,7 @@ def sent(transition: Transition) -> TracedMessage:
     return transition.msg
 
 
+@pytest.mark.slow
 def test_the_page_is_self_contained(run: Recorded) -> None:
     page = Page(run.text)
 

@@ -87,6 +87,7 @@ def logs(draw: st.DrawFn) -> list[Entry]:
     return entries
 
 
+@pytest.mark.slow
 @given(
     entries=logs(),
     term=st.integers(0, 2**64 - 1),

@@ -2,10 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from tools.bench.page import write_page
 from tools.bench.samples import Results, Sample
 
 
+@pytest.mark.slow
 def test_the_page_has_tables_and_two_plots(tmp_path: Path) -> None:
     writes = [
         Sample("64 in flight", system, {"rate": rate, "p50": 1.5}, errors=int(system == "etcd"))

@@ -26,6 +26,7 @@ async def test_every_library_is_measured_in_the_same_run(monkeypatch: pytest.Mon
     assert all(sample.figures["rate"] > 0 for sample in samples)
 
 
+@pytest.mark.slow
 async def test_a_library_that_is_not_installed_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     ours = tuple(each for each in LIBRARIES if each.package == "liferaft")
     lost = rpc.Library("no_such_rival", "raw", LIBRARIES[2].client)

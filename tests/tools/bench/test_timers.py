@@ -7,6 +7,7 @@ import pytest
 from tools.bench.timers import ROUNDS, bench_timers
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 def test_the_benchmark_ends_when_all_due_timers_have_run() -> None:
     found = asyncio.run(bench_timers(pending=600, due=100, seconds=0.02))

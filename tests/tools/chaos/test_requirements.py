@@ -28,6 +28,7 @@ def test_file_systems_need_root(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "mounting file systems needs root" == missing_requirements([Requirement.LOOP])
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="looks further only for root")
 def test_a_tool_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "which", lambda name, path=None: None)

@@ -55,6 +55,7 @@ def test_calls_are_counted_by_name() -> None:
     assert {"fsync": 2, "rename": 1} == count_calls(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
 async def test_one_sync_fails_and_those_before_and_after_do_not(tmp_path: Path) -> None:
@@ -70,6 +71,7 @@ async def test_one_sync_fails_and_those_before_and_after_do_not(tmp_path: Path) 
     assert 3 == sum("fdatasync(" in line for line in (tmp_path / "trace").read_text().splitlines())
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
 async def test_after_it_is_detached_a_process_goes_on_unharmed(tmp_path: Path) -> None:
@@ -85,6 +87,7 @@ async def test_after_it_is_detached_a_process_goes_on_unharmed(tmp_path: Path) -
     assert (["Input/output error"], ["synced"]) == (before, after)
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
 async def test_a_process_is_killed_before_the_call_named(tmp_path: Path) -> None:
@@ -98,6 +101,7 @@ async def test_a_process_is_killed_before_the_call_named(tmp_path: Path) -> None
     assert {"fdatasync": 2} == trace.counts()
 
 
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.usefixtures("strace")
 async def test_a_process_that_is_gone_cannot_be_traced(tmp_path: Path) -> None:
