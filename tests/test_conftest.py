@@ -18,7 +18,7 @@ def test_a_skipped_test_fails_only_with_the_option(
 ) -> None:
     shutil.copy(TESTS / "conftest.py", tmp_path)
     (tmp_path / "test_it.py").write_text("import pytest\ndef test_it(): pytest.skip()")
-    command = [sys.executable, "-m", "pytest", "-n", "1", tmp_path, *options]
+    command = [sys.executable, "-m", "pytest", "-n", "1", str(tmp_path), *options]
 
     done = subprocess.run(command, cwd=TESTS.parent, capture_output=True, text=True, check=False)
 

@@ -12,6 +12,7 @@ from typing import Final
 from matplotlib import rc_context
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from msgspec.structs import replace
 from typing_extensions import override
 
 from liferaft.demo.display import SilentDisplay, State
@@ -21,7 +22,8 @@ from liferaft.ops.local_cluster import LocalCluster
 COLORS: Final = {
     "leader": "#2e8b57",
     "follower": "#8aa4bf",
-    "candidate": "#e0a030",
+    "pre-candidate": "#e0c040",
+    "candidate": "#e0c040",
     "killed": "#c0392b",
     "disconnected": "#d9822b",
     "no answer": "#b0b0b0",
@@ -39,7 +41,7 @@ class Recording(SilentDisplay):
 
     @override
     def update(self, state: State) -> None:
-        self.states.append(state)
+        self.states.append(replace(state, faults=dict(state.faults)))  # the demo changes `faults`
         self.writes.append(sum(each.added + each.completed for each in state.clients.values()))
 
 
@@ -61,8 +63,10 @@ def draw(recording: Recording, summary: Summary, path: Path) -> None:
         f" {options.loss:.0%} of all messages are lost",
         loc="left",
     )
-    for node in states[0].nodes:
-        _draw_roles(nodes, node, states)
+    nodes.set_title("yellow: asks for votes", loc="right", fontsize="medium", color="gray")
+    for row, node in enumerate(states[0].nodes):
+        _draw_roles(nodes, row, node, states)
+    nodes.set_yticks(range(options.nodes), list(states[0].nodes))
     nodes.invert_yaxis()
     nodes.spines[:].set_visible(False)
     nodes.tick_params(length=0)
@@ -70,8 +74,8 @@ def draw(recording: Recording, summary: Summary, path: Path) -> None:
     writes.plot([state.elapsed for state in states], recording.writes, color="black")
     killed_at = next(state.elapsed for state in states if "killed" in state.faults.values())
     writes.axvline(killed_at, color=COLORS["killed"], linestyle=":")
-    kill = f" kill -9 of the leader:\n no write for {summary.gap_after_kill:.1f} s"
-    writes.text(killed_at, recording.writes[-1], kill, color=COLORS["killed"], va="top")
+    kill = f"kill -9 of the leader:\nno write for {summary.gap_after_kill:.1f} s"
+    writes.text(killed_at + 0.1, recording.writes[-1], kill, color=COLORS["killed"], va="top")
     result = "At the end, every node has every\nacknowledged write exactly once."
     writes.text(0.99, 0.06, result, transform=writes.transAxes, ha="right")
     writes.set(xlabel="seconds", ylabel="acknowledged writes", xlim=(0, options.duration))
@@ -80,7 +84,7 @@ def draw(recording: Recording, summary: Summary, path: Path) -> None:
         figure.savefig(path, metadata={"Date": None})
 
 
-def _draw_roles(axes: Axes, node: str, states: list[State]) -> None:
+def _draw_roles(axes: Axes, row: int, node: str, states: list[State]) -> None:
     def role(period: tuple[State, State]) -> str:
         status = period[0].nodes[node]
         return period[0].faults.get(node) or ("no answer" if status is None else status.role)
@@ -88,9 +92,9 @@ def _draw_roles(axes: Axes, node: str, states: list[State]) -> None:
     for name, group in itertools.groupby(itertools.pairwise(states), role):
         periods = list(group)
         begin, end = periods[0][0].elapsed, periods[-1][1].elapsed
-        axes.barh(node, end - begin, left=begin, color=COLORS[name])
+        axes.barh(row, end - begin, left=begin, color=COLORS[name])
         if end - begin >= LABELED_SECONDS_MIN:
-            axes.text((begin + end) / 2, node, name, color="white", ha="center", va="center")
+            axes.text((begin + end) / 2, row, name, color="white", ha="center", va="center")
 
 
 def main() -> None:

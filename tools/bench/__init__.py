@@ -1,4 +1,4 @@
-"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|counts|overload`.
+"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|counts`.
 
 `compare` runs sections. Each section measures several systems in turns and yields `Sample`s.
 
@@ -10,9 +10,7 @@
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
   liferaft that are compared: the working tree and an earlier commit.
 - `sections` lists the sections with their texts. `page` and `plots` present the results.
-- `timers` measures the cost of pending timers, and of many timers that are due at once.
 - `load` has the load generators, and `worker` runs them in other processes.
 
 `counts` counts the work per write, which the tests compare with budgets.json.
-`overload` measures the throughput at twice the peak load.
 """
