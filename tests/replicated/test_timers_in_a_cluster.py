@@ -9,7 +9,7 @@ import pytest
 import liferaft
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.errors import ChangeRefused, RemoteError
-from liferaft.replicated.command import LARGE_BYTES, CommandKind
+from liferaft.replicated.command import LARGE_COMMAND_BYTES, CommandKind
 from liferaft.replicated.serving.proposer import Proposer
 from liferaft.sim.environment.loop import WALL_START
 from liferaft.sim.world import Settings
@@ -156,7 +156,7 @@ def test_a_large_command_does_not_take_its_reading_into_a_later_term(
             random=cluster.world.random("proposer"),
             pause_max=0.3,
             run_in_thread=join_during_elections,
-        ).propose(CommandKind.CALL, proposal, frame=bytes(LARGE_BYTES))
+        ).propose(CommandKind.CALL, proposal, frame=bytes(LARGE_COMMAND_BYTES))
         await until(lambda: proposal.rejected.called, within=1.0)
 
     cluster.run(propose)

@@ -12,5 +12,5 @@ possible event is tried:
 - a node crashes and restarts; its unfinished writes are lost, or the first of them is kept.
 
 There are no clocks: an event that depends on time may happen at any moment. `world` defines the
-events and the safety checks, `search` visits the states.
+events and the safety checks, `server` is one node, and `search` visits the states.
 """

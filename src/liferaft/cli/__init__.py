@@ -3,11 +3,11 @@
 `main` lists the subcommands, runs them and reports errors; `exits` defines the exit statuses.
 
     call, describe, shell, http    work with any server, without its interface
-    node, member, demo             run and change clusters; `transfer` is in member
+    run_node, member, demo         run and change clusters; `transfer` is in member
     status                         reports the health of a cluster
     upgrade                        shows or holds the version of the classes, and tests a new class
     snapshot, wal, recover         work with data directories and backups
-    sim, check, leaky              are for tests
+    sim, check                     are for tests
     certs                          creates certificates and tokens
 
 Several commands share `connection` (TLS and token options, finding the leader) and `remote` (stubs

@@ -1,4 +1,4 @@
-"""One node of a cluster at run time. Only this package uses `raft`, `storage` and `rpc` together.
+"""One node of a cluster at run time: connects `raft`, `storage` and `rpc`.
 
 `node.ClusterNode` is the main class. It builds the other parts, connects them, and starts and stops
 them. `engine.driver.Driver` runs the Raft core.

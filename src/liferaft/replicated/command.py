@@ -33,7 +33,7 @@ SEED_BYTES: Final = HEADER_BYTES - PREFIX_BYTES
 NO_SESSION: Final = bytes(16)
 
 
-LARGE_BYTES: Final = 1024 * 1024
+LARGE_COMMAND_BYTES: Final = 1024 * 1024
 """The node avoids copying commands of this size or larger on the event loop."""
 
 COPIED_BYTES_MAX: Final = 2 * 1024

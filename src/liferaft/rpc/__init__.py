@@ -17,7 +17,7 @@ The subpackages, each of which imports only those before it:
 How a call `todo.add("milk")` flows:
 
 1. `runtime.stub`: the stub puts the arguments in the order of the signature.
-2. `runtime.driver`: `CallDriver.call` passes the call to `OutgoingCalls`, sends the resulting
+2. `runtime.driver`: `CallDriver` passes the call to `OutgoingCalls`, sends the resulting
    frames, and waits for the reply.
 3. `protocol.outgoing`: `OutgoingCalls` numbers the call within its session, encodes it, and sends
    it again until it is answered or its deadline passes.

@@ -158,7 +158,7 @@ class Workload(Protocol):
 TODO: Final = "TodoList"
 DICTIONARY: Final = "KeyValue"
 KEYS: Final = 4
-LARGE_BYTES: Final = (20_000, 120_000)
+LARGE_SIZES: Final = (20_000, 120_000)
 """The minimum and maximum size of a large value, which fills one to several log segments."""
 ITEMS_MAX: Final = 60
 """Clients complete items with ids up to this number, many of which do not exist yet."""
@@ -315,7 +315,7 @@ class BuiltinWorkload:
 
     async def _put(self, client: Client) -> None:
         self._count += 1
-        size = client.random.randint(*LARGE_BYTES) if client.random.random() < 0.01 else 0
+        size = client.random.randint(*LARGE_SIZES) if client.random.random() < 0.01 else 0
         value = b"%s/%d" % (client.name.encode(), self._count) + b"." * size
         key = _key(client.random.randrange(KEYS))
         store: AsyncKeyValue = client.stub(DICTIONARY, AsyncKeyValue)

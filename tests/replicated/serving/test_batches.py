@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from liferaft.replicated.command import LARGE_BYTES, CommandKind, pack_batch, unpack
+from liferaft.replicated.command import LARGE_COMMAND_BYTES, CommandKind, pack_batch, unpack
 from liferaft.replicated.serving.admission import Admission
 from liferaft.replicated.serving.dispatcher import BATCH_COMMANDS_MAX
 from liferaft.rpc.wire import frames as wire
@@ -77,8 +77,8 @@ async def test_a_batch_of_a_forgotten_session_is_answered() -> None:
 @simulated
 async def test_a_large_command_in_a_batch_is_not_copied_on_the_event_loop() -> None:
     async with Bound() as node:
-        node.dispatcher._admission._bytes_shared = 2 * LARGE_BYTES
-        node.read(adding(1), adding(2, "x" * LARGE_BYTES))
+        node.dispatcher._admission._bytes_shared = 2 * LARGE_COMMAND_BYTES
+        node.read(adding(1), adding(2, "x" * LARGE_COMMAND_BYTES))
 
         assert 1 == len(node.dispatcher._proposer._large_proposals)
         await node.answers()

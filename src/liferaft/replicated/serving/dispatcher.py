@@ -37,7 +37,7 @@ from liferaft.errors import (
     SessionExpired,
 )
 from liferaft.raft.types import NodeId
-from liferaft.replicated.command import LARGE_BYTES, CommandKind
+from liferaft.replicated.command import LARGE_COMMAND_BYTES, CommandKind
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.admission import Admission, Ticket
@@ -249,7 +249,7 @@ class ReplicatedDispatcher(BatchDispatcher):
             or not known.replies.keys().isdisjoint(numbers)
             or not pending.keys().isdisjoint(numbers)
         )
-        if has_repeated_call or size_bytes >= min(LARGE_BYTES, self._command_bytes_max):
+        if has_repeated_call or size_bytes >= min(LARGE_COMMAND_BYTES, self._command_bytes_max):
             return False
         ticket = self._admission.admit_batch(session, len(requests), size_bytes, now)
         if ticket is None:

@@ -12,7 +12,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Proposal
 from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.raft.types import NodeId
-from liferaft.replicated.command import LARGE_BYTES, NO_SESSION, CommandKind, pack_batch
+from liferaft.replicated.command import LARGE_COMMAND_BYTES, NO_SESSION, CommandKind, pack_batch
 from liferaft.replicated.log_time import MICROSECONDS, LeaderClock
 from liferaft.replicated.machine import ReplicatedMachine
 
@@ -69,7 +69,7 @@ class Proposer:
         frame: bytes = b"",
     ) -> None:
         """Propose a command; `proposal` receives its outcome."""
-        if len(frame) < LARGE_BYTES:
+        if len(frame) < LARGE_COMMAND_BYTES:
             self.propose_batch(kind, [proposal], session, [frame])
             return
         (header,) = self._pack(kind, session, [b""])

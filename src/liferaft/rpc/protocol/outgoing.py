@@ -44,8 +44,8 @@ from liferaft.errors import (
 )
 from liferaft.rpc.protocol.retransmission import (
     BACKOFF_MAX,
-    LARGE_BYTES,
     RESENT_CALLS_MAX,
+    SLOW_FRAME_BYTES,
     WORKING_INTERVAL,
     RoundTripTime,
     travel_time,
@@ -152,7 +152,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
         """
         at = 0.0 if self.streams is None else self.streams.arrives_at(self.begun_at)
         size_bytes = len(self.frame)
-        if size_bytes <= LARGE_BYTES or self.has_arrived or not self.sent_count:
+        if size_bytes <= SLOW_FRAME_BYTES or self.has_arrived or not self.sent_count:
             return at
         return max(at, self.begun_at + size_bytes / BYTES_PER_SECOND_MIN)
 
@@ -572,7 +572,7 @@ class OutgoingCalls(Generic[WaiterT]):
             call.sent_at = call.begun_at = now
             call.interval = self.round_trip.interval
             call.resend_at = now + call.interval
-            if size_bytes > LARGE_BYTES:
+            if size_bytes > SLOW_FRAME_BYTES:
                 call.resend_at += travel_time(frame)
             if is_first:
                 self._liveness.ask(now)

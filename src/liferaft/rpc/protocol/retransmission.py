@@ -30,7 +30,7 @@ RESENT_CALLS_MAX: Final = 128
 A call behind thousands of others is late because it waits for them. Resending all such calls
 would multiply the work of a server that is already busy, and so delay the replies further.
 """
-LARGE_BYTES: Final = 64 * 1024
+SLOW_FRAME_BYTES: Final = 64 * 1024
 LARGE_BYTES_PER_SECOND: Final = 1024 * 1024
 """The assumed transfer rate of a large call, so that it is not resent while still in transit."""
 WORKING_INTERVAL: Final = 2.0
@@ -39,7 +39,7 @@ WORKING_INTERVAL: Final = 2.0
 
 def travel_time(frame: CallFrame) -> float:
     """Return the extra seconds to allow for transferring a large frame; 0 for a small frame."""
-    return 0.0 if len(frame) <= LARGE_BYTES else len(frame) / LARGE_BYTES_PER_SECOND
+    return 0.0 if len(frame) <= SLOW_FRAME_BYTES else len(frame) / LARGE_BYTES_PER_SECOND
 
 
 class RoundTripTime:

@@ -39,7 +39,7 @@ CHUNK_BYTES: Final = 64 * 1024
 """Small items are sent together in chunks of about this size."""
 RESEND_FIRST: Final = 0.1
 """Seconds until an unacknowledged chunk is resent for the first time."""
-LARGE_BYTES: Final = 2 * CHUNK_BYTES
+LARGE_CHUNK_BYTES: Final = 2 * CHUNK_BYTES
 """A chunk above this size contains a large item, which takes longer to arrive."""
 
 
@@ -145,7 +145,7 @@ class Sender:
         while self._offered or self._is_end_offered:
             chunk = self._next_chunk(number, channel)
             self._sent.append(_Sent(chunk, self._next_sequence, now))
-            if self._sent[-1].size_bytes > LARGE_BYTES:
+            if self._sent[-1].size_bytes > LARGE_CHUNK_BYTES:
                 self._resend_at = max(self._resend_at, now + self._resend_after)
             yield chunk
         if self._is_waiting and self._resend_at == 0.0:
@@ -173,7 +173,7 @@ class Sender:
         )
 
     def _large(self) -> Iterator[_Sent]:
-        return (sent for sent in self._sent if sent.size_bytes > LARGE_BYTES)
+        return (sent for sent in self._sent if sent.size_bytes > LARGE_CHUNK_BYTES)
 
     def _next_chunk(self, number: int, channel: int) -> Chunk:
         items: list[msgspec.Raw] = []
