@@ -5,11 +5,12 @@ import fcntl
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
-from liferaft.operating_system import allocate, sync_all, sync_data
+from liferaft.operating_system import allocate, suspended_seconds, sync_all, sync_data
 
 # Each text runs as sitecustomize, so that it also applies to the processes that liferaft starts.
 WITHOUT_LINUX = """
@@ -29,7 +30,8 @@ def control(descriptor, command, *more, real=fcntl.fcntl):
     if command != fcntl.F_FULLFSYNC:
         return real(descriptor, command, *more)
     os.fsync(descriptor)
-    open("synced", "w").close()
+    with open("synced", "a") as file:
+        print(os.readlink("/proc/self/fd/%d" % descriptor), file=file)
 fcntl.F_FULLFSYNC, fcntl.fcntl = 51, control
 imitate("darwin")
 """
@@ -40,6 +42,7 @@ socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Wind
 del os.fork, os.register_at_fork, os.pread, os.pwrite, os.statvfs, os.geteuid, os.setpgrp
 del os.O_CLOEXEC, os.O_DIRECTORY, socket.AF_UNIX
 del signal.SIGKILL, signal.SIGSTOP, signal.SIGCONT, signal.SIGALRM, signal.setitimer
+os.execve = lambda *_: os._exit(0)  # its parent sees this, whatever the new program returns
 imitate("win32")
 """
 
@@ -60,6 +63,9 @@ class Counter:
 
 async def work(counter, random) -> None:
     await counter.add()
+
+def is_zero(counter) -> bool:
+    return counter.count == 0
 """
 
 
@@ -114,7 +120,10 @@ for _ in range(2):
         print(node.stub(Counter).add())
 """
     assert "1\n2\n" == output_on(MACOS, tmp_path, program)
-    assert (tmp_path / "synced").exists()
+    synced = [Path(line) for line in (tmp_path / "synced").read_text().splitlines()]
+    # A segment is synced under a temporary name when it is created, so these syncs are of entries.
+    assert 2 <= sum(path.suffix == ".log" for path in synced)
+    assert any(path.is_dir() for path in synced)
 
 
 @pytest.mark.slow
@@ -128,6 +137,16 @@ def test_the_simulator_runs_on_windows(arguments: tuple[str, ...], tmp_path: Pat
     done = run_on(WINDOWS, tmp_path, *command)
 
     assert 0 == done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_the_simulator_on_windows_fails_if_an_invariant_is_violated(tmp_path: Path) -> None:
+    command = "sim counter:Counter --workload counter:work --invariant counter:is_zero --seed 1"
+
+    done = run_on(WINDOWS, tmp_path, "-m", "liferaft", *command.split())
+
+    assert (1, True) == (done.returncode, "is_zero" in done.stdout + done.stderr)
 
 
 @pytest.mark.slow
@@ -151,15 +170,21 @@ def test_a_node_on_windows_refuses_with_one_sentence(command: str, tmp_path: Pat
 @pytest.mark.processes
 def test_windows_refuses_an_embedded_node_and_unix_sockets(tmp_path: Path) -> None:
     program = """
-for use in (lambda: liferaft.Node(Counter), lambda: liferaft.serve(Counter(), Counter, "unix:/a")):
+from liferaft.ops.local_cluster import LocalCluster
+for use in (
+    lambda: liferaft.Node(Counter),
+    lambda: LocalCluster(objects=["counter:Counter"]),
+    lambda: liferaft.serve(Counter(), Counter, "unix:/a"),
+):
     try:
         use()
     except liferaft.LiferaftError as error:
         print(error)
 """
-    node, socket = output_on(WINDOWS, tmp_path, program).splitlines()
+    node, cluster, socket = output_on(WINDOWS, tmp_path, program).splitlines()
 
     assert "need Linux or macOS" in node
+    assert node == cluster
     assert "use host:port" in socket
 
 
@@ -189,6 +214,19 @@ def test_macos_uses_fsync_only_where_the_full_sync_does_not_exist(
             calls.append("raised")
 
     assert 2 * expected == calls
+
+
+def test_on_macos_the_clock_that_continues_in_sleep_gives_the_suspended_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with monkeypatch.context() as macos:
+        macos.setattr(sys, "platform", "darwin")
+        macos.delattr(time, "CLOCK_BOOTTIME")
+        macos.setattr(time, "clock_gettime", {time.CLOCK_MONOTONIC: 70.0}.get)
+        macos.setattr(time, "monotonic", lambda: 10.0)
+        seconds = suspended_seconds()
+
+    assert 60.0 == seconds
 
 
 def test_without_fallocate_a_file_grows_and_never_shrinks(

@@ -23,8 +23,10 @@ def node_command(node: str, peers: str, data: Path) -> list[str]:
 def main() -> None:
     """Run the nodes until Ctrl-C or SIGTERM."""
     parser = argparse.ArgumentParser(description="Start three nodes of a to-do list.")
-    parser.add_argument("--data", type=Path, default=Path("todo-data"))
-    parser.add_argument("--ports", type=int, nargs=3, default=[7401, 7402, 7403])
+    parser.add_argument("--data", type=Path, default=Path("todo-data"), help="the directory")
+    parser.add_argument(
+        "--ports", type=int, nargs=3, default=[7401, 7402, 7403], help="one for each node"
+    )
     options = parser.parse_args()
     addresses = {f"n{n}": f"127.0.0.1:{port}" for n, port in enumerate(options.ports, start=1)}
     peers = ",".join(f"{node}={address}" for node, address in addresses.items())

@@ -33,11 +33,13 @@ def main() -> None:
     options = parser.parse_args()
     names = [f"client {n}" for n in range(1, options.clients + 1)]
 
-    with multiprocessing.get_context("spawn").Pool(options.clients) as pool:
-        pool.starmap(fill, [(options.address, name, options.items) for name in names])
-
-    todo = liferaft.connect(Todo, options.address, name="Todo")
     try:
+        todo = liferaft.connect(Todo, options.address, name="Todo")
+    except liferaft.LiferaftError as error:
+        raise SystemExit(f"clients.py: {error}") from None
+    try:
+        with multiprocessing.get_context("spawn").Pool(options.clients) as pool:
+            pool.starmap(fill, [(options.address, name, options.items) for name in names])
         found = Counter(item.text for item in todo.items() if item.done_by)
     finally:
         liferaft.close(todo)

@@ -12,10 +12,11 @@ import contextlib
 import errno
 import os
 import socket
+import subprocess
 import sys
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NoReturn
 
 from liferaft.errors import ConfigurationError
 
@@ -43,6 +44,14 @@ def after_fork(callback: Callable[[], object]) -> None:
     """Call `callback` in each forked child of this process."""
     if CAN_FORK:
         os.register_at_fork(after_in_child=callback)
+
+
+def replace_process(command: list[str], environment: dict[str, str]) -> NoReturn:
+    """Run `command` instead of this program; its exit status becomes that of this process."""
+    if sys.platform == "win32":
+        # There, `execve` starts a second process and ends this one with status 0.
+        sys.exit(subprocess.call(command, env=environment))  # noqa: S603
+    os.execve(command[0], command, environment)  # noqa: S606
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

@@ -237,6 +237,16 @@ def test_the_digest_ignores_the_text_of_a_stored_reply_as_the_comparison_of_repl
     assert before == machine.digest()
 
 
+def test_the_digest_includes_the_objects_of_a_node_whose_code_is_inactive() -> None:
+    log = Log()
+    machine = machine_after([log.opening(ALICE), log.call(ALICE, 1, "write", "one")])
+    before = machine.digest()
+
+    machine.versions.is_inactive = True
+
+    assert before == machine.digest()
+
+
 def test_a_digest_tells_states_and_sessions_apart() -> None:
     one, other = Log(), Log()
     opened = [one.opening(ALICE), other.opening(ALICE)]

@@ -4,7 +4,7 @@ Raft's safety properties are checked after every turn of every node. Exactly-onc
 linearizability and progress are checked at the end. A failure prints the command that repeats it.
 """
 
-from collections import Counter
+import itertools
 
 import pytest
 
@@ -65,21 +65,21 @@ def test_a_cluster_stays_correct_under_random_faults(first: int) -> None:
 @pytest.mark.timeout(900)
 def test_every_kind_of_fault_is_injected_and_nearly_every_mark_is_hit() -> None:
     """A run proves nothing about faults that never occur or branches that are never taken."""
-    results = [run(seed) for seed in range(MARKED)]
-    # A lost disk or an old copy is possible in few runs, in more of those that are about disks.
-    options = SimulationOptions(profile="disk", seconds=6.0)
-    results += [simulate(seed, options) for seed in range(1_000, 1_040)]
-    made: Counter[str] = Counter()
-    hit: Counter[str] = Counter()
-    for result in results:
-        made.update(result.faults)
-        hit.update(result.marks)
-
-    assert all(result.outcomes["acknowledged"] > 0 for result in results)
     kinds = (*KINDS, *membership.KINDS, *upgrades.KINDS)
-    marks = (*MARKS, *MEMBER_MARKS, *UPGRADE_MARKS)
-    assert [] == [kind for kind in kinds if not made[kind]]
-    assert [] == [mark for mark in marks if not hit[mark] and mark not in RARE]
+    missing = {*kinds, *MARKS, *MEMBER_MARKS, *UPGRADE_MARKS} - RARE
+    # A lost disk or an old copy is possible in few runs, in more of those that are about disks.
+    # Any change of the code changes the runs, so these continue until nothing is missing.
+    options = SimulationOptions(profile="disk", seconds=6.0)
+    about_disks = (simulate(seed, options) for seed in range(1_000, 1_400))
+    for count, result in enumerate(itertools.chain(map(run, range(MARKED)), about_disks), start=1):
+        assert result.outcomes["acknowledged"] > 0
+        missing -= {
+            name for name, times in (*result.faults.items(), *result.marks.items()) if times
+        }
+        if count >= MARKED and not missing:
+            break
+
+    assert set() == missing
 
 
 @pytest.mark.slow

@@ -16,6 +16,7 @@ from rich.table import Table
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
+from liferaft.operating_system import replace_process
 from liferaft.sim.isolation import run_isolated
 from liferaft.sim.options import Changes, SimulationOptions, checked
 from liferaft.sim.report.recording import Recording
@@ -154,7 +155,7 @@ def _fix_hash_seed() -> None:
     is_own_process = sys.argv[1:2] == ["sim"]  # false if another program calls `main.run`
     if is_own_process and sys.flags.hash_randomization:
         command = [sys.executable, "-P", "-m", "liferaft", *sys.argv[1:]]
-        os.execve(sys.executable, command, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
+        replace_process(command, os.environ | {"PYTHONHASHSEED": "0"})
 
 
 def _parse_keep(text: str) -> tuple[int, ...] | None:

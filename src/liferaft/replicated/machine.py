@@ -469,8 +469,8 @@ class ReplicatedMachine:
         return self.log_time.seconds, len(self.timers)
 
     def digest(self) -> str:
-        """Return the digest of all `digest_pieces` as hexadecimal text."""
-        return combined_digest(self.digest_pieces())
+        """Return the digest of the whole state in hexadecimal, also if the code is inactive."""
+        return combined_digest(self._pieces(has_objects=True))
 
     def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
         """Call `on_checkpoint` at each entry where replicas are compared; see `Checkpoints`."""
@@ -490,16 +490,17 @@ class ReplicatedMachine:
         and the client gets only one of the replies. No entry may be applied before the last piece
         was made.
         """
+        # If this node's classes are not the active ones, an edited `snapshot()` or `__init__` can
+        # give different bytes after the same entries.
+        return self._pieces(has_objects=not self.versions.is_inactive)
+
+    def _pieces(self, *, has_objects: bool) -> Iterator[tuple[str, bytes]]:
         yield SESSIONS_PART, encode((self.applied_index, self.log_time))
         for piece in encoded_sessions(self.sessions.state()):
             yield SESSIONS_PART, piece
         for piece in encoded_timers(self.timers.queue):
             yield TIMERS_PART, piece
-        if self.versions.is_inactive:
-            # Leave out the objects, because this node's classes are not the active ones. An edited
-            # `snapshot()` or `__init__` can give different bytes after the same entries.
-            return
-        for name in sorted(self.objects):
+        for name in sorted(self.objects) if has_objects else ():
             hosted = self.objects[name]
             yield from encoded_pieces(
                 name, hosted.instance, hosted.state.shapes, hosted.state.new_attributes
