@@ -50,7 +50,7 @@ def replace_process(command: list[str], environment: dict[str, str]) -> NoReturn
     """Run `command` instead of this program; its exit status becomes that of this process."""
     if sys.platform == "win32":
         # There, `execve` starts a second process and ends this one with status 0.
-        sys.exit(subprocess.call(command, env=environment))  # noqa: S603
+        raise SystemExit(subprocess.call(command, env=environment))  # noqa: S603
     os.execve(command[0], command, environment)  # noqa: S606
 
 
