@@ -66,12 +66,11 @@ export class Connection {
   #isClosed = false;
 
   /**
-   * Options: object, signatures {method: text}, timeout (seconds), token, tls (see openSocket),
+   * Options: object, timeout (seconds), token, tls (see openSocket),
    * metadata {text: text} that goes with every call.
    */
   constructor(addresses, {
     object = "",
-    signatures = {},
     timeout = 10,
     token = "",
     tls = null,
@@ -79,7 +78,6 @@ export class Connection {
   } = {}) {
     this.#addresses = new Addresses(addresses.split(","));
     this.object = object;
-    this.signatures = signatures;
     this.timeout = timeout;
     this.token = token;
     this.tls = tls;
@@ -101,7 +99,8 @@ export class Connection {
   }
 
   /**
-   * Call a method with its arguments, one for each parameter, and wait for the result. Options:
+   * Call a method and wait for the result. `args` is an object with the arguments by name, or an
+   * array with one for each parameter. Only names keep working if the interface changes. Options:
    * timeout (seconds), signal (an AbortSignal), idempotent (safe to execute twice).
    * Throws RangeError or TypeError for arguments that cannot be encoded; nothing was sent then.
    */
@@ -118,7 +117,8 @@ export class Connection {
 
   /** Call a one-way method: sent once, never answered, maybe lost. */
   notify(method, args = []) {
-    if (this.#state === "bound") this.#send([KIND.NOTIFY, this.#name, method, args, this.metadata]);
+    const frame = [KIND.NOTIFY, this.#name, method, withoutStreams(args), this.metadata];
+    if (this.#state === "bound") this.#send(frame);
   }
 
   /** End the connection; pending calls fail with StubClosed. */
@@ -137,10 +137,10 @@ export class Connection {
 
   #begin(method, args, { timeout = this.timeout, signal, idempotent = false }, streams = false) {
     if (this.#isClosed) throw new StubClosed("the connection was closed");
-    const outgoing = args.flatMap((each, place) =>
+    const outgoing = Object.values(args).flatMap((each, place) =>
       each instanceof Stream ? [new Outgoing(place + 1, each.items)] : []
     );
-    const rest = prepared(args.map((each) => (each instanceof Stream ? null : each)));
+    const rest = prepared(withoutStreams(args));
     const number = this.#next++;
     const until = outgoing.length ? Infinity : Date.now() + 1000 * timeout;
     const call = { number, method, args: rest, until, idempotent, outgoing };
@@ -253,7 +253,11 @@ export class Connection {
       ? Math.max(this.#lastReceivedAt, this.#askedAt, ...arriving)
       : this.#lastReceivedAt;
     if (now - silentSince > (isBusy ? SILENCE_MAX_MS : 3 * IDLE_PING_MS)) {
-      this.#leave(new Unreachable("the server no longer answers"));
+      // A busy server still accepts a new connection, and only it can answer the calls that it got.
+      // A machine that is gone accepts none, and the client then tries the next address.
+      const hasSent = [...this.#pending.values()].some((call) => call.sent);
+      if (hasSent && !this.#isDurable) this.#addresses.redirected(this.#addresses.current);
+      this.#leave(new Unreachable("the server no longer answers"), !hasSent || this.#isDurable);
     } else if (
       now - Math.max(this.#lastReceivedAt, this.#pingedAt) >
         (isAsking ? BUSY_PING_MS : IDLE_PING_MS)
@@ -338,7 +342,7 @@ export class Connection {
     if (this.#state === "greeting") {
       this.#send([KIND.HELLO, "liferaft", 1, this.#session, this.token]);
     } else {
-      this.#send([KIND.BIND, this.object, this.signatures, this.#bound !== null]);
+      this.#send([KIND.BIND, this.object, {}, this.#bound !== null]);
     }
   }
 
@@ -486,6 +490,14 @@ export class Connection {
   }
 }
 
+/** Return the arguments as they are sent. The server fills in those that are undefined. */
+function withoutStreams(args) {
+  const sent = (each) => (each instanceof Stream ? null : each);
+  if (Array.isArray(args)) return args.map(sent);
+  const given = Object.entries(args).filter(([, each]) => each !== undefined);
+  return Object.fromEntries(given.map(([name, each]) => [name, sent(each)]));
+}
+
 /** Connect to an object, and build a stub from the server's description of its interface. */
 export async function connect(addresses, { object = "", ...options } = {}) {
   const directory = new Connection(addresses, { ...options, object: "_directory" });
@@ -511,11 +523,12 @@ function stubOf(connection, description) {
   for (const method of description.methods) {
     const isStream = method.result.type === "stream";
     stub[method.name] = (...given) => {
-      const args = method.parameters.map((parameter, place) => {
-        if (place < given.length) return given[place];
-        if ("default" in parameter) return parameter.default;
+      const args = Object.fromEntries(method.parameters.map((parameter, place) => {
+        if (given[place] !== undefined || "default" in parameter) {
+          return [parameter.name, given[place]];
+        }
         throw new TypeError(`${method.name}() misses ${parameter.name}`);
-      });
+      }));
       if (method.is_oneway) return connection.notify(method.name, args);
       const options = { idempotent: method.is_idempotent };
       return isStream

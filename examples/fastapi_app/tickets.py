@@ -1,6 +1,4 @@
-"""The replicated state of the application, and its interface for asyncio."""
-
-from typing import Protocol
+"""The replicated state of the application."""
 
 import liferaft
 
@@ -19,13 +17,3 @@ class Tickets:
     def sold(self) -> dict[str, int]:
         """Return the ticket of each buyer."""
         return self._numbers
-
-
-class AsyncTickets(Protocol):
-    """The methods of `Tickets` as coroutines."""
-
-    async def buy(self, buyer: str) -> int:
-        """Return the number of the buyer's ticket."""
-
-    async def sold(self) -> dict[str, int]:
-        """Return the ticket of each buyer."""

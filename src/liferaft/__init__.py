@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from liferaft.rpc.context.deadline import deadline
     from liferaft.rpc.context.reads import Within
     from liferaft.rpc.protocol.incoming import MemoryLimits
+    from liferaft.rpc.runtime.typed_calls import acall
     from liferaft.rpc.schema.description import Description
     from liferaft.rpc.schema.generation import interface_class, python_source
     from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises, role
@@ -139,6 +140,7 @@ __all__ = [
     "UsageError",
     "Watch",
     "Within",
+    "acall",
     "aclose",
     "aconnect",
     "adescribe",
@@ -183,6 +185,7 @@ _MODULES: Final = {
         "liferaft.replicated.object_api",
     ),
     **dict.fromkeys(("changed", "depends_on", "query"), "liferaft.replicated.object_api"),
+    "acall": "liferaft.rpc.runtime.typed_calls",
     **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
     "version": "liferaft.replicated.versions.gate",
     "CalleeStub": "liferaft.rpc.server.callee_stub",

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.rpc.client.balancing import Balance
+from liferaft.rpc.client.router import Balance
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.protocol.incoming import MemoryLimits
@@ -34,8 +34,8 @@ InterfaceT = TypeVar("InterfaceT")
 
 def serve(
     implementation: object,
-    interface: TypeForm[object],
-    address: str,
+    interface: TypeForm[object] | str,
+    address: str = "",
     *,
     name: str | None = None,
     threads: int = 8,
@@ -51,6 +51,9 @@ def serve(
 ) -> CalleeStub:
     """Serve an object from a background thread until `stop` is called on the returned stub.
 
+    `serve(Counter(), "127.0.0.1:7400")` serves all public methods and properties of the object's
+    class. `serve(TodoList(), Todo, "127.0.0.1:7400")` serves only those of the interface `Todo`.
+
     Raises `InterfaceError` if the object lacks a method of the interface, `AddressError` if the
     address cannot be used, and `ConfigurationError`. A method may be `def` in the interface and
     `async def` in the object, or the reverse. For that reason, type checkers do not check the
@@ -60,7 +63,7 @@ def serve(
 
     Args:
         implementation: the object whose methods are called.
-        interface: the class that declares these methods.
+        interface: the class that declares these methods; may be left out.
         address: "127.0.0.1:7400", "[::1]:7400" or "unix:/path". With port 0 the operating system
             chooses the port; the `address` of the returned stub contains it.
         name: the name under which clients connect; by default the name of the interface.
@@ -96,8 +99,8 @@ def serve(
 
 async def aserve(
     implementation: object,
-    interface: TypeForm[object],
-    address: str,
+    interface: TypeForm[object] | str,
+    address: str = "",
     *,
     name: str | None = None,
     threads: int = 8,
@@ -146,9 +149,9 @@ def connect(
 ) -> InterfaceT:
     """Connect to an object and return a stub with the methods of its interface.
 
-    The methods must be declared with `def`; for `async def` use `aconnect`. Threads can share the
-    stub. After a fork, the stub opens a new connection in the child process. The stub is closed by
-    `close`, at the end of a `with` statement, or when it is garbage-collected.
+    All methods of the stub block, also those that the interface declares with `async def`. Threads
+    can share the stub. After a fork, the stub opens a new connection in the child process. The stub
+    is closed by `close`, at the end of a `with` statement, or when it is garbage-collected.
 
     Raises `InterfaceError`, `AddressError`, `ConfigurationError`, `InterfaceMismatch`,
     `NoSuchObject`, `NoLeader` or `Unreachable`; and `UsageError` while the interpreter exits.
@@ -206,7 +209,8 @@ async def aconnect(
 ) -> InterfaceT:
     """Connect to an object from the running event loop; see `connect`.
 
-    The methods of the interface must be `async def`, or return async iterators. The stub belongs to
+    All methods of the stub are awaited, and its streams are async iterators. If the interface
+    declares a method with `def`, type checkers accept it only through `acall`. The stub belongs to
     this event loop: on a different event loop its methods raise `ConfigurationError`.
     """
     creator = CallerStubCreator(

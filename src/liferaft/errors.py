@@ -6,8 +6,8 @@ library has a class with the same meaning, the exception derives from that class
 
     LiferaftError
     |-- InterfaceError (TypeError)       the class cannot be used as an interface
-    |-- InterfaceMismatch (TypeError)    client and server declare a method differently
     |-- InvalidArgument (TypeError)      an argument does not fit its annotation; nothing executed
+    |   `-- InterfaceMismatch            the call does not fit the other side's interface
     |-- AddressError (ValueError)        an address is malformed, or cannot be listened on
     |-- ConfigurationError (ValueError)  a setting is invalid, or contradicts another one
     |-- UsageError (RuntimeError)        a function was called where it is not allowed
@@ -60,15 +60,15 @@ class InterfaceError(LiferaftError, TypeError):
     """The class cannot be used as an interface; the message names Class.method(parameter)."""
 
 
-class InterfaceMismatch(LiferaftError, TypeError):
-    """Client and server declare a method differently; the message shows both signatures.
-
-    Nothing was executed. Use the same version of the interface on both sides.
-    """
-
-
 class InvalidArgument(LiferaftError, TypeError):
     """An argument does not fit the annotation of its parameter. Nothing was executed."""
+
+
+class InterfaceMismatch(InvalidArgument):
+    """The call does not fit the other side's version of the interface. Nothing was executed.
+
+    The message names the difference. Other calls of the stub may still work.
+    """
 
 
 class AddressError(LiferaftError, ValueError):
@@ -129,7 +129,7 @@ class OutcomeUnknown(LiferaftError):
     - The server has deleted the client's session. The client raises the subclass `SessionExpired`
       for the calls that it had sent (`rpc.protocol.outgoing`).
     - A load-balancing stub lost its connection after it sent the call, and the next server refused
-      the call or was unreachable (`rpc.client.balancing`).
+      the call or was unreachable (`rpc.client.router`).
 
     Detected by a single server:
 

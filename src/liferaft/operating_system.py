@@ -26,6 +26,8 @@ if sys.platform != "win32":
 
 CAN_FORK: Final = hasattr(os, "fork")
 HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
+CAN_LEND_SOCKETS: Final = sys.platform != "win32"
+"""On Windows, the event loop keeps a read pending on each socket, even while reading is paused."""
 
 
 def check_can_run_node() -> None:

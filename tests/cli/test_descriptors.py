@@ -4,13 +4,14 @@ import asyncio
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import liferaft
 from liferaft.errors import LiferaftError, Overloaded, Unreachable
 from liferaft.ops.local_cluster import free_addresses
-from liferaft.recipes.todo import AsyncTodo
+from liferaft.recipes.todo import Todo
 from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes
@@ -19,10 +20,10 @@ FILES_MAX = 128
 DEADLINE = 60.0
 
 
-async def connect(address: str) -> AsyncTodo | LiferaftError:
+async def connect(address: str) -> Any | LiferaftError:
     """Return a stub, or the error."""
     try:
-        return await liferaft.aconnect(AsyncTodo, address, timeout=5)
+        return await liferaft.aconnect(Todo, address, timeout=5)
     except (Overloaded, Unreachable) as error:
         return error
 

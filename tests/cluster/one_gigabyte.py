@@ -18,13 +18,14 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import uvloop
 
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.ops.local_cluster import LocalCluster, free_addresses
-from liferaft.recipes.kv import AsyncKeyValue
+from liferaft.recipes.kv import KeyValue
 from tests.cluster.latency_probes import Interval, merged, onlooker
 
 VALUE_BYTES = 1024
@@ -38,9 +39,7 @@ class Load:
     `still` returns the times in which the machine was paused.
     """
 
-    def __init__(
-        self, store: AsyncKeyValue, keys: int, still: Callable[[], Sequence[Interval]]
-    ) -> None:
+    def __init__(self, store: Any, keys: int, still: Callable[[], Sequence[Interval]]) -> None:
         self._store, self._keys, self._still = store, keys, still
         self._noise = random.Random(1)
         self.writes = 0
@@ -113,7 +112,7 @@ async def measure(megabytes: int, nodes: int, still: Callable[[], Sequence[Inter
     # Only requested snapshots are taken.
     never = ["--snapshot-entries", str(10**9), "--snapshot-log-bytes", str(10**12)]
     async with LocalCluster(nodes, objects=[OBJECT], options=never) as cluster:
-        store = await liferaft.aconnect(AsyncKeyValue, cluster.address, timeout=60)
+        store: Any = await liferaft.aconnect(KeyValue, cluster.address, timeout=60)
         load = Load(store, megabytes * 1024, still)
         began = time.perf_counter()
         await load.fill()

@@ -7,7 +7,6 @@ import pytest
 import liferaft
 from liferaft.errors import InvalidArgument
 from liferaft.recipes.kv import KeyValue
-from liferaft.sim.environment import network
 from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 
@@ -71,7 +70,7 @@ def test_a_command_that_is_too_large_for_an_entry_is_refused(
 ) -> None:
     """With the header that nodes add, the frame would be too large to be sent to a follower."""
     frame_bytes_max = 1_000_000
-    monkeypatch.setattr(network, "FRAME_BYTES_MAX", frame_bytes_max)
+    monkeypatch.setattr("liferaft.replicated.node_factory.FRAME_BYTES_MAX", frame_bytes_max)
     with SimulatedCluster(KeyValue, seed=5) as cluster:
 
         async def scene() -> None:

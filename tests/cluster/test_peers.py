@@ -21,7 +21,7 @@ from liferaft.cluster.peers import (
 from liferaft.raft.messages import AppendEntries, Message, RequestVote
 from liferaft.raft.types import COMMAND, Entry
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.outgoing import Liveness
+from liferaft.rpc.protocol.liveness import Liveness
 from liferaft.rpc.wire.buffers import LARGE_BYTES, LargeFrame
 from liferaft.rpc.wire.frames import Notify
 from liferaft.transport.memory import MemoryNetwork

@@ -8,20 +8,18 @@ import msgspec
 
 from liferaft.errors import InterfaceError, InvalidArgument, ProtocolError
 from liferaft.http.route import Route
-from liferaft.rpc.schema.description import describe
 from liferaft.rpc.schema.generation import interface_class, python_source
-from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.server.directory import read_description
 from liferaft.rpc.wire.codec import encode
 from tests.fuzz.target import Broken, Target, join, pieces
-from tests.rpc.objects import Counter
+from tests.rpc.objects import Counter, CounterObject
 from tests.rpc.schema.test_description import Everything
 
 _ROUTE = Route(
     "counter",
     Interface.of(Counter).methods["find"],
-    lambda key: key,
-    is_stub=False,
+    CounterObject(),
     threads=None,  # type: ignore[arg-type] # nothing is called here
 )
 

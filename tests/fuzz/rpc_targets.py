@@ -14,11 +14,10 @@ import numpy as np
 
 from liferaft.errors import InvalidArgument, LiferaftError, ProtocolError
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.protocol.outgoing import OutgoingCalls
-from liferaft.rpc.runtime.driver import read_result
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface, oneway, raises
-from liferaft.rpc.server.server import Server
+from liferaft.rpc.server.server import Limits, Server
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_failure
 from liferaft.sim.environment.loop import VirtualLoop
@@ -26,7 +25,7 @@ from liferaft.transport.address import parse_address
 from liferaft.transport.frames import FrameSplitter, encode_frame, joined
 from liferaft.transport.memory import MemoryNetwork
 from tests.fuzz.target import Broken, Target, join, pieces
-from tests.rpc.manual_client import deliver
+from tests.rpc.manual_client import RecordedCalls, deliver
 
 FRAME_BYTES_MAX = 16 * 1024
 SESSION = b"s" * 16
@@ -237,7 +236,7 @@ def run_outcome(data: bytes) -> None:
                 raise Broken(f"the client gets {error!r}")
         elif isinstance(frame, wire.Reply):
             try:
-                read_result("Everything", method, frame)
+                _READER.read(CallRequest(method, ()), None, frame)
             except ProtocolError:
                 continue
 
@@ -258,17 +257,17 @@ def outcome_examples() -> Iterable[bytes]:
     yield encode(wire.Failure(1, "declared", "Full", "", "", msgspec.Raw(b"\x91\x92\xa1a\x90")))
 
 
+_READER = ClientConnection([HOST], interface=INTERFACE, network=MemoryNetwork(), random=Random(1))
+
 # caller: a client whose server sends arbitrary frames.
 
 
 def run_caller(data: bytes) -> None:
     """Each piece is a frame from the server, regardless of the calls that the client made."""
     sessions = Random(1)
-    protocol: OutgoingCalls[int] = OutgoingCalls(
-        object_name="",
-        signatures=INTERFACE.signatures,
+    protocol: RecordedCalls[int] = RecordedCalls(
+        INTERFACE,
         new_session_id=lambda: sessions.randbytes(wire.SESSION_BYTES),
-        frame_bytes_max=FRAME_BYTES_MAX,
     )
     now, made, answered = 0.0, 0, set[int]()
     protocol.connection_opened(now)
@@ -291,7 +290,7 @@ def run_caller(data: bytes) -> None:
         _check_caller(protocol, made, answered)
 
 
-def _check_caller(protocol: "OutgoingCalls[int]", made: int, answered: set[int]) -> None:
+def _check_caller(protocol: RecordedCalls[int], made: int, answered: set[int]) -> None:
     for pending, _ in protocol.answers:
         if pending.waiter in answered:
             raise Broken(f"call {pending.waiter} is answered twice")
@@ -341,9 +340,11 @@ def run_server(data: bytes) -> None:
 
 
 async def _attack_server(frames: list[bytes]) -> None:
-    network = MemoryNetwork(frame_bytes_max=FRAME_BYTES_MAX)
+    network = MemoryNetwork()
     dispatcher = ObjectDispatcher(EverythingObject(), INTERFACE, threads=0)
-    server = Server(HOST, network=network, random=Random(1))
+    server = Server(
+        HOST, network=network, random=Random(1), limits=Limits(frame_bytes_max=FRAME_BYTES_MAX)
+    )
     server.host("Everything", dispatcher)
     await server.start()
     transport = await network.connect(HOST)
@@ -378,7 +379,7 @@ async def _serve_an_honest_caller(network: MemoryNetwork) -> None:
         [HOST], interface=INTERFACE, network=network, random=Random(2), timeout=2.0
     )
     connection.open()
-    answer = await connection.call(INTERFACE.methods["plain"], (1, "two", b""))
+    answer = await connection.call(CallRequest(INTERFACE.methods["plain"], (1, "two", b"")))
     await connection.aclose()
     if answer != 4:
         raise Broken(f"a normal client gets {answer!r}")

@@ -23,6 +23,7 @@ from liferaft.errors import ConfigurationError, InterfaceError, Overloaded
 from liferaft.http.gateway import Gateway
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
+from tests.rpc.schema.test_compatibility import with_type
 
 
 @dataclasses.dataclass
@@ -301,6 +302,28 @@ async def test_a_gateway_can_be_mounted_in_starlette_and_fastapi(
     assert "milk" == added.json()["text"]
     assert [{"url": "/api/things"}] == document["servers"]
     validate(document)
+
+
+async def test_a_gateway_follows_a_changed_interface_and_drops_no_field() -> None:
+    old, new = (
+        with_type(f"@dataclass\nclass Item:\n a: int\n {more}") for more in ("", "b: int = 7")
+    )
+    new.answer, network, app = new.Item(1, 2), MemoryNetwork(), Gateway()
+    async with (
+        await liferaft.aserve(new.Shop(), "memory:shop", network=network),
+        client_of(app) as client,
+    ):
+        stub = await liferaft.aconnect(old.Shop, "memory:shop", network=network)
+        app.host(stub, old.Shop)
+        accepted = await client.post("/Shop/put", json={"item": {"a": 1}})
+        refused = await client.post("/Shop/put", json={"item": {"a": 1, "b": 2}})
+        result = await client.post("/Shop/get")
+        await liferaft.aclose(stub)
+    app.close()
+
+    assert (True, 422, {"a": 1}) == (accepted.is_success, refused.status_code, result.json())
+    assert "unknown field `b`" in refused.text
+    assert [new.Item(1, 7)] == new.seen
 
 
 def test_the_openapi_document_describes_the_interface(gateway: Gateway) -> None:

@@ -273,6 +273,24 @@ async def test_the_number_of_attempts_is_limited() -> None:
     assert 4 == attempts
 
 
+@pytest.mark.parametrize(
+    ("refusal", "expected"),
+    [(liferaft.PermissionDenied, 1), (liferaft.ReadOnly, 1), (liferaft.NoLeader, 3)],
+)
+async def test_a_permanent_refusal_is_not_repeated(refusal: type[Exception], expected: int) -> None:
+    attempts: list[object] = []
+
+    async def refuse(call: object, _proceed: object) -> None:
+        attempts.append(call)
+        raise refusal("no")
+
+    async with working(at_server=[refuse], at_client=[retry(3)]) as (stub, _, _):
+        with pytest.raises(refusal):
+            await stub.do("x")
+
+    assert expected == len(attempts)
+
+
 async def test_a_call_that_may_have_been_executed_is_not_repeated() -> None:
     async with working(at_client=[retry(3, random=Random(1))]) as (stub, work, server):
         call = asyncio.ensure_future(stub.hang())

@@ -320,3 +320,53 @@ async def test_the_client_makes_commands_while_its_query_waits(
 ) -> None:
     async with local_cluster.on_loop(Board, size=1) as cluster:
         await run(package, "waiting.test.mjs", LIFERAFT_ADDRESSES=cluster.address)
+
+
+class NewerThings:
+    async def item(self, priority: int = 1, colour: str = "white", text: str = "") -> Item:
+        return Item(2, f"{colour} {text}", priority)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_client_sends_its_arguments_by_name(package: Path) -> None:
+    is_called = asyncio.Event()
+
+    async def tell(call: Invocation, proceed: Proceed) -> object:
+        is_called.set()
+        return await proceed(call)
+
+    async def drain() -> None:
+        await is_called.wait()
+        await old.astop(drain=30)
+
+    async with (
+        await liferaft.aserve(
+            ThingsObject(), Things, "127.0.0.1:0", name="things", interceptors=[tell]
+        ) as old,
+        await liferaft.aserve(NewerThings(), "127.0.0.1:0", name="things") as new,
+    ):
+        addresses = f"{old.address},{new.address}"
+        await asyncio.gather(
+            run(package, "changed.test.mjs", LIFERAFT_ADDRESSES=addresses), drain()
+        )
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_the_client_stays_with_a_silent_server_that_has_its_call(package: Path) -> None:
+    network = LeakyNetwork(SystemNetwork(), seed=4)
+
+    async def freeze(call: Invocation, proceed: Proceed) -> object:
+        network.set(outgoing=Leak(loss=1.0))
+        await asyncio.sleep(4.5)  # longer than the client's limit for silence
+        network.set(outgoing=Leak())
+        return await proceed(call)
+
+    async with (
+        await liferaft.aserve(
+            ThingsObject(), Things, "127.0.0.1:0", network=network, interceptors=[freeze]
+        ) as busy,
+        await liferaft.aserve(ThingsObject(), Things, "127.0.0.1:0") as other,
+    ):
+        await run(package, "busy.test.mjs", LIFERAFT_ADDRESSES=f"{busy.address},{other.address}")

@@ -1,13 +1,14 @@
 """Acknowledged writes survive a SIGKILL of all nodes at once, in the middle of writes."""
 
 import asyncio
+from typing import Any
 
 import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.local_cluster import LocalCluster
-from liferaft.recipes.todo import AsyncTodo
+from liferaft.recipes.todo import Todo
 
 pytestmark = pytest.mark.processes
 
@@ -19,7 +20,7 @@ ACKNOWLEDGED_PER_ROUND = 60
 class Writers:
     """Clients that add items until they are stopped, and record the acknowledged ones."""
 
-    def __init__(self, todo: AsyncTodo) -> None:
+    def __init__(self, todo: Any) -> None:
         self._todo = todo
         self.asked = 0
         self.acknowledged: dict[str, int] = {}
@@ -44,7 +45,7 @@ class Writers:
 async def test_nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() -> None:
     async with LocalCluster(3, objects=["Todo=liferaft.recipes.todo:TodoList"]) as cluster:
         await cluster.wait_leader()
-        todo = await api.aconnect(AsyncTodo, cluster.address, name="Todo", timeout=30.0)
+        todo: Any = await api.aconnect(Todo, cluster.address, name="Todo", timeout=30.0)
         writers = Writers(todo)
         tasks = [asyncio.create_task(writers.write()) for _ in range(WRITERS)]
         for number in range(1, ROUNDS + 1):

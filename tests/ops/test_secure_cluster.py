@@ -6,6 +6,7 @@ import json
 import socket
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,7 +16,7 @@ from liferaft.cluster.config import NodeConfig
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.ops.runner import NodeOptions, serve_node
-from liferaft.recipes.todo import AsyncTodo, TodoList
+from liferaft.recipes.todo import Todo, TodoList
 from liferaft.rpc.server.access import new_token
 from liferaft.transport.tls import Tls
 
@@ -86,16 +87,16 @@ async def test_a_cluster_uses_tls_and_tokens(tmp_path: Path) -> None:
     async with cluster(secrets) as addresses:
         mine = secrets.tls("client")
         with liferaft.deadline(60):
-            todo = await liferaft.aconnect(AsyncTodo, addresses, tls=mine, token=secrets.client)
+            todo: Any = await liferaft.aconnect(Todo, addresses, tls=mine, token=secrets.client)
         item = await todo.add("milk")
         assert "milk" == item.text
         await liferaft.aclose(todo)
 
         first = addresses.partition(",")[0]
         with pytest.raises(Unreachable):
-            await liferaft.aconnect(AsyncTodo, first, token=secrets.client, timeout=1)
+            await liferaft.aconnect(Todo, first, token=secrets.client, timeout=1)
         with pytest.raises(Unauthenticated):
-            await liferaft.aconnect(AsyncTodo, first, tls=mine, timeout=5)
+            await liferaft.aconnect(Todo, first, tls=mine, timeout=5)
         allowed = await liferaft.aconnect(
             NodeAdmin, first, name=ADMIN_OBJECT, tls=mine, token=secrets.admin
         )

@@ -1,11 +1,17 @@
 """A client protocol that tests drive directly, without an event loop, connection or clock."""
 
+from collections.abc import Callable
 from typing import Any
 
+from liferaft.errors import LiferaftError
 from liferaft.rpc.protocol.core import RpcProtocol, Side
+from liferaft.rpc.protocol.effects import Answered, Disconnect, Outcome
+from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
+from liferaft.rpc.protocol.session import PendingCall, WaiterT
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.frames import joined
 from tests.rpc.objects import Counter
@@ -32,15 +38,59 @@ def deliver(calls: OutgoingCalls[Any], frames: list[bytes], now: float) -> None:
     protocol.receive(frames, now)
 
 
+class RecordedCalls(OutgoingCalls[WaiterT]):
+    """The protocol, with its effects sorted by kind instead of carried out."""
+
+    def __init__(
+        self, interface: Interface, new_session_id: Callable[[], bytes], **options: Any
+    ) -> None:
+        super().__init__(Handshake(interface, ""), new_session_id=new_session_id, **options)
+        self._frames: list[CallFrame] = []
+        self._answers: list[tuple[PendingCall[WaiterT], Outcome]] = []
+        self._leaving: Disconnect | None = None
+
+    def _sort_effects(self) -> None:
+        for effect in self.take_effects():
+            if isinstance(effect, Answered):
+                self._answers.append((effect.call, effect.outcome))
+            elif isinstance(effect, Disconnect):
+                self._leaving = effect
+            elif isinstance(effect, CallFrame):
+                self._frames.append(effect)
+
+    @property
+    def outgoing(self) -> list[CallFrame]:
+        self._sort_effects()
+        return self._frames
+
+    @property
+    def answers(self) -> list[tuple[PendingCall[WaiterT], Outcome]]:
+        self._sort_effects()
+        return self._answers
+
+    @property
+    def disconnect(self) -> Disconnect | None:
+        """The request to end the present connection."""
+        self._sort_effects()
+        return self._leaving
+
+    def forget_disconnect(self) -> None:
+        self._sort_effects()
+        self._leaving = None
+
+    def connection_lost(self, reason: LiferaftError, *, stays: bool = False) -> None:
+        self.forget_disconnect()
+        super().connection_lost(reason, stays=stays)
+
+
 class ManualClient:
     """Drives one client protocol step by step, and collects the frames that it sends."""
 
     def __init__(self, metadata: dict[str, str] | None = None) -> None:
         self.suspended = 0.0
         sessions = iter(bytes([65 + number]) * 16 for number in range(20))
-        self.protocol: OutgoingCalls[str] = OutgoingCalls(
-            object_name="",
-            signatures=INTERFACE.signatures,
+        self.protocol: RecordedCalls[str] = RecordedCalls(
+            INTERFACE,
             new_session_id=lambda: next(sessions),
             metadata=metadata,
             suspended=lambda: self.suspended,

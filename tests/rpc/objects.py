@@ -7,7 +7,8 @@ from collections.abc import AsyncIterator
 from random import Random
 from typing import Any, Protocol
 
-from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.client.router import Router
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub, core_of
@@ -161,5 +162,5 @@ async def connected(
 def connection_of(stub: object) -> ClientConnection:
     """Return the connection that a stub without load balancing uses, below its interceptors."""
     connection: Any = core_of(stub).connection
-    failover: FailoverConnection = getattr(connection, "_inner", connection)
-    return failover.current
+    router: Router = getattr(connection, "_inner", connection)
+    return router.connections[0]

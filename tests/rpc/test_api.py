@@ -16,7 +16,6 @@ import uvloop
 import liferaft
 from liferaft.errors import ConfigurationError, InvalidArgument, StubClosed
 from liferaft.rpc.wire.frames import Hello
-from liferaft.transport.system import SystemNetwork
 from tests.rpc.objects import Counter, CounterObject, Item, NotFound
 
 ResultT = TypeVar("ResultT")
@@ -132,9 +131,9 @@ def test_a_one_way_call_is_sent_before_the_next_call_of_the_thread() -> None:
 
 
 def test_a_one_way_call_that_cannot_be_sent_raises() -> None:
-    network = SystemNetwork(frame_bytes_max=4096)
-    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", network=network) as server:
-        todo = liferaft.connect(Todo, server.address, network=network)
+    limits = liferaft.Limits(frame_bytes_max=4096)
+    with liferaft.serve(TodoList(), Todo, "127.0.0.1:0", limits=limits) as server:
+        todo = liferaft.connect(Todo, server.address)
         with pytest.raises(InvalidArgument, match="4096 are allowed"):
             todo.note("milk" * 1024)
         liferaft.close(todo)
@@ -254,25 +253,6 @@ def test_async_methods_are_served_on_the_running_loop() -> None:
         assert "liferaft-loop" not in threads
 
     run(scene())
-
-
-def test_aconnect_refuses_blocking_methods_before_it_connects() -> None:
-    with pytest.raises(liferaft.InterfaceError, match=r"Todo\.add .* use liferaft\.connect"):
-        run(liferaft.aconnect(Todo, "127.0.0.1:1"))
-
-
-def test_connect_refuses_async_methods_before_it_connects() -> None:
-    with pytest.raises(liferaft.InterfaceError, match=r"Counter\.\w+ .* use liferaft\.aconnect"):
-        liferaft.connect(Counter, "127.0.0.1:1")
-
-
-def test_an_interface_with_both_forms_is_refused() -> None:
-    class Mixed(Protocol):
-        def one(self) -> None: ...
-        async def other(self) -> None: ...
-
-    with pytest.raises(liferaft.InterfaceError, match=r"Mixed\.other .* or all with `async def`"):
-        liferaft.connect(Mixed, "127.0.0.1:1")
 
 
 class Outer(Protocol):

@@ -16,7 +16,7 @@ import liferaft
 from liferaft.errors import ConnectionLost, DeadlineExceeded, OutcomeUnknown, Refused, Unreachable
 from liferaft.interceptors.rate_limits import rate_limit
 from liferaft.interceptors.retries import retry
-from liferaft.rpc.client.balancing import Balance
+from liferaft.rpc.client.router import Balance
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.random_faults import QUIET, leaky, random_faults

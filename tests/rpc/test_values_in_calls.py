@@ -110,7 +110,7 @@ async def test_callbacks_follow_the_same_rules(shop: Shop) -> None:
 
 async def test_a_client_without_the_classes_uses_the_description(network: MemoryNetwork) -> None:
     description = await liferaft.adescribe("memory:shop", network=network)
-    cls = liferaft.interface_class(description, is_async=True)
+    cls = liferaft.interface_class(description)
     stub: Any = await liferaft.aconnect(cls, "memory:shop", network=network)
     hint = liferaft.Interface.of(cls).methods["total"].signature.parameters["order"].annotation
 

@@ -1,9 +1,11 @@
 """The built-in workload, and simulations of users' own classes."""
 
+from typing import Any
+
 import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.recipes.kv import AsyncKeyValue
+from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.context.reads import ReadMode
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed, simulate
@@ -147,7 +149,7 @@ class ByViews(BuiltinWorkload):
 
     async def _get(self, client: Client) -> None:
         name = DICTIONARY + client.random.choice(VIEWS)
-        store: AsyncKeyValue = client.stub(name, AsyncKeyValue)
+        store: Any = client.stub(name, KeyValue)
         try:
             await self._call_get(client, store, _key(client.random.randrange(KEYS)))
         except LiferaftError as error:

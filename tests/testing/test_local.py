@@ -2,13 +2,14 @@
 
 import os
 import signal
+from typing import Any
 
 import pytest
 
 import liferaft
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
-from liferaft.recipes.todo import AsyncTodo, TodoList
+from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.local import LocalClusterFactory, object_options
 
 
@@ -48,7 +49,7 @@ def test_no_process_remains_after_the_context_manager(local_cluster: LocalCluste
 @pytest.mark.processes
 async def test_an_async_test_uses_on_loop(local_cluster: LocalClusterFactory) -> None:
     async with local_cluster.on_loop({"Todo": TodoList}, size=1) as cluster:
-        todo = await liferaft.aconnect(AsyncTodo, cluster.address)
+        todo: Any = await liferaft.aconnect(Todo, cluster.address)
         with pytest.raises(ConfigurationError, match="async with local_cluster"):
             local_cluster(Bank)
         await liferaft.aclose(todo)

@@ -21,13 +21,15 @@ def kind(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
+@pytest.fixture(autouse=True)
+def small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("stream", "memory"):
+        monkeypatch.setattr(f"liferaft.transport.{module}.FRAME_BYTES_MAX", FRAME_BYTES_MAX)
+
+
 @pytest.fixture
 def network(kind: str) -> Network:
-    inner: Network
-    if kind.endswith("memory"):
-        inner = MemoryNetwork(frame_bytes_max=FRAME_BYTES_MAX)
-    else:
-        inner = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX)
+    inner: Network = MemoryNetwork() if kind.endswith("memory") else SystemNetwork()
     return LeakyNetwork(inner, seed=1) if kind.startswith("leaky") else inner
 
 

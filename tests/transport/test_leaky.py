@@ -319,6 +319,9 @@ class ScriptedTransport:
     def send(self, frame: Sendable) -> None:
         self.calls.append("send")
 
+    def limit_frames(self, bytes_max: int) -> None:
+        """Do nothing, because the frames are in memory already."""
+
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 

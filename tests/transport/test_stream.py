@@ -10,7 +10,7 @@ from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX
 from liferaft.transport.frames import encode_frame
 from liferaft.transport.stream import (
     JOINED_BYTES_MAX,
-    LARGE_FRAMES_MAX,
+    SPARE_BYTES,
     StreamShares,
     StreamTransport,
 )
@@ -61,11 +61,15 @@ class FakeTransport(asyncio.Transport):
             loop.call_soon(self.transport.connection_lost, None)
 
 
+@pytest.fixture(autouse=True)
+def small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.transport.stream.FRAME_BYTES_MAX", FRAME_BYTES_MAX)
+
+
 def make_transport(
     *, is_accepted: bool = False, shares: StreamShares | None = None
 ) -> StreamTransport:
     return StreamTransport(
-        frame_bytes_max=FRAME_BYTES_MAX,
         frame_timeout=FRAME_TIMEOUT,
         describe=lambda _: "the peer",
         accept=(lambda _: None) if is_accepted else None,
@@ -368,7 +372,8 @@ class TestPressure:
         assert "accepted no data for 10.0 s" in str(recorder.ends[0])
 
     async def test_the_unsent_bytes_of_all_connections_are_limited(self) -> None:
-        shares = StreamShares(1_000_000 // LARGE_FRAMES_MAX)
+        shares = StreamShares()
+        shares.sending.bytes_max = 1_000_000 + SPARE_BYTES
         transports = [make_transport(is_accepted=True, shares=shares) for _ in range(3)]
         for transport, unsent_bytes in zip(transports, (6, 7, 8), strict=True):
             FakeTransport(transport, unsent_bytes=unsent_bytes * 100_000)
@@ -380,7 +385,8 @@ class TestPressure:
 
     async def test_the_incomplete_frames_of_all_connections_are_limited(self) -> None:
         """The connection with the slowest frame is closed, not the newest or the busiest one."""
-        shares = StreamShares(10_000_000 // LARGE_FRAMES_MAX)
+        shares = StreamShares()
+        shares.receiving.bytes_max = 10_000_000 + SPARE_BYTES
         transports = [make_transport(is_accepted=True, shares=shares) for _ in range(3)]
         for transport in transports:
             FakeTransport(transport)

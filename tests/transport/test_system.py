@@ -34,9 +34,14 @@ HOSTILE = {
 }
 
 
+@pytest.fixture(autouse=True)
+def small_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("liferaft.transport.stream.FRAME_BYTES_MAX", FRAME_BYTES_MAX)
+
+
 @pytest.mark.parametrize("hostile", HOSTILE.values(), ids=HOSTILE.keys())
 async def test_invalid_data_closes_only_its_own_connection(hostile: bytes) -> None:
-    network = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX, frame_timeout=FRAME_TIMEOUT)
+    network = SystemNetwork(frame_timeout=FRAME_TIMEOUT)
     acceptor = Acceptor()
     listener = await network.listen(parse_address("127.0.0.1:0"), acceptor)
     good_here = Recorder(await network.connect(listener.address))
@@ -82,7 +87,7 @@ async def read_to_end(reader: asyncio.StreamReader) -> bytes:
 async def test_a_peer_that_disconnects_at_once_is_accepted_and_its_end_reported(
     sent: bytes, reason_type: type[LiferaftError]
 ) -> None:
-    network = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX, frame_timeout=FRAME_TIMEOUT)
+    network = SystemNetwork(frame_timeout=FRAME_TIMEOUT)
     acceptor = Acceptor()
     listener = await network.listen(parse_address("127.0.0.1:0"), acceptor)
     _, writer = await asyncio.open_connection("127.0.0.1", listener.address.port)
@@ -115,12 +120,6 @@ async def test_memory_addresses_are_refused() -> None:
         await network.connect(parse_address("memory:a"))
     with pytest.raises(AddressError, match="use host:port or unix:/path"):
         await network.listen(parse_address("memory:a"), Acceptor())
-
-
-@pytest.mark.parametrize("frame_bytes_max", [0, -1, 2**32])
-def test_the_frame_limit_must_fit_into_the_header(frame_bytes_max: int) -> None:
-    with pytest.raises(ConfigurationError, match=f"frame_bytes_max is {frame_bytes_max}"):
-        SystemNetwork(frame_bytes_max=frame_bytes_max)
 
 
 @pytest.mark.parametrize("frame_timeout", [0, -1, float("inf"), float("nan")])

@@ -5,7 +5,7 @@ import datetime as dt
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import pytest
 
@@ -97,6 +97,26 @@ async def said_over(host: CalleeStub, tls: Tls | None, seconds: float = 0.25) ->
             return await stub.say("hello")
     finally:
         await liferaft.aclose(stub)
+
+
+async def test_closing_does_not_wait_for_a_peer_that_reads_nothing(
+    files: Files, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("liferaft.transport.stream.TLS_CLOSE_TIMEOUT", 0.05)
+    accepted: asyncio.Queue[Any] = asyncio.Queue()
+    listener = await SystemNetwork(tls=files.host()).listen(
+        parse_address("127.0.0.1:0"), accepted.put_nowait
+    )
+    here = await SystemNetwork(tls=files.caller()).connect(listener.address)
+    frozen = await accepted.get()
+    frozen._stream._ssl_protocol._transport.pause_reading()
+
+    here.close()
+    async with asyncio.timeout(20):  # asyncio waits for 30 s
+        await here.wait_closed()
+
+    frozen.abort()
+    await listener.close()
 
 
 async def test_calls_and_streams_work_over_tls(files: Files) -> None:

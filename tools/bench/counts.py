@@ -35,12 +35,12 @@ from typing_extensions import override
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
-from liferaft.recipes.kv import AsyncKeyValue, KeyValue
+from liferaft.recipes.kv import KeyValue
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.sim.environment.loop import WALL_START, run_simulated, running_loop
 from liferaft.storage.disk import SystemDisk
 from liferaft.transport.address import Address
-from liferaft.transport.base import FRAME_BYTES_MAX, Listener, Transport
+from liferaft.transport.base import Listener, Transport
 from liferaft.transport.stream import FRAME_TIMEOUT, StreamListener, StreamShares, StreamTransport
 
 BUDGETS: Final = Path(__file__).with_name("budgets.json")
@@ -110,7 +110,7 @@ async def _run_cluster(scenario: Scenario, directory: str) -> dict[str, int]:
             )
             await node.start()
             stack.push_async_callback(node.stop)
-        store = await aconnect(AsyncKeyValue, ",".join(peers.values()), network=network)
+        store: Any = await aconnect(KeyValue, ",".join(peers.values()), network=network)
         stack.push_async_callback(aclose, store)
         await store.put(b"", b"")  # waits for the election
         stack.callback(asyncio.create_task(_advance_clock()).cancel)
@@ -124,7 +124,7 @@ async def _run_cluster(scenario: Scenario, directory: str) -> dict[str, int]:
         return dict(counts)
 
 
-async def _write(store: AsyncKeyValue, scenario: Scenario) -> None:
+async def _write(store: Any, scenario: Scenario) -> None:
     numbers = iter(range(scenario.writes))
     value = b"v" * scenario.size_bytes
 
@@ -259,20 +259,17 @@ class _Socket(asyncio.Transport):
 class _Network:
     """A `Network` of `StreamTransport`s, which join frames into writes as they do for TCP."""
 
-    frame_bytes_max = FRAME_BYTES_MAX
-
     def __init__(self, counts: Counter[str]) -> None:
         self._counts = counts
         self._listeners: dict[Address, Callable[[], StreamTransport]] = {}
         self._new_transport = partial(
             StreamTransport,
-            frame_bytes_max=FRAME_BYTES_MAX,
             frame_timeout=FRAME_TIMEOUT,
             describe=lambda _: "peer",
         )
 
     async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
-        shares = StreamShares(FRAME_BYTES_MAX)
+        shares = StreamShares()
         self._listeners[address] = partial(self._new_transport, accept=accept, shares=shares)
         return StreamListener([], address)
 

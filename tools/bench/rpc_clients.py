@@ -26,7 +26,6 @@ from tools.bench.rpc_servers import (
 from tools.bench.rpc_service import (
     HOST,
     LENGTH,
-    BlockingOrders,
     Order,
     Orders,
     Receipt,
@@ -62,7 +61,7 @@ async def liferaft(port: int, load: Load) -> Measurement:
 
 async def liferaft_blocking(port: int, load: Load) -> Measurement:
     """Measure liferaft with a blocking stub in one thread."""
-    orders = connect(BlockingOrders, f"{HOST}:{port}", name="Orders")
+    orders = connect(Orders, f"{HOST}:{port}")
     note = note_for(load.size_bytes)
     try:
         return await _in_turn(

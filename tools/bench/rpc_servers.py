@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from liferaft.operating_system import new_event_loop
-from tools.bench.rpc_service import HOST, LENGTH, Order, OrderBook, Orders, Receipt
+from tools.bench.rpc_service import HOST, LENGTH, Counter, Order, OrderBook, Orders, Receipt
 
 GRPC_METHOD: Final = "/bench.Orders/Place"
 PYRO_OBJECT: Final = "orders"
@@ -29,6 +29,15 @@ decode_order = msgspec.msgpack.Decoder(Order).decode
 decode_receipt = msgspec.msgpack.Decoder(Receipt).decode
 
 
+def serve_counter(print_port: Callable[[int], None]) -> None:
+    """Serve a class with a `def` method, with liferaft's default settings."""
+    from liferaft.api import serve  # noqa: PLC0415 - each server loads only what it measures
+
+    with serve(Counter(), f"{HOST}:0") as server:
+        print_port(int(server.address.rpartition(":")[2]))
+        sys.stdin.read()
+
+
 def serve_rpyc(print_port: Callable[[int], None]) -> None:
     """Serve orders with RPyC, which returns the dataclass by reference or a tuple by value."""
     import rpyc  # type: ignore[import-untyped] # noqa: PLC0415 - installed for benchmarks only
@@ -36,6 +45,8 @@ def serve_rpyc(print_port: Callable[[int], None]) -> None:
 
     class Service(rpyc.Service):  # type: ignore[misc] # rpyc has no types
         """Serves `place` by reference and by value."""
+
+        exposed_add = staticmethod(Counter().add)
 
         def exposed_place(
             self, number: int, customer: str, note: str, amounts: tuple[int, ...]
@@ -67,6 +78,13 @@ def serve_pyro(print_port: Callable[[int], None]) -> None:
     @Pyro5.api.expose
     class Orders:
         """The Pyro5 service."""
+
+        value = 0
+
+        def add(self, amount: int) -> int:
+            """Add to the value, as `Counter` does."""
+            self.value += amount
+            return self.value
 
         def place(self, number: int, customer: str, note: str, amounts: list[int]) -> Receipt:
             """Place an order."""
@@ -211,6 +229,7 @@ async def _until_stdin_ends(serve: Callable[[UntilEnded], Awaitable[None]]) -> N
 
 _AWAITED: Final = {"ours": _serve_liferaft, "raw": _serve_raw, "grpc_aio": _serve_grpc_aio}
 _BLOCKING: Final = {
+    "counter": serve_counter,
     "rpyc": serve_rpyc,
     "pyro": serve_pyro,
     "grpc": serve_grpc,

@@ -38,11 +38,16 @@ class Orders(Protocol):
         """Place an order."""
 
 
-class BlockingOrders(Protocol):
-    """The same interface for a blocking stub."""
+class Counter:
+    """The class of the README."""
 
-    def place(self, number: int, customer: str, note: str, amounts: list[int]) -> Receipt:
-        """Place an order."""
+    def __init__(self) -> None:
+        self.value = 0
+
+    def add(self, amount: int) -> int:
+        """Add to the value, and return it."""
+        self.value += amount
+        return self.value
 
 
 class OrderBook:

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from tools.bench import plots, replication, rpc, simulation
+from tools.bench import first_call, plots, replication, rpc, simulation
 from tools.bench.samples import Options, Sample
 
 
@@ -35,6 +35,15 @@ _P50: Final = Table("p50", "Median latency, ms")
 _P99: Final = Table("p99", "99th percentile of the latency, ms")
 
 SECTIONS: Final = {
+    "first-call": Section(
+        "The first example",
+        first_call.first_call,
+        (Table("rate", "Calls per second", "RPyC"),),
+        """
+        The README's `Counter`: a `def` method, a blocking stub and default settings. The server is
+        another process, and each client thread has its own connection.
+        """,
+    ),
     "writes": Section(
         "Writes",
         replication.writes,

@@ -14,7 +14,7 @@ import shutil
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -23,7 +23,7 @@ from liferaft.demo.verification import ClientResults, NodeView, find_problems, i
 from liferaft.errors import LiferaftError
 from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
-from liferaft.recipes.todo import AsyncTodo
+from liferaft.recipes.todo import Todo
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
 
 TODO: Final = "Todo=liferaft.recipes.todo:TodoList"
@@ -76,7 +76,7 @@ class PowerReport(msgspec.Struct, frozen=True):
 class Writers:
     """Adds items with unique texts concurrently, and records which were acknowledged."""
 
-    def __init__(self, todo: AsyncTodo) -> None:
+    def __init__(self, todo: Any) -> None:
         self._todo = todo
         self._asked = 0
         self._goal = 0
@@ -179,8 +179,8 @@ class PowerCuts:
                 disk.make()
             await stack.enter_async_context(cluster)
             await cluster.wait_leader()
-            todo = await api.aconnect(
-                AsyncTodo, cluster.address, name="Todo", timeout=ANSWER_TIMEOUT
+            todo: Any = await api.aconnect(
+                Todo, cluster.address, name="Todo", timeout=ANSWER_TIMEOUT
             )
             stack.push_async_callback(api.aclose, todo)
             writers = Writers(todo)
@@ -206,7 +206,7 @@ class PowerCuts:
         cluster: LocalCluster,
         disks: dict[NodeId, LoopDisk],
         writers: Writers,
-        todo: AsyncTodo,
+        todo: Any,
     ) -> None:
         alive = list(cluster.nodes)
         for _ in range(CUTS_PER_CLUSTER):
@@ -270,7 +270,7 @@ def save_disks(disks: Mapping[NodeId, LoopDisk], directory: Path) -> tuple[str, 
     return tuple(failed)
 
 
-async def _check_list(writers: Writers, todo: AsyncTodo) -> tuple[str, ...]:
+async def _check_list(writers: Writers, todo: Any) -> tuple[str, ...]:
     """Return the problems of the to-do list that the cluster returns now."""
     before = writers.client_results()
     items = tuple(await todo.items())

@@ -14,7 +14,7 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from typing_extensions import override
@@ -25,7 +25,7 @@ from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import LiferaftError
 from liferaft.operating_system import new_event_loop
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.todo import AsyncTodo, TodoList
+from liferaft.recipes.todo import Todo, TodoList
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.storage.disk import Disk, SystemDisk
 from liferaft.transport.memory import MemoryNetwork
@@ -48,7 +48,7 @@ ANSWER_TIMEOUT: Final = 30.0
 
 
 @asynccontextmanager
-async def single_node(data: Path, disk: Disk) -> AsyncIterator[AsyncTodo]:
+async def single_node(data: Path, disk: Disk) -> AsyncIterator[Any]:
     """Run a node on `data` that serves a to-do list, and yield a stub of the list.
 
     Raises the errors of `Node.start`, and the node's own failure if it stops meanwhile.
@@ -72,8 +72,8 @@ async def single_node(data: Path, disk: Disk) -> AsyncIterator[AsyncTodo]:
         )
         await node.start()
         stack.push_async_callback(node.stop)
-        todo = await api.aconnect(
-            AsyncTodo, _ADDRESS, name="Todo", timeout=ANSWER_TIMEOUT, network=network
+        todo: Any = await api.aconnect(
+            Todo, _ADDRESS, name="Todo", timeout=ANSWER_TIMEOUT, network=network
         )
         stack.push_async_callback(api.aclose, todo)
         try:

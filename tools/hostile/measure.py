@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -18,7 +18,7 @@ from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.local_cluster import LocalCluster
-from liferaft.recipes.kv import AsyncKeyValue, KeyValue
+from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
@@ -88,7 +88,7 @@ async def measure(name: str, seconds: float) -> Outcome:
         load = Load()
         async with contextlib.AsyncExitStack() as stack:
             for number in range(CLIENTS):
-                stub = await api.aconnect(AsyncKeyValue, address, name="KeyValue")
+                stub: Any = await api.aconnect(KeyValue, address, name="KeyValue")
                 stack.push_async_callback(api.aclose, stub)
                 load.add(stub, number)
             async with load:
@@ -124,10 +124,10 @@ class Load:
     def __init__(self) -> None:
         self.calls = 0
         self.failures = 0
-        self._stubs: list[tuple[AsyncKeyValue, bytes]] = []
+        self._stubs: list[tuple[Any, bytes]] = []
         self._lanes: list[asyncio.Task[None]] = []
 
-    def add(self, stub: AsyncKeyValue, number: int) -> None:
+    def add(self, stub: Any, number: int) -> None:
         """Add a client."""
         self._stubs.append((stub, b"%d" % number))
 
@@ -150,7 +150,7 @@ class Load:
         await asyncio.sleep(seconds)
         return (self.calls - before) / (time.perf_counter() - began)
 
-    async def _call_on(self, stub: AsyncKeyValue, key: bytes) -> None:
+    async def _call_on(self, stub: Any, key: bytes) -> None:
         while True:
             try:
                 await stub.put(key, b"value")
@@ -197,7 +197,7 @@ async def _start_attackers(name: str, target: Target) -> ChildProcess:
 async def _answers(address: str) -> bool:
     """Return whether the server accepts a new client."""
     try:
-        stub = await api.aconnect(AsyncKeyValue, address, name="KeyValue")
+        stub: Any = await api.aconnect(KeyValue, address, name="KeyValue")
     except LiferaftError:
         return False
     await api.aclose(stub)

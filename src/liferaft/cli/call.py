@@ -13,7 +13,8 @@ from liferaft.cli.remote import RemoteServer, annotation_of, is_stream, read_jso
 from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, RemoteError
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.context.reads import parse_reads
-from liferaft.rpc.schema.interface import MethodSignature, StreamType
+from liferaft.rpc.schema.description import StreamType
+from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.values import JsonCodec
 
 

@@ -18,9 +18,10 @@ from liferaft.api import aclose, aconnect
 from liferaft.cli.connection import ConnectionOptions
 from liferaft.errors import ConfigurationError, InvalidArgument, NoSuchObject
 from liferaft.rpc.context.reads import Reads
-from liferaft.rpc.schema.description import Description
+from liferaft.rpc.runtime.stub import method_of_stub
+from liferaft.rpc.schema.description import Description, StreamType
 from liferaft.rpc.schema.generation import interface_class
-from liferaft.rpc.schema.interface import Interface, MethodSignature, StreamType
+from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.server.directory import DIRECTORY_OBJECT, ObjectDirectory, read_description
 
 
@@ -54,7 +55,7 @@ class RemoteObject:
             method.flatten(tuple(positional), named)
         except TypeError as error:
             raise InvalidArgument(str(error)) from error
-        outcome = getattr(self.stub, name)(*positional, **named)
+        outcome = method_of_stub(self.stub, name)(*positional, **named)
         if method.result_items is None:
             yield await outcome
             return
@@ -135,7 +136,7 @@ class RemoteServer:
             if len(matches) != 1 or matches[0] == name:
                 raise
             described = await self.describe(matches[0])
-        cls = interface_class(described, is_async=True)
+        cls = interface_class(described)
         stub: object = await self._connect(
             cls, self.address, name=described.object, reads=self._reads
         )

@@ -44,7 +44,7 @@ from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.dispatch import Sender, is_allowed
-from liferaft.rpc.protocol.outgoing import Timing
+from liferaft.rpc.protocol.liveness import Timing
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface, oneway, role

@@ -19,7 +19,6 @@ from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
 from liferaft.http.problems import CONTENT_TYPE, Problem, problem, problem_of, retry_after
 from liferaft.http.route import Route
 from liferaft.rpc.context.deadline import deadline
-from liferaft.rpc.runtime.stub import is_stub
 from liferaft.rpc.runtime.threads import ThreadPool
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire.arrays import contains_array_type
@@ -101,13 +100,7 @@ class Gateway:
         if not offered:
             raise InterfaceError(f"{reflected.name} has no method that can be called over HTTP")
         for method in offered:
-            route = Route(
-                name,
-                method,
-                getattr(implementation, method.name),
-                is_stub=is_stub(implementation),
-                threads=self._threads,
-            )
+            route = Route(name, method, implementation, threads=self._threads)
             self._routes[route.path] = route
 
     def openapi(self, root_path: str = "") -> dict[str, Any]:

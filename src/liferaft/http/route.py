@@ -5,17 +5,18 @@
 
 import contextlib
 import functools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
 
 from liferaft.errors import InvalidArgument
-from liferaft.rpc.context.deadline import time_left
-from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.runtime.stub import is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
+from liferaft.rpc.runtime.typed_calls import acall
 from liferaft.rpc.runtime.workers import awaited, runs_on_loop
-from liferaft.rpc.schema.interface import MethodSignature, StreamType
+from liferaft.rpc.schema.description import StreamType
+from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.converters import Mismatch
 from liferaft.rpc.wire.values import JsonCodec
 
@@ -27,9 +28,8 @@ class Route:
         self,
         object_name: str,
         method: MethodSignature,
-        function: Callable[..., Any],
+        implementation: object,
         *,
-        is_stub: bool,
         threads: ThreadPool,
     ) -> None:
         self.path = f"/{object_name}/{method.name}"
@@ -40,13 +40,15 @@ class Route:
         # For a streamed body or result, `body_type` or `result_type` is the type of a single item.
         self.body_type = _body_type(object_name, method)
         self.result_type = _item_type(method.signature.return_annotation)
-        if is_stub and not (method.is_async or method.has_streams or method.is_oneway):
-            function = _without_thread(function)
-        self._function = function
         self._threads = threads
-        is_async = runs_on_loop(function, is_declared_async=method.is_async)
-        self._is_blocking = not is_async and not (is_stub and method.is_async)
-        self._body = JsonCodec(self.body_type)
+        if is_stub(implementation):
+            # `acall` needs no thread while it waits. If each call used a thread, a few waiting
+            # queries would occupy the whole pool and block the commands that they wait for.
+            self._function = functools.partial(acall, method_of_stub(implementation, method.name))
+        else:
+            self._function = method.implementation_in(implementation)
+        self._is_blocking = not runs_on_loop(self._function, is_declared_async=method.is_async)
+        self._body = JsonCodec(self.body_type, is_strict=True)
         self.encode = JsonCodec(self.result_type).encode
 
     def decode(self, body: bytes) -> tuple[Any, ...]:
@@ -94,23 +96,6 @@ class Route:
         except Exception as error:  # constructors of the user's classes may raise anything
             raise InvalidArgument(f"{self.method.name}({parameter.name}): {error}") from error
         return iter(items) if self._is_blocking else _async_items(items)
-
-
-def _without_thread(stub_method: Any) -> Callable[..., Any]:
-    """Return an async version of a blocking stub method, which needs no thread while it waits.
-
-    If each call used a thread, a few waiting queries would occupy the whole thread pool and block
-    the commands that they wait for. The queries would also keep waiting after their HTTP client has
-    disconnected.
-    """
-    core = core_of(stub_method.__self__)
-    method = core.connection.interface.methods[stub_method.__name__]
-
-    async def call(*args: Any, **kwargs: Any) -> Any:
-        runner, values = core.runner_for(method), method.flatten(args, kwargs)
-        return await runner.arun(core.connection.call(method, values, time_left=time_left()))
-
-    return call
 
 
 async def _async_items(items: list[Any]) -> AsyncIterator[Any]:

@@ -8,11 +8,24 @@ with streams is never repeated.
 import asyncio
 import random as random_module
 from random import Random
-from typing import Any
+from typing import Any, Final
 
-from liferaft.errors import ConfigurationError, OutcomeUnknown, Overloaded, Refused, Unreachable
+from liferaft.errors import (
+    ChangeRefused,
+    ConfigurationError,
+    NoSuchObject,
+    OutcomeUnknown,
+    Overloaded,
+    PermissionDenied,
+    ReadOnly,
+    Refused,
+    Unauthenticated,
+    Unreachable,
+)
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
+
+_PERMANENT: Final = (ChangeRefused, NoSuchObject, PermissionDenied, ReadOnly, Unauthenticated)
 
 
 def retry(
@@ -24,8 +37,9 @@ def retry(
 ) -> Interceptor:
     """Return an interceptor for clients that makes up to `attempts` attempts.
 
-    The interceptor repeats calls that were not executed (`Unreachable`, or a `Refused` other than
-    `NoSuchObject`), and idempotent calls with an unknown outcome. The deadline applies to all
+    The interceptor repeats calls that were not executed and may succeed later (such as
+    `Unreachable`, `NoLeader` and `Overloaded`), and idempotent calls with an unknown outcome. It
+    does not repeat a permanent refusal, such as `PermissionDenied`. The deadline applies to all
     attempts together: if the next pause would exceed it, the last error is raised. Raises
     `ConfigurationError` for fewer than one attempt.
 
@@ -71,7 +85,7 @@ def _may_repeat(error: Exception, invocation: Invocation) -> bool:
         return False
     if isinstance(error, OutcomeUnknown):
         return invocation.is_idempotent
-    return isinstance(error, Unreachable) or not isinstance(error, LookupError)
+    return not isinstance(error, _PERMANENT)
 
 
 def _exceeds_deadline(wait: float) -> bool:

@@ -133,7 +133,6 @@ class _AlsoListening:
     """A `Network` whose listener accepts connections at a second address, too."""
 
     def __init__(self, network: Network, second: Address) -> None:
-        self.frame_bytes_max = network.frame_bytes_max
         self._network = network
         self._second = second
 

@@ -6,6 +6,4 @@ Each is an ordinary class that uses only the public API. Start nodes with
     kv     KeyValue: a dictionary with keys and values of bytes
     lock   Lock, implemented by LeaseLock: leases and fencing tokens
     todo   Todo, implemented by TodoList: the example of the documentation
-
-For `liferaft.aconnect` there are `AsyncKeyValue`, `AsyncLock` and `AsyncTodo`.
 """

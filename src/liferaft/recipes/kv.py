@@ -1,7 +1,5 @@
 """`KeyValue`: a replicated dictionary with keys and values of bytes."""
 
-from typing import Protocol
-
 from liferaft import query
 
 
@@ -28,19 +26,3 @@ class KeyValue:
     def size(self) -> int:
         """Return the number of keys."""
         return len(self._values)
-
-
-class AsyncKeyValue(Protocol):
-    """The interface for `liferaft.aconnect`. `liferaft.connect` takes `KeyValue` itself."""
-
-    async def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
-
-    async def delete(self, key: bytes) -> bool:
-        """Delete a key and return whether it existed."""
-
-    async def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key, or None if the key does not exist."""
-
-    async def size(self) -> int:
-        """Return the number of keys."""

@@ -70,7 +70,7 @@ class StaleToken(RuntimeError):
 
 
 class Lock(Protocol):
-    """The interface for `liferaft.connect`."""
+    """The interface for clients."""
 
     @raises(LockTaken, ValueError)
     def acquire(self, owner: str, seconds: float) -> Held:
@@ -84,24 +84,6 @@ class Lock(Protocol):
         """Release the lock; return whether this token held it."""
 
     def held(self) -> Held | None:
-        """Return the present acquisition, None if the lock is free."""
-
-
-class AsyncLock(Protocol):
-    """The interface for `liferaft.aconnect`."""
-
-    @raises(LockTaken, ValueError)
-    async def acquire(self, owner: str, seconds: float) -> Held:
-        """Acquire the lock for `seconds`; raises `LockTaken` at once if another client holds it."""
-
-    @raises(LockLost, ValueError)
-    async def renew(self, token: int, seconds: float) -> Held:
-        """Extend the lease to `seconds` from now; raises `LockLost` if it has expired."""
-
-    async def release(self, token: int) -> bool:
-        """Release the lock; return whether this token held it."""
-
-    async def held(self) -> Held | None:
         """Return the present acquisition, None if the lock is free."""
 
 

@@ -32,7 +32,7 @@ class NoSuchItem(LookupError):
 
 
 class Todo(Protocol):
-    """The interface for `liferaft.connect`."""
+    """The interface for clients."""
 
     def add(self, text: str, *, by: str = "") -> Item:
         """Add an item to the end of the list and return it."""
@@ -42,20 +42,6 @@ class Todo(Protocol):
         """Mark an item as done and return it. If it is already done, nothing changes."""
 
     def items(self) -> list[Item]:
-        """Return all items, the oldest first."""
-
-
-class AsyncTodo(Protocol):
-    """The interface for `liferaft.aconnect`."""
-
-    async def add(self, text: str, *, by: str = "") -> Item:
-        """Add an item to the end of the list and return it."""
-
-    @raises(NoSuchItem)
-    async def complete(self, item_id: int, *, by: str = "") -> Item:
-        """Mark an item as done and return it. If it is already done, nothing changes."""
-
-    async def items(self) -> list[Item]:
         """Return all items, the oldest first."""
 
 

@@ -4,6 +4,7 @@ The result of a call is the frame that the client gets: a `Reply`, or a `Failure
 raised an exception. An exception is a result like any other, and is the same on all replicas.
 """
 
+import functools
 import inspect
 import logging
 import math
@@ -23,9 +24,6 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.replicated import object_api
-from liferaft.replicated.object_api import (
-    QUERY_MARK,
-)
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.state.digest import (
     CUSTOM_STATE_METHODS,
@@ -37,6 +35,7 @@ from liferaft.replicated.timers import TimerCall, Timers
 from liferaft.rpc.context.reads import READ_MODE_MARK, WATCH_MARK
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import UPGRADE_METHOD, layers_of
+from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
 from liferaft.rpc.wire.codec import encode, encode_failure, encode_raised
 from liferaft.rpc.wire.exceptions import ExceptionCodec, make_printable
@@ -87,11 +86,10 @@ class ReplicatedObject:
         self.version = 1
         """The active version of the class. `VersionGate` sets it."""
         self.state: Final = state_of(instance)
-        self.interface: Final = _interface_of(type(instance))
+        cls: type = type(instance)
+        self.interface: Final = _interface_of(cls)
         self.queries: Final = frozenset(
-            method
-            for method in self.interface.methods
-            if any(hasattr(layer, QUERY_MARK) for layer in _layers(instance, method))
+            each.name for each in self.interface.methods.values() if each.is_query
         )
         self.read_calls: Final = self.queries | {each + WATCH_MARK for each in self.queries}
         """The method names of the calls that only read: the queries and their watches."""
@@ -105,7 +103,7 @@ class ReplicatedObject:
                     "a command is a plain method that takes and returns values, and is done when it"
                     " returns"
                 )
-            if any(hasattr(layer, "cache_info") for layer in _layers(instance, signature.name)):
+            if any(hasattr(layer, "cache_info") for layer in _layers(instance, signature)):
                 raise InterfaceError(
                     f"{type(instance).__qualname__}.{signature.name} cannot be replicated: its"
                     " cache is not part of the state, so the nodes would differ; remove the cache"
@@ -117,7 +115,6 @@ class ReplicatedObject:
             if method not in self.queries
         }
         needed = {method: each.check for method, each in checks.items() if each.is_needed}
-        cls: type = type(instance)
         self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
         self._methods = {
             method: _Method(
@@ -128,6 +125,11 @@ class ReplicatedObject:
         # Maps (method, exception type) to the time at which that exception was last logged, and the
         # number of occurrences since then.
         self._logged: dict[tuple[str, str], tuple[float, int]] = {}
+
+    def check_arguments(self, call: Call) -> None:
+        """Raise `InvalidArgument` if `execute` would refuse the arguments."""
+        method = self._methods[call.method]
+        method.signature.arguments.decode(call.arguments, method.check)
 
     def execute(self, call: Call) -> CallFrame:
         """Execute a method and return the encoded reply.
@@ -142,7 +144,7 @@ class ReplicatedObject:
         result: Any
         try:
             arguments = signature.arguments.decode(call.arguments, method.check)
-            function = getattr(self.instance, call.method)
+            function = signature.implementation_in(self.instance)
             if method.is_unspecialized:
                 result = call_unspecialized(signature.prepare(function, arguments))
             elif signature.keyword_only:
@@ -240,11 +242,16 @@ class ReplicatedObject:
             _log.debug("the arguments of %s were %r", name, arguments)
 
 
-def _layers(instance: object, method: str) -> list[Any]:
+def _layers(instance: object, method: MethodSignature) -> list[Any]:
     """Return a method as its class defines it, and the functions that it wraps."""
-    return layers_of(inspect.getattr_static(type(instance), method))
+    return layers_of(
+        method.function
+        if method.is_property
+        else inspect.getattr_static(type(instance), method.name)
+    )
 
 
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _interface_of(cls: type) -> Interface:
     """Return the interface that clients may call, which excludes `snapshot` and `restore`.
 

@@ -206,7 +206,7 @@ class ReplicatedMachine:
             # have written this entry.
             raise InvariantViolated(f"a command contains no valid call: {error}") from error
         if self.versions.differs or index == self._skipped_entry:
-            obstacle = self.versions.obstacle_to_call(call, is_initial=self.is_initial)
+            call, obstacle = self.versions.for_own_class(call, is_initial=self.is_initial)
             self._check_applicable(index, call.object, call.method, obstacle)
         self.applied_index = index
         if prefix is None:

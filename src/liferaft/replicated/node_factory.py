@@ -26,7 +26,7 @@ from liferaft.replicated.serving.waiting import CHECK_VARIABLE, WaitingQueries
 from liferaft.rpc.context.reads import ReadMode
 from liferaft.rpc.protocol.dispatch import Dispatcher
 from liferaft.storage.disk import Disk
-from liferaft.transport.base import Network
+from liferaft.transport.base import FRAME_BYTES_MAX, Network
 
 ENVELOPE_BYTES_MAX: Final = 4 * 1024
 """Bytes that nodes add to a client's frame when they send it to each other."""
@@ -77,7 +77,7 @@ def replicated_node(
             ),
             pause_max=config.raft.election_timeout,
             run_in_thread=disk.run_concurrently,
-            command_bytes_max=network.frame_bytes_max - ENVELOPE_BYTES_MAX,
+            command_bytes_max=FRAME_BYTES_MAX - ENVELOPE_BYTES_MAX,
             work_clock=work_clock,
             checks_changed=checks_changed or os.environ.get(CHECK_VARIABLE) == "1",
         ),

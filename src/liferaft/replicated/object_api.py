@@ -25,6 +25,7 @@ from liferaft.errors import UsageError
 from liferaft.replicated.command import unpack
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
+from liferaft.rpc.schema.interface import QUERY
 
 if TYPE_CHECKING:
     from liferaft.raft.types import Entry
@@ -33,14 +34,13 @@ if TYPE_CHECKING:
 ArgumentsT = TypeVarTuple("ArgumentsT")
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
-QUERY_MARK: Final = "__liferaft_query__"
 
 _outside_generator = random_module.SystemRandom()
 
 
 def query(method: MethodT) -> MethodT:
     """Mark a method that only reads. It is answered without a log entry, and is linearizable."""
-    setattr(method, QUERY_MARK, True)
+    setattr(method, QUERY, True)
     return method
 
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument, Overloaded
 from liferaft.replicated.log_time import MICROSECONDS
-from liferaft.rpc.schema.interface import MethodSignature, reflect_method
+from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import method_of
 from liferaft.rpc.wire.codec import mark_as_call_error
 
@@ -222,7 +222,7 @@ class Timers:
         signature = self._signatures.get((name, method))
         if signature is None:
             cls = type(self._objects.get(name))
-            signature = reflect_method(cls, method, method_of(cls, method))
+            signature = MethodSignature(cls, method, method_of(cls, method))
             if signature.is_async or signature.has_streams or signature.has_references:
                 raise InterfaceError(
                     f"{cls.__name__}.{method} must be a plain method that takes only values"

@@ -17,8 +17,8 @@ The subpackages, each of which imports only those before it:
 How a call `todo.add("milk")` flows:
 
 1. `runtime.stub`: the stub puts the arguments in the order of the signature.
-2. `runtime.driver`: `CallDriver` passes the call to `OutgoingCalls`, sends the resulting
-   frames, and waits for the reply.
+2. `client.router` chooses a connection. Its `CallDriver` (`runtime.driver`) passes the call to
+   `OutgoingCalls`, carries out the resulting effects, and waits for the reply.
 3. `protocol.outgoing`: `OutgoingCalls` numbers the call within its session, encodes it, and sends
    it again until it is answered or its deadline passes.
 4. `protocol.core`: on the server, `RpcProtocol.receive` decodes the frame and passes the call to

@@ -45,8 +45,8 @@ from liferaft.errors import (
     RemoteError,
     SessionExpired,
 )
-from liferaft.recipes.kv import AsyncKeyValue, KeyValue
-from liferaft.recipes.todo import AsyncTodo, Item, NoSuchItem, TodoList
+from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.todo import Item, NoSuchItem, Todo, TodoList
 from liferaft.replicated.loader import find_named, load_objects
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK
@@ -233,11 +233,11 @@ class BuiltinWorkload:
 
     async def check_end(self, judge: Client, world: World) -> None:
         """Check that every item exists once, and that the history is linearizable."""
-        todo: AsyncTodo = judge.stub(TODO, AsyncTodo)
+        todo: Any = judge.stub(TODO, Todo)
         await todo.add("the last word", by="judge")
         self.ledger.acknowledged.append("the last word")
         self.ledger.check_final(await todo.items())
-        store: AsyncKeyValue = judge.stub(DICTIONARY, AsyncKeyValue)
+        store: Any = judge.stub(DICTIONARY, KeyValue)
         for number in range(KEYS):
             await self._call_get(judge, store, _key(number))
         self._check_history(world)
@@ -268,7 +268,7 @@ class BuiltinWorkload:
     async def _add(self, client: Client) -> None:
         self._count += 1
         text = f"{client.name}/{self._count}"
-        todo: AsyncTodo = client.stub(TODO, AsyncTodo)
+        todo: Any = client.stub(TODO, Todo)
         try:
             item = await todo.add(text, by=client.name)
         except LiferaftError as error:
@@ -283,7 +283,7 @@ class BuiltinWorkload:
     async def _read(self, client: Client) -> None:
         """Read the list, and check that it has every item that was acknowledged before the call."""
         acknowledged = len(self.ledger.acknowledged)
-        todo: AsyncTodo = client.stub(TODO, AsyncTodo)
+        todo: Any = client.stub(TODO, Todo)
         try:
             items = await todo.items()
         except LiferaftError as error:
@@ -298,7 +298,7 @@ class BuiltinWorkload:
             )
 
     async def _complete(self, client: Client) -> None:
-        todo: AsyncTodo = client.stub(TODO, AsyncTodo)
+        todo: Any = client.stub(TODO, Todo)
         item_id = client.random.randint(1, ITEMS_MAX)
         try:
             await todo.complete(item_id, by=client.name)
@@ -318,7 +318,7 @@ class BuiltinWorkload:
         size = client.random.randint(*LARGE_SIZES) if client.random.random() < 0.01 else 0
         value = b"%s/%d" % (client.name.encode(), self._count) + b"." * size
         key = _key(client.random.randrange(KEYS))
-        store: AsyncKeyValue = client.stub(DICTIONARY, AsyncKeyValue)
+        store: Any = client.stub(DICTIONARY, KeyValue)
         invoked_at = client.now
         returned_at: float | None = None
         try:
@@ -331,13 +331,13 @@ class BuiltinWorkload:
         self._note(client, key, ("put", value, None), invoked_at, returned_at)
 
     async def _get(self, client: Client) -> None:
-        store: AsyncKeyValue = client.stub(DICTIONARY, AsyncKeyValue)
+        store: Any = client.stub(DICTIONARY, KeyValue)
         try:
             await self._call_get(client, store, _key(client.random.randrange(KEYS)))
         except LiferaftError as error:
             client.failed(error)  # a failed read has no effect, so the history omits it
 
-    async def _call_get(self, client: Client, store: AsyncKeyValue, key: bytes) -> None:
+    async def _call_get(self, client: Client, store: Any, key: bytes) -> None:
         invoked_at = client.now
         value = await store.get(key)
         self._note(client, key, ("get", None, value), invoked_at, client.now)

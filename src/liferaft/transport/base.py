@@ -1,7 +1,7 @@
 """The transport interface: `Network`, `Listener`, `Transport` and `Receiver`.
 
-A `Transport` is one connection that carries frames in both directions. A frame has 1 to
-`frame_bytes_max` bytes, which the transport does not interpret. A frame is sent as `bytes` or as
+A `Transport` is one connection that carries frames in both directions. A frame has at least one
+byte, which the transport does not interpret. A frame is sent as `bytes` or as
 several buffers (`Gathered`), and arrives as `bytes`. A transport may lose, duplicate, delay or
 reorder frames (`LeakySocket` does, TCP does not), but each frame that arrives is complete and
 unchanged.
@@ -20,6 +20,9 @@ from liferaft.transport.frames import Sendable
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """Default limit for one frame. The limit allows snapshot chunks and large results, but does not let
 a peer make this process allocate gigabytes."""
+
+FRAME_BYTES_CEILING = 2 * 1024**3
+"""The highest limit that a server may set."""
 
 BYTES_PER_SECOND_MIN = 128 * 1024
 """Slowest rate at which a large frame may arrive: 1 Mbit/s, a poor mobile connection."""
@@ -77,6 +80,12 @@ class Transport(Protocol):
         to know whether the frame arrived must wait for a reply.
         """
 
+    def limit_frames(self, bytes_max: int) -> None:
+        """Accept received frames up to this size, instead of `FRAME_BYTES_MAX`.
+
+        Sent frames may have the larger one of the two sizes.
+        """
+
     def use_large_batches(self) -> None:
         """Prefer few large reads and writes, because the server handles the calls in batches."""
 
@@ -106,10 +115,6 @@ class Listener(Protocol):
 
 class Network(Protocol):
     """Makes connections; implemented by `SystemNetwork`, `MemoryNetwork` and others."""
-
-    @property
-    def frame_bytes_max(self) -> int:
-        """The maximum size of a frame on the connections of this network."""
 
     async def connect(self, address: Address) -> Transport:
         """Connect to the listener at `address`.

@@ -176,7 +176,7 @@ class Budget(Generic[HolderT]):
         measure: Callable[[HolderT], int],
         priority: Callable[[HolderT], float],
     ) -> None:
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self._measure = measure
         self._priority = priority
         self._noted: dict[HolderT, int] = {}
@@ -190,10 +190,10 @@ class Budget(Generic[HolderT]):
     def note(self, holder: HolderT) -> None:
         """Measure a holder that may have grown; close holders while the budget is exceeded."""
         self._measure_again(holder)
-        if self._total_bytes > self._bytes_max:
+        if self._total_bytes > self.bytes_max:
             for each in list(self._noted):
                 self._measure_again(each)
-        while self._total_bytes > self._bytes_max:
+        while self._total_bytes > self.bytes_max:
             least = min(self._noted, key=self._priority)
             self.forget(least)
             least.end_over_budget()

@@ -79,11 +79,11 @@ class FrameSplitter:
     `held_bytes` is the number of received bytes of the incomplete frame, including its header.
     """
 
-    __slots__ = ("_frame", "_frame_bytes_max", "_length", "_partial_header", "held_bytes")
+    __slots__ = ("_frame", "_length", "_partial_header", "frame_bytes_max", "held_bytes")
 
     def __init__(self, frame_bytes_max: int) -> None:
         self.held_bytes = 0
-        self._frame_bytes_max = frame_bytes_max
+        self.frame_bytes_max = frame_bytes_max
         # The received bytes of an incomplete header.
         self._partial_header = b""
         # The length of the incomplete frame; 0 until its header is complete.
@@ -115,7 +115,7 @@ class FrameSplitter:
             chunk, self._partial_header = self._partial_header + chunk, b""
             self.held_bytes = 0
         stop = len(chunk)
-        length_max = self._frame_bytes_max
+        length_max = self.frame_bytes_max
         while stop - offset >= HEADER_BYTES:
             length: int = _unpack_header(chunk, offset)[0]
             if not 0 < length <= length_max:
@@ -158,6 +158,6 @@ class FrameSplitter:
         if length.to_bytes(4, "big") == b"HTTP":
             hint = ". The other end is an HTTP server: use the address of a liferaft server or node"
         return ProtocolError(
-            f"received a frame length of {length} bytes; 1 to {self._frame_bytes_max} are allowed"
+            f"received a frame length of {length} bytes; 1 to {self.frame_bytes_max} are allowed"
             f"{hint}"
         )

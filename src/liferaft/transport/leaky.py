@@ -411,6 +411,10 @@ class LeakySocket:
             # Copy the frame, because the sender may reuse its buffers while the frame is delayed.
             self._outgoing.take([joined(frame)])
 
+    def limit_frames(self, bytes_max: int) -> None:
+        """See `Transport`."""
+        self._transport.limit_frames(bytes_max)
+
     def use_large_batches(self) -> None:
         """See `Transport`."""
         self._transport.use_large_batches()
@@ -630,11 +634,6 @@ class LeakyNetwork:
         return total
 
     # The methods of Network.
-
-    @property
-    def frame_bytes_max(self) -> int:
-        """The size limit of a frame, as in the wrapped network."""
-        return self._inner.frame_bytes_max
 
     async def connect(self, address: Address) -> Transport:
         """Connect to the listener at `address`.

@@ -22,8 +22,7 @@ from liferaft.transport.frames import Sendable, check_frame, joined
 class MemoryNetwork:
     """A `Network` inside one process. Two networks do not share their names."""
 
-    def __init__(self, *, frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
-        self.frame_bytes_max = frame_bytes_max
+    def __init__(self) -> None:
         self._listeners: dict[str, MemoryListener] = {}
 
     async def connect(self, address: Address) -> Transport:
@@ -33,9 +32,9 @@ class MemoryNetwork:
         if listener is None:
             raise Unreachable(f"cannot connect to {address}: no listener has this name")
         there, back = _Pipe(), _Pipe()
-        accepted = MemoryTransport(listener.next_peer(), there, back, self.frame_bytes_max)
+        accepted = MemoryTransport(listener.next_peer(), there, back)
         asyncio.get_running_loop().call_soon(listener.offer, accepted)
-        return MemoryTransport(str(address), back, there, self.frame_bytes_max)
+        return MemoryTransport(str(address), back, there)
 
     async def listen(
         self, address: Address, accept: Callable[[Transport], None]
@@ -93,12 +92,10 @@ class MemoryListener:
 class MemoryTransport:
     """One end of a connection inside the process. `MemoryNetwork` makes both ends together."""
 
-    def __init__(
-        self, peer: str, incoming: "_Pipe", outgoing: "_Pipe", frame_bytes_max: int
-    ) -> None:
+    def __init__(self, peer: str, incoming: "_Pipe", outgoing: "_Pipe") -> None:
         self._loop = asyncio.get_running_loop()
         self._peer = peer
-        self.frame_bytes_max = frame_bytes_max
+        self._frame_bytes_max = FRAME_BYTES_MAX
         self._incoming = incoming
         self._outgoing = outgoing
         self._receiver: Receiver | None = None
@@ -132,9 +129,13 @@ class MemoryTransport:
 
         Raises `InvalidArgument` if the frame is empty or too large.
         """
-        check_frame(frame, self.frame_bytes_max)
+        check_frame(frame, self._frame_bytes_max)
         if not self._is_closed:
             self._outgoing.put(joined(frame))
+
+    def limit_frames(self, bytes_max: int) -> None:
+        """See `Transport`. Received frames are in memory already, so they need no check."""
+        self._frame_bytes_max = max(bytes_max, FRAME_BYTES_MAX)
 
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""

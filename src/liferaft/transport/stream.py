@@ -34,9 +34,11 @@ from collections.abc import Callable
 from typing import cast
 
 from liferaft.errors import ConnectionLost, LiferaftError, ProtocolError
+from liferaft.operating_system import CAN_LEND_SOCKETS
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
     BYTES_PER_SECOND_MIN,
+    FRAME_BYTES_MAX,
     HIGH_WATER_BYTES,
     LOW_WATER_BYTES,
     Receiver,
@@ -45,10 +47,14 @@ from liferaft.transport.base import (
 from liferaft.transport.descriptors import close_on_fork
 from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX, Budget, Turns
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
+from liferaft.transport.loan import SocketLoan
 
 FRAME_TIMEOUT = 10.0
 """Seconds that a peer has to finish sending a frame, plus the frame's transfer time at
 `BYTES_PER_SECOND_MIN`. The same timeout applies to a peer that has stopped reading."""
+
+TLS_CLOSE_TIMEOUT = 1.0
+"""Seconds to wait for the peer's answer to the end of TLS. A frozen peer never answers."""
 
 UNCOUNTED_BYTES_MAX = 16 * 1024
 """Bytes that each connection may hold without being counted in a budget."""
@@ -86,9 +92,9 @@ additional system call."""
 class StreamShares:
     """The turns and the memory budgets that the connections of one listener share."""
 
-    def __init__(self, frame_bytes_max: int) -> None:
+    def __init__(self) -> None:
         self.turns = Turns()
-        bytes_max = LARGE_FRAMES_MAX * frame_bytes_max + SPARE_BYTES
+        bytes_max = LARGE_FRAMES_MAX * FRAME_BYTES_MAX + SPARE_BYTES
         # If incomplete frames exceed the budget, close the connection of the slowest sender first,
         # so that faster senders can complete their frames.
         self.receiving: Budget[StreamTransport] = Budget(
@@ -103,6 +109,11 @@ class StreamShares:
             priority=lambda transport: -transport.unsent_bytes,
         )
 
+    def allow(self, frame_bytes_max: int) -> None:
+        """Make the budgets fit another size of frames."""
+        size_bytes = LARGE_FRAMES_MAX * max(frame_bytes_max, FRAME_BYTES_MAX) + SPARE_BYTES
+        self.receiving.bytes_max = self.sending.bytes_max = size_bytes
+
 
 class StreamTransport(asyncio.Protocol):
     """One connected socket that carries frames; a `Transport`. Made by `tcp` and `unix`.
@@ -115,7 +126,6 @@ class StreamTransport(asyncio.Protocol):
     def __init__(
         self,
         *,
-        frame_bytes_max: int,
         frame_timeout: float,
         describe: Callable[[asyncio.Transport], str],
         accept: Callable[[Transport], None] | None = None,
@@ -124,16 +134,16 @@ class StreamTransport(asyncio.Protocol):
         # Keep fewer than 30 attributes. With 30, CPython 3.11 gives each instance its own
         # dictionary, which costs 1.3 KB more per connection.
         self._loop = asyncio.get_running_loop()
-        self._frame_bytes_max = frame_bytes_max
+        self._frame_bytes_max = FRAME_BYTES_MAX
         self._frame_timeout = frame_timeout
         self._describe = describe
         self._accept = accept
-        self._shares = shares or StreamShares(frame_bytes_max)
-        self._splitter = FrameSplitter(frame_bytes_max)
+        self._shares = shares or StreamShares()
+        self._splitter = FrameSplitter(FRAME_BYTES_MAX)
         self._stream: asyncio.Transport
         self._socket_closed: Callable[[], None] | None = None
         self._peer = ""
-        self._is_encrypted = False
+        self._loan: SocketLoan | None = None
         self._receiver: Receiver | None = None
         self._is_started = False
         # Data that was read before `start`.
@@ -169,6 +179,10 @@ class StreamTransport(asyncio.Protocol):
     def is_closed(self) -> bool:
         """Whether this side closed the connection or the connection ended."""
         return self._is_closed
+
+    @property
+    def _is_encrypted(self) -> bool:
+        return self._stream.get_extra_info("sslcontext") is not None
 
     @property
     def incomplete_bytes(self) -> int:
@@ -209,6 +223,8 @@ class StreamTransport(asyncio.Protocol):
         length = len(frame)
         if not 0 < length <= self._frame_bytes_max:
             check_frame(frame, self._frame_bytes_max)
+        if self._loan is not None:
+            self._loan.end()
         if self._is_closed:
             return
         header = pack_header(length)
@@ -230,6 +246,40 @@ class StreamTransport(asyncio.Protocol):
         if len(outgoing) >= self._buffers_max:
             self.flush()
 
+    def lend(self, on_end: Callable[[], None], *, lock_timeout: float = -1) -> SocketLoan | None:
+        """Lend the socket to a thread; return None unless it is idle and without TLS.
+
+        The loan ends when this side sends or closes on the event loop; `on_end` is called then.
+        """
+        socket = self._stream.get_extra_info("socket")
+        if not CAN_LEND_SOCKETS or socket is None or self._is_encrypted or self._is_closed:
+            return None
+        if self._outgoing or self.unsent_bytes or self._backlog or self._splitter.is_inside_frame:
+            return None
+
+        def ended(unsent: bytes | None) -> None:
+            self._loan = None
+            if unsent is None:
+                self._end(ConnectionLost(f"a call to {self._peer} was interrupted"))
+                self.abort()
+            elif unsent:
+                self._write_one(unsent)
+            self._resume_reading()
+            on_end()
+
+        try:
+            self._loan = SocketLoan(socket.fileno(), ended, lock_timeout)
+        except OSError:
+            return None  # The process has no free descriptor.
+        self._pause_reading()
+        return self._loan
+
+    def limit_frames(self, bytes_max: int) -> None:
+        """See `Transport`."""
+        self._frame_bytes_max = max(bytes_max, FRAME_BYTES_MAX)
+        self._splitter.frame_bytes_max = bytes_max
+        self._shares.allow(bytes_max)
+
     def use_large_batches(self) -> None:
         """See `Transport`."""
         self._buffers_max = 2 * LARGE_BATCH_FRAMES
@@ -249,6 +299,8 @@ class StreamTransport(asyncio.Protocol):
 
         If the peer accepts no data for `frame_timeout` seconds, the unsent frames are dropped.
         """
+        if self._loan is not None:
+            self._loan.end()
         if self._is_closed:
             return
         self._is_closed = True
@@ -262,6 +314,8 @@ class StreamTransport(asyncio.Protocol):
         waiting_bytes = self._stream.get_write_buffer_size()
         if waiting_bytes:
             self._watch_closing(waiting_bytes)
+        elif self._is_encrypted:
+            self._close_timer = self._loop.call_later(TLS_CLOSE_TIMEOUT, self.abort)
 
     def _close_transport(self) -> None:
         if not self._lost.is_set():
@@ -269,6 +323,8 @@ class StreamTransport(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close the connection at once and drop unsent frames."""
+        if self._loan is not None:
+            self._loan.end()
         self._is_closed = True
         self._outgoing.clear()
         # asyncio's transport raises if it is aborted after it has closed by itself.
@@ -287,7 +343,6 @@ class StreamTransport(asyncio.Protocol):
         self._stream = cast("asyncio.Transport", stream)
         if (socket := stream.get_extra_info("socket")) is not None:
             self._socket_closed = close_on_fork(socket.fileno())
-        self._is_encrypted = stream.get_extra_info("sslcontext") is not None
         is_accepted = self._accept is not None
         self._stream.set_write_buffer_limits(
             high=ACCEPTED_HIGH_WATER_BYTES if is_accepted else HIGH_WATER_BYTES,
@@ -354,6 +409,8 @@ class StreamTransport(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release everything and report the end of the connection."""
+        if self._loan is not None:
+            self._loan.end()
         if self._socket_closed is not None:
             self._socket_closed()
         self._stop_timers()
@@ -443,17 +500,17 @@ class StreamTransport(asyncio.Protocol):
             self._stream.resume_reading()
 
     def _write_large(self, waiting: list[bytes | memoryview]) -> None:
-        joined: list[bytes | memoryview] = []
+        small: list[bytes | memoryview] = []
         for piece in waiting:
             if len(piece) <= JOINED_BYTES_MAX:
-                joined.append(piece)
+                small.append(piece)
             else:
-                if joined:
-                    self._write_one(b"".join(joined))
+                if small:
+                    self._write_one(b"".join(small))
                 self._write_one(piece)
-                joined.clear()
-        if joined:
-            self._write_one(b"".join(joined))
+                small.clear()
+        if small:
+            self._write_one(b"".join(small))
 
     def _write_one(self, data: bytes | memoryview) -> None:
         stream = self._stream

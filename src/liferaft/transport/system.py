@@ -6,7 +6,7 @@ from collections.abc import Callable
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.transport.address import Address
-from liferaft.transport.base import FRAME_BYTES_MAX, Listener, Network, Transport
+from liferaft.transport.base import Listener, Network, Transport
 from liferaft.transport.names import NameConnector
 from liferaft.transport.stream import FRAME_TIMEOUT
 from liferaft.transport.tcp import connect_tcp, listen_tcp
@@ -17,30 +17,24 @@ from liferaft.transport.unix import connect_unix, listen_unix
 class SystemNetwork:
     """A `Network` that uses the sockets of the operating system.
 
-    `frame_bytes_max` limits a frame in both directions. `frame_timeout` limits, in seconds, how
-    long a frame may stay incomplete (large frames get more time, in proportion to their length) and
-    how long the peer may accept no data. With `tls`, TCP connections are encrypted. Without `tls`,
-    `listen` refuses any address that other machines can reach, unless `is_insecure` is true.
+    `frame_timeout` limits, in seconds, how long a frame may stay incomplete (large frames get more
+    time, in proportion to their length) and how long the peer may accept no data. With `tls`, TCP
+    connections are encrypted. Without `tls`, `listen` refuses any address that other machines can
+    reach, unless `is_insecure` is true.
     """
 
     def __init__(
         self,
         *,
-        frame_bytes_max: int = FRAME_BYTES_MAX,
         frame_timeout: float = FRAME_TIMEOUT,
         tls: Tls | None = None,
         is_insecure: bool = False,
     ) -> None:
-        """Raise `ConfigurationError` if a limit is out of range."""
-        if not 0 < frame_bytes_max < 2**32:
-            raise ConfigurationError(
-                f"frame_bytes_max is {frame_bytes_max}: it must be between 1 and {2**32 - 1}"
-            )
+        """Raise `ConfigurationError` if `frame_timeout` is out of range."""
         if not 0 < frame_timeout < float("inf"):
             raise ConfigurationError(
                 f"frame_timeout is {frame_timeout}: it must be a number of seconds above 0"
             )
-        self.frame_bytes_max = frame_bytes_max
         self._frame_timeout = frame_timeout
         self._names = NameConnector()
         self._tls = tls
@@ -54,15 +48,12 @@ class SystemNetwork:
         """Connect to the listener; raises `Unreachable` if no process listens there."""
         _check_kind(address)
         if address.kind == "unix":
-            return await connect_unix(
-                address, frame_bytes_max=self.frame_bytes_max, frame_timeout=self._frame_timeout
-            )
+            return await connect_unix(address, frame_timeout=self._frame_timeout)
         if self._tls is not None and self._client_credentials is None:
             self._client_credentials = Credentials(self._tls, is_server=False)
         connect = functools.partial(
             connect_tcp,
             address,
-            frame_bytes_max=self.frame_bytes_max,
             frame_timeout=self._frame_timeout,
             credentials=self._client_credentials,
         )
@@ -79,7 +70,6 @@ class SystemNetwork:
             return await listen_unix(
                 address,
                 accept,
-                frame_bytes_max=self.frame_bytes_max,
                 frame_timeout=self._frame_timeout,
             )
         if self._tls is not None:
@@ -93,7 +83,6 @@ class SystemNetwork:
         return await listen_tcp(
             address,
             accept,
-            frame_bytes_max=self.frame_bytes_max,
             frame_timeout=self._frame_timeout,
             credentials=self._server_credentials,
         )

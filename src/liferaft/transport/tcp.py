@@ -33,7 +33,6 @@ async def connect_tcp(
     address: Address,
     ip: str,
     *,
-    frame_bytes_max: int,
     frame_timeout: float,
     credentials: Credentials | None = None,
 ) -> Transport:
@@ -42,7 +41,6 @@ async def connect_tcp(
 
     def make_transport() -> StreamTransport:
         return StreamTransport(
-            frame_bytes_max=frame_bytes_max,
             frame_timeout=frame_timeout,
             describe=lambda _: str(address),
         )
@@ -81,18 +79,16 @@ async def listen_tcp(
     address: Address,
     accept: Callable[[Transport], None],
     *,
-    frame_bytes_max: int,
     frame_timeout: float,
     credentials: Credentials | None = None,
 ) -> StreamListener:
     """Call `accept` with each new connection; raises `AddressError` if it cannot listen there."""
-    shares = StreamShares(frame_bytes_max)
+    shares = StreamShares()
 
     def make_transport() -> StreamTransport:
         if credentials is not None:
             credentials.refresh()  # asyncio makes the protocol before it starts the handshake
         return StreamTransport(
-            frame_bytes_max=frame_bytes_max,
             frame_timeout=frame_timeout,
             describe=_describe_accepted,
             accept=accept,

@@ -47,14 +47,11 @@ class UnixListener:
             Path(self._address.host).unlink(missing_ok=True)
 
 
-async def connect_unix(
-    address: Address, *, frame_bytes_max: int, frame_timeout: float
-) -> Transport:
+async def connect_unix(address: Address, *, frame_timeout: float) -> Transport:
     """Connect to the listener at `address`; raises `Unreachable` if no process listens there."""
 
     def make_transport() -> StreamTransport:
         return StreamTransport(
-            frame_bytes_max=frame_bytes_max,
             frame_timeout=frame_timeout,
             describe=lambda _: str(address),
         )
@@ -71,16 +68,14 @@ async def listen_unix(
     address: Address,
     accept: Callable[[Transport], None],
     *,
-    frame_bytes_max: int,
     frame_timeout: float,
 ) -> UnixListener:
     """Call `accept` with each new connection; raises `AddressError` if it cannot listen there."""
     numbers = itertools.count(1)
-    shares = StreamShares(frame_bytes_max)
+    shares = StreamShares()
 
     def make_transport() -> StreamTransport:
         return StreamTransport(
-            frame_bytes_max=frame_bytes_max,
             frame_timeout=frame_timeout,
             # The client's end of a Unix socket has no address, so connections are numbered.
             describe=lambda _: f"{address}#{next(numbers)}",

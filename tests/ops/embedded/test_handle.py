@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft import Node
+from liferaft import Node, acall
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.ops.local_cluster import free_addresses
-from liferaft.recipes.todo import AsyncTodo, Todo, TodoList
+from liferaft.recipes.todo import Todo, TodoList
 from tests.docs.pages import wait_until
 from tests.ops.embedded.hosted import Alarm, Awaits, Exits, HangsOnce, NeverStarts, Raises
 from tests.ops.test_secure_cluster import Secrets
@@ -43,7 +43,7 @@ def test_a_cluster_of_one_runs_in_another_process_and_leaves_no_files(
         with pytest.raises(liferaft.InterfaceMismatch):
             node.stub(Todo, name="Alarm").items()
         with pytest.raises(liferaft.UsageError, match="no event loop"):
-            node.stub(AsyncTodo)
+            node.stub(Todo)
         with pytest.raises(liferaft.UsageError, match="running already"):
             node.start()
 
@@ -61,7 +61,8 @@ async def test_a_node_in_memory_takes_snapshots_and_drops_old_segments(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with Node(TodoList, segment_bytes=4096, keep_entries=1) as node:
-        todo, admin = node.stub(AsyncTodo), node.stub(NodeAdmin, name=ADMIN_OBJECT)
+        todo: Any = node.stub(Todo, is_async=True)
+        admin = node.stub(NodeAdmin, name=ADMIN_OBJECT)
         for _ in range(4):
             await todo.add("x" * 3000)
             taken = await admin.take_snapshot()
@@ -75,7 +76,7 @@ async def test_a_second_worker_is_told_how_to_share_the_node(tmp_path: Path) -> 
         with pytest.raises(liferaft.DataDirectoryError, match=r"--workers.*liferaft\.connect"):
             await Node(TodoList, data=tmp_path).astart()
 
-        assert 1 == (await first.stub(AsyncTodo).add("milk")).id
+        assert 1 == (await acall(first.stub(Todo).add, "milk")).id
 
 
 async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_a_node(
@@ -92,12 +93,12 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
         Node(TodoList, config=config, id=each, peers=peers, data=tmp_path / each) for each in peers
     )
     async with a:
-        todo = a.stub(AsyncTodo, timeout=60)
+        todo: Any = a.stub(Todo, timeout=60, is_async=True)
         adding = asyncio.create_task(todo.add("milk"))
         with pytest.raises(liferaft.NoLeader, match="a knows no leader"):
             await a.wait_leader(0.01)
         with pytest.raises(liferaft.Unauthenticated):
-            await a.stub(AsyncTodo, token="").items()
+            await acall(a.stub(Todo, token="").items)
         assert not a.is_leader
         async with b, c:
             assert await a.wait_leader() in peers
@@ -113,7 +114,7 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
 
             await a.astart()
 
-            assert 2 == len(await a.stub(AsyncTodo, reads="follower", timeout=60).items())
+            assert 2 == len(await acall(a.stub(Todo, reads="follower", timeout=60).items))
 
 
 def test_the_failure_of_a_running_node_keeps_its_class(tmp_path: Path) -> None:

@@ -5,12 +5,13 @@ from collections.abc import Callable, Coroutine
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
 
-from liferaft.errors import LiferaftError, Refused
-from liferaft.recipes.todo import AsyncTodo, NoSuchItem, TodoList
+from liferaft.errors import LiferaftError, NoSuchObject
+from liferaft.recipes.todo import NoSuchItem, Todo, TodoList
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
@@ -39,11 +40,11 @@ async def running(node_count: int = 3) -> World:
     return world
 
 
-def client(world: World, name: str, *node_ids: str) -> tuple[ClientConnection, AsyncTodo]:
+def client(world: World, name: str, *node_ids: str) -> tuple[ClientConnection, Any]:
     """Return a client that knows these nodes only."""
     connection = ClientConnection(
         [Address("memory", node_id) for node_id in node_ids],
-        interface=Interface.of(AsyncTodo),
+        interface=Interface.of(Todo),
         network=world.network.host(name),
         random=Random(name),
         timeout=20.0,
@@ -293,7 +294,7 @@ async def test_a_batch_of_commands_that_the_active_version_lacks_is_refused() ->
     server: Any = world.nodes["n1"]._server
     (connection,) = server._transports
     connection._protocol.bound["TodoList"]._versions = SimpleNamespace(
-        differs=True, is_new=lambda *_: True, refusal_of=lambda *_: Refused("too new")
+        differs=True, for_log=mock.Mock(side_effect=NoSuchObject("too new"))
     )
 
     connection.frames_received([encode(adding(1)), encode(adding(2))])

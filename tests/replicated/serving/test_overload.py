@@ -5,12 +5,13 @@ it can apply a few hundred commands per second.
 """
 
 import asyncio
+from typing import Any
 
 import pytest
 
 from liferaft.errors import LiferaftError, Overloaded
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.kv import AsyncKeyValue, KeyValue
+from liferaft.recipes.kv import KeyValue
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 
@@ -32,7 +33,7 @@ ROUND_TRIP_MAX = 0.1
 class Greedy:
     """Keeps thousands of calls open, regardless of their results."""
 
-    def __init__(self, store: AsyncKeyValue) -> None:
+    def __init__(self, store: Any) -> None:
         self._store = store
         self.done = 0
         self.refused_after: list[float] = []
@@ -63,7 +64,7 @@ async def latencies_beside(cluster: SimulatedCluster, greedy: Greedy) -> list[fl
     """Return the response times of a client that makes one call at a time."""
     del greedy  # it keeps running in the background
     loop = asyncio.get_running_loop()
-    modest: AsyncKeyValue = cluster.stub(AsyncKeyValue)
+    modest: Any = cluster.stub(KeyValue)
     await asyncio.sleep(SETTLED)
     latencies = []
     for number in range(10):
@@ -79,7 +80,7 @@ def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
     with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
 
         async def story() -> tuple[list[float], int]:
-            greedy = Greedy(cluster.stub(AsyncKeyValue))
+            greedy = Greedy(cluster.stub(KeyValue))
             latencies = await latencies_beside(cluster, greedy)
             await greedy.stop()
             return latencies, greedy.done
@@ -96,7 +97,7 @@ def test_commands_are_refused_on_arrival() -> None:
     with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
 
         async def story() -> tuple[list[float], list[float | None]]:
-            greedy = Greedy(cluster.stub(AsyncKeyValue))
+            greedy = Greedy(cluster.stub(KeyValue))
             await asyncio.sleep(SETTLED)
             await greedy.stop()
             return greedy.refused_after, greedy.hints
@@ -114,8 +115,8 @@ def test_a_call_that_would_miss_its_deadline_is_refused() -> None:
     with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
 
         async def story() -> None:
-            greedy = Greedy(cluster.stub(AsyncKeyValue))
-            hasty: AsyncKeyValue = cluster.stub(AsyncKeyValue, timeout=WAIT_MAX / 4)
+            greedy = Greedy(cluster.stub(KeyValue))
+            hasty: Any = cluster.stub(KeyValue, timeout=WAIT_MAX / 4)
             await asyncio.sleep(SETTLED)
             with pytest.raises(Overloaded):
                 await hasty.put(b"hasty", b"")

@@ -25,6 +25,7 @@ from liferaft.rpc.client.addresses import BACKOFF_FIRST, CONNECT_TIMEOUT_FIRST
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, MemoryLimits
 from liferaft.rpc.runtime import driver as driving_module
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.server.server import Limits
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Listener, Transport
@@ -132,7 +133,6 @@ class CountingNetwork:
 
     def __init__(self, inner: MemoryNetwork) -> None:
         self._inner = inner
-        self.frame_bytes_max = inner.frame_bytes_max
         self.knocks = 0
 
     async def connect(self, address: Address) -> Transport:
@@ -371,18 +371,21 @@ class OtherCounter(Protocol):
 OtherCounter.__name__ = "Counter"
 
 
-async def test_a_mismatch_names_the_method_and_both_signatures() -> None:
+async def test_a_mismatch_names_the_parameter_and_both_signatures() -> None:
     network = MemoryNetwork()
-    async with serving(network, CounterObject(), Counter):
-        connection = connection_to(network, OtherCounter)
+    async with (
+        serving(network, CounterObject(), Counter),
+        connected(network, OtherCounter) as other,
+    ):
         with pytest.raises(InterfaceMismatch) as caught:
-            await connection.wait_bound()
-        await connection.aclose()
+            await other.increment("1")
 
-    assert (
-        "Counter.increment differs: the client has `increment(by: str) -> int`, "
-        "the server has `increment(by: int = 1) -> int`"
-    ) == str(caught.value)
+    first, *signatures = str(caught.value).splitlines()
+    assert first.startswith("Counter.increment(by) has another type. Nothing was executed")
+    assert [
+        "  caller: increment(by: str) -> int",
+        "  callee: increment(by: int = 1) -> int",
+    ] == signatures
 
 
 async def test_calls_to_a_server_with_a_mismatched_interface_fail_at_once() -> None:
@@ -545,9 +548,9 @@ async def test_a_call_costs_no_timer_of_its_own() -> None:
         await connection.wait_bound()
         hang = connection.interface.methods["hang"]
         for _ in range(2):  # the first round trip shortens the interval, and so moves the timer
-            await connection.call(connection.interface.methods["value"], ())
+            await connection.call(CallRequest(connection.interface.methods["value"], ()))
         armed_before = connection._timer
-        calls = [asyncio.ensure_future(connection.call(hang, ())) for _ in range(1000)]
+        calls = [asyncio.ensure_future(connection.call(CallRequest(hang, ()))) for _ in range(1000)]
         await asyncio.sleep(0)
 
         assert armed_before is connection._timer

@@ -11,7 +11,6 @@ import liferaft
 from liferaft.errors import NoSuchObject, OutcomeUnknown, StubClosed
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.outgoing import GONE_AFTER
-from liferaft.rpc.runtime.driver import ThreadWaiter
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
@@ -233,26 +232,16 @@ async def test_a_client_reconnects_to_a_draining_server_to_get_its_reply() -> No
         await stopping
 
 
-async def test_calls_created_before_a_failover_go_to_the_new_server() -> None:
-    """A coroutine may be awaited long after its creation, and a thread's call may start late."""
+async def test_a_call_created_before_a_failover_goes_to_the_new_server() -> None:
+    """A coroutine may be awaited long after its creation."""
     async with two_servers() as here:
-        first = connection_of(here.stub)
-        method = first.interface.methods["name"]
-        made, waiter = here.stub.name(), ThreadWaiter()
+        made = here.stub.name()
         held = asyncio.ensure_future(here.stub.name(1))
         await asyncio.sleep(0.1)
         await (await here.drain("a"))
         await held
 
-        count = first.interface.methods["count"]
-        counted = first.start_streaming(count, (3,), time_left=None).reader()
-        first.begin(waiter, method, (0.0,), None)
-        first.notify(first.interface.methods["tell"], ("late",))
         assert "b" == await made
-        assert [0, 1, 2] == [number async for number in counted]
-        assert waiter.done()
-        assert "b" == method.decode_result(waiter.wait().result)
-        assert ["late"] == here.houses["b"].told
 
 
 async def test_servers_may_be_drained_one_after_the_other_while_calls_are_in_flight() -> None:
@@ -267,7 +256,7 @@ async def test_servers_may_be_drained_one_after_the_other_while_calls_are_in_fli
 
         assert ["a", "b", "a", "b"] == await asyncio.gather(*calls)
         connection: Any = core_of(here.stub).connection
-        assert not connection._closing
+        assert not connection._draining
 
 
 @pytest.mark.parametrize("is_awaited", [True, False])

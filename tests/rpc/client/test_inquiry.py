@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 
 from liferaft.rpc.client.connection import ClientConnection
-from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, Inquirer
+from liferaft.rpc.client.inquiry import ANSWER_WITHIN, SILENCE_MIN, find_server
 from liferaft.rpc.protocol.dispatch import Redirected
+from liferaft.rpc.protocol.handshake import Handshake
+from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
@@ -77,43 +79,44 @@ async def client(leaky: LeakyNetwork, addresses: str) -> AsyncIterator[tuple[Any
         await connection.aclose()
 
 
-def inquirer(network: Any, *, name: str = "Counter") -> Inquirer:
-    return Inquirer(network, object_name=name, signatures=INTERFACE.signatures, token="")
+async def ask(network: Any, address: Address, *, name: str = "Counter") -> Address | None:
+    calls = OutgoingCalls[None](Handshake(INTERFACE, name), new_session_id=lambda: SESSION)
+    return await find_server(network, address, calls)
 
 
 async def test_an_inquiry_returns_the_asked_server_if_it_serves_the_object() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: None}) as found:
-        assert A == await inquirer(network).find_server(A, SESSION)
+        assert A == await ask(network, A)
         assert [(SESSION, True)] == found[A].asked, "or it would open the session"
 
 
 async def test_an_inquiry_returns_the_target_of_a_redirect() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: B}):
-        assert B == await inquirer(network).find_server(A, SESSION)
+        assert B == await ask(network, A)
 
 
 async def test_an_inquiry_returns_none_for_an_unknown_object_or_an_unreachable_server() -> None:
     network = MemoryNetwork()
     async with replicas(network, {A: None}):
-        assert await inquirer(network, name="Nothing").find_server(A, SESSION) is None
-        assert await inquirer(network).find_server(B, SESSION) is None
+        assert await ask(network, A, name="Nothing") is None
+        assert await ask(network, B) is None
 
 
 async def test_an_inquiry_ends_at_once_after_an_invalid_redirect_or_a_reset() -> None:
     network, loop = MemoryNetwork(), asyncio.get_running_loop()
     await network.listen(B, lambda transport: transport.abort())
     async with replicas(network, {A: "nowhere in particular"}):
-        assert await inquirer(network).find_server(A, SESSION) is None
-        assert await inquirer(network).find_server(B, SESSION) is None
+        assert await ask(network, A) is None
+        assert await ask(network, B) is None
         assert loop.time() < ANSWER_WITHIN
 
 
 async def test_an_inquiry_closes_its_connection() -> None:
     network = MemoryNetwork()
     async with serving(network, CounterObject(), Counter, address="memory:a") as server:
-        await inquirer(network).find_server(A, SESSION)
+        await ask(network, A)
         await asyncio.sleep(0.1)
 
         assert 0 == server.current.connection_count
@@ -124,7 +127,7 @@ async def test_an_inquiry_to_a_silent_server_times_out_after_a_second() -> None:
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(loss=1.0))
     loop = asyncio.get_running_loop()
     async with replicas(network, {A: None}):
-        answer = await inquirer(leaky).find_server(A, SESSION)
+        answer = await ask(leaky, A)
 
         assert answer is None
         assert ANSWER_WITHIN == pytest.approx(loop.time(), abs=0.01)
@@ -134,7 +137,7 @@ async def test_an_inquiry_is_repeated_when_frames_are_lost() -> None:
     network = MemoryNetwork()
     leaky = LeakyNetwork(network, seed=1, outgoing=Leak(loss=0.4))
     async with replicas(network, {A: None}):
-        answers = [await inquirer(leaky).find_server(A, SESSION) for _ in range(20)]
+        answers = [await ask(leaky, A) for _ in range(20)]
 
         assert answers.count(A) > 10
 

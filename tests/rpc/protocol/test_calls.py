@@ -233,11 +233,13 @@ def test_a_queued_call_above_the_server_limit_fails_after_the_handshake() -> Non
 def test_arguments_above_the_server_limit_are_not_sent() -> None:
     client = ManualClient()
     client.bind()
-    with pytest.raises(InvalidArgument, match="1000 are allowed"):
-        client.protocol.call(
-            INCREMENT, msgspec.Raw(encode(["x" * 2000])), now=0.0, deadline=None, waiter="w"
-        )
+    client.protocol.call(
+        INCREMENT, msgspec.Raw(encode(["x" * 2000])), now=0.0, deadline=None, waiter="w"
+    )
 
+    (error,) = client.outcomes()
+    assert isinstance(error, InvalidArgument)
+    assert all(part in str(error) for part in ("1000 are allowed", "stream", "frame_bytes_max"))
     assert [] == client.sent()
 
 

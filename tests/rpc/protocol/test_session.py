@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from liferaft.rpc.protocol.incoming import Action, IncomingSession
-from liferaft.rpc.protocol.outgoing import OutgoingSession
 from liferaft.rpc.protocol.retransmission import (
     ESTIMATE_MAX,
     ESTIMATE_MIN,
     RESEND_FIRST,
     RoundTripTime,
 )
+from liferaft.rpc.protocol.session import OutgoingSession
 from liferaft.rpc.schema.interface import Interface
 from tests.rpc.objects import Counter
 

@@ -24,7 +24,7 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.protocol.incoming import SESSION_KEPT_MIN, Action, IncomingSession
-from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, OutgoingCalls, State
+from liferaft.rpc.protocol.outgoing import CERTAIN_WITHIN, State
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import (
@@ -36,7 +36,7 @@ from liferaft.rpc.wire.codec import (
 )
 from liferaft.transport.frames import joined
 from tests.profiles import machine_settings
-from tests.rpc.manual_client import deliver
+from tests.rpc.manual_client import RecordedCalls, deliver
 from tests.rpc.objects import Counter
 
 INTERFACE = Interface.of(Counter)
@@ -129,9 +129,8 @@ class SessionMachine(RuleBasedStateMachine):
         self.now = 0.0
         self.transport = 0
         self.waiters = itertools.count(1)
-        self.protocol: OutgoingCalls[int] = OutgoingCalls(
-            object_name="",
-            signatures=INTERFACE.signatures,
+        self.protocol: RecordedCalls[int] = RecordedCalls(
+            INTERFACE,
             new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
         )
         self.executed: Multiset[int] = Multiset()

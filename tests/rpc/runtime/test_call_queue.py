@@ -10,9 +10,10 @@ import pytest
 
 from liferaft.errors import ConnectionLost, Overloaded, StubClosed, Unreachable
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.kv import AsyncKeyValue, KeyValue
+from liferaft.recipes.kv import KeyValue
 from liferaft.replicated.sessions import REPLIES_MAX
-from liferaft.rpc.runtime import driver
+from liferaft.rpc.runtime import call_queue, driver
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.sim.world import Settings
@@ -26,6 +27,8 @@ pytestmark = pytest.mark.looptime(noop_cycles=0)
 class Burst(driver.CallDriver):
     """A connection whose server is the test. The argument of each call is its position."""
 
+    address_text = "the test"
+
     def __init__(self) -> None:
         self.client = ManualClient()
         self.client.bind(is_durable=True)
@@ -37,7 +40,9 @@ class Burst(driver.CallDriver):
 
     def add(self, count: int) -> None:
         for _ in range(count):
-            self.tasks.append(asyncio.create_task(self.call(INCREMENT, (len(self.tasks),))))
+            self.tasks.append(
+                asyncio.create_task(self.call(CallRequest(INCREMENT, (len(self.tasks),))))
+            )
 
     async def sent(self) -> list[int]:
         await asyncio.sleep(0.01)
@@ -48,17 +53,20 @@ class Burst(driver.CallDriver):
         self.client.give(wire.Reply(number, msgspec.Raw(b"\x00")))
         self._flush()
 
-    async def end(self) -> list[type]:
-        """Close the connection, and return the types of the outcomes."""
-        self._is_closed = True
+    def close(self) -> None:
+        self._why_closed = "is closed"
         self._calls.fail_all(StubClosed("closed"))
         self._flush()
+
+    async def end(self) -> list[type]:
+        """Close the connection, and return the types of the outcomes."""
+        self.close()
         return [type(each) for each in await asyncio.gather(*self.tasks, return_exceptions=True)]
 
 
 async def six_calls(monkeypatch: pytest.MonkeyPatch) -> Burst:
     """Return a connection with two sent calls and four queued calls."""
-    monkeypatch.setattr(driver, "SENT_TO_CLUSTER_MAX", 2)
+    monkeypatch.setattr(call_queue, "SENT_TO_CLUSTER_MAX", 2)
     burst = Burst()
     burst.add(6)
     assert [0, 1] == await burst.sent()
@@ -136,7 +144,7 @@ async def test_the_queue_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_burst_larger_than_the_session_table_succeeds(*, has_crash: bool) -> None:
     settings = Settings(raft=RaftConfig(), segment_bytes=2**24)
     with SimulatedCluster(KeyValue, settings=settings) as cluster:
-        store: AsyncKeyValue = cluster.stub(AsyncKeyValue)
+        store: Any = cluster.stub(KeyValue)
         if has_crash:
             cluster.run(store.put(b"k", b""))
             cluster.crash(cluster.run(cluster.wait_leader))
@@ -150,9 +158,9 @@ def test_a_burst_larger_than_the_session_table_succeeds(*, has_crash: bool) -> N
 
 
 async def test_calls_to_a_plain_server_are_not_queued(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(driver, "SENT_TO_CLUSTER_MAX", 2)
+    monkeypatch.setattr(call_queue, "SENT_TO_CLUSTER_MAX", 2)
     burst = Burst()
-    burst.client.protocol.may_be_durable = False
+    burst.client.protocol.handshake.is_durable = False
     burst.add(3)
 
     assert [0, 1, 2] == await burst.sent()
@@ -170,7 +178,7 @@ async def test_a_cancelled_call_makes_no_room_that_it_did_not_have(
 
 
 async def test_a_call_without_a_timeout_is_queued(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(driver, "SENT_TO_CLUSTER_MAX", 1)
+    monkeypatch.setattr(call_queue, "SENT_TO_CLUSTER_MAX", 1)
     burst = Burst()
     burst.timeout = None
     burst.add(2)
@@ -198,9 +206,15 @@ async def test_the_error_of_a_queued_call_says_that_it_was_not_executed(
 async def test_a_call_whose_deadline_passed_during_a_pause_fails_unsent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    loop = mock.Mock(wraps=asyncio.get_running_loop())
+    paused = {"seconds": 0.0}
+    loop.time = lambda: paused["seconds"]
+    monkeypatch.setattr(
+        call_queue, "asyncio", mock.Mock(wraps=asyncio, get_running_loop=lambda: loop)
+    )
     burst = await six_calls(monkeypatch)
     burst.reply(1)
-    burst._loop = mock.Mock(wraps=burst._loop, time=lambda: math.inf)
+    paused["seconds"] = math.inf
     await burst.sent()
 
     assert Overloaded is (await burst.end())[2]

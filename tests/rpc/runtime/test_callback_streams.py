@@ -13,7 +13,6 @@ import pytest
 import liferaft
 from liferaft.errors import DeadlineExceeded, OutcomeUnknown, RemoteError, StubClosed, Unreachable
 from liferaft.rpc.runtime.callbacks import SessionReferences
-from liferaft.rpc.runtime.streams import SILENCE_MAX
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire.codec import decode_frame
@@ -195,8 +194,8 @@ async def test_cancelling_a_call_closes_the_stream_of_its_callback() -> None:
 
 async def test_an_idle_stream_stays_open_while_both_sides_are_connected() -> None:
     async with Scene(timeout=1e6) as here:
-        assert 2 == await here.reader.read(here.feed, 2, 3 * SILENCE_MAX)
-        assert 1 == await here.reader.push(here.feed, 2, 3 * SILENCE_MAX)
+        assert 2 == await here.reader.read(here.feed, 2, 180.0)
+        assert 1 == await here.reader.push(here.feed, 2, 180.0)
 
 
 async def test_a_server_restart_ends_its_callback_streams() -> None:
@@ -226,7 +225,7 @@ async def test_closing_the_client_ends_the_streams_that_the_server_reads() -> No
 
 
 async def test_a_server_that_has_dropped_a_client_cancels_its_streams() -> None:
-    references = SessionReferences(Interface.of(Reader), received_at=lambda _: 0.0)
+    references = SessionReferences(Interface.of(Reader))
     sent: list[Any] = []
     references.attach(b"s" * 16, sent.append)
     references.answered(b"s" * 16, Chunk(-7, 0, 0, [], is_last=True))
@@ -298,11 +297,3 @@ async def test_streams_arrive_intact_and_are_closed_under_random_faults(seed: in
 
         assert scene.done > 0
         assert not +scene.is_open.count
-
-
-async def test_the_connection_of_a_forgotten_session_is_dropped() -> None:
-    references = SessionReferences(Interface("Empty", object, {}), received_at=lambda _: None)
-    references.attach(b"s" * 16, lambda _: None)
-    await asyncio.sleep(60)
-
-    assert not references._sends

@@ -163,7 +163,7 @@ async def test_a_closed_session_is_not_waited_for_and_can_be_admitted_again() ->
     assert dispatcher.may_come_back(SESSION)
     assert [True, False] == [dispatcher.is_missed(moment) for moment in (now, now + 60)]
 
-    dispatcher.leave(SESSION)
+    dispatcher.end_session(SESSION, is_final=True)
     assert not dispatcher.may_come_back(SESSION)
     assert not dispatcher.is_missed(now)
 

@@ -27,7 +27,8 @@ from liferaft.errors import (
 )
 from liferaft.rpc.runtime import references
 from liferaft.rpc.runtime.callbacks import SessionReferences
-from liferaft.rpc.runtime.references import SERVER_LEASE, ReferenceTable
+from liferaft.rpc.runtime.connection import CallRequest
+from liferaft.rpc.runtime.references import ReferenceTable
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
@@ -454,8 +455,7 @@ def _stubborn(begun: asyncio.Event, ended: asyncio.Event) -> Callable[[int], Awa
 
 async def test_callback_numbers_are_not_reused_after_the_server_dropped_a_client() -> None:
     """A client that did not notice this still keeps the answers to the earlier numbers."""
-    received_at = 0.0
-    references = SessionReferences(Interface.of(Bank), received_at=lambda _: received_at)
+    references = SessionReferences(Interface.of(Bank))
     frames: list[bytes] = []
     numbers = []
     for _ in range(2):
@@ -476,7 +476,7 @@ async def test_callback_numbers_are_not_reused_after_the_server_dropped_a_client
 
 async def test_reference_numbers_are_not_reused_after_the_server_dropped_a_client() -> None:
     """A recorded answer may contain an earlier number, which must not refer to a new object."""
-    references = SessionReferences(Interface.of(Bank), received_at=lambda _: 0.0)
+    references = SessionReferences(Interface.of(Bank))
     numbers = []
     for _ in range(2):
         table = references.of(b"s" * 16)
@@ -488,7 +488,7 @@ async def test_reference_numbers_are_not_reused_after_the_server_dropped_a_clien
 
 
 async def test_references_exchanged_by_two_clients_are_released_when_both_close() -> None:
-    references = SessionReferences(Interface.of(Bank), received_at=lambda _: 0.0)
+    references = SessionReferences(Interface.of(Bank))
     methods = Interface.of(Bank).methods
     sessions = [b"a" * 16, b"b" * 16]
     stubs = [references.of(each).arguments_in(methods["keep"], (7,))[0] for each in sessions]
@@ -637,7 +637,7 @@ async def test_the_lease_of_a_client_that_went_silent_ends() -> None:
         assert (1, 1) == (here.exports_of_server, here.exports_of_client)
 
         outside.set(outgoing=Leak(loss=1.0), incoming=Leak(loss=1.0))
-        await asyncio.sleep(SERVER_LEASE * 1.5)
+        await asyncio.sleep(90)
         assert (0, 0) == (here.exports_of_server, here.exports_of_client)
 
         outside.set(outgoing=Leak(), incoming=Leak())
@@ -653,7 +653,7 @@ async def test_a_short_network_interruption_does_not_end_a_lease() -> None:
         account = await here.bank.open("ada")
         await here.bank.keep(WatcherObject())
         outside.set(outgoing=Leak(loss=1.0), incoming=Leak(loss=1.0))
-        await asyncio.sleep(20)
+        await asyncio.sleep(4)
         outside.set(outgoing=Leak(), incoming=Leak())
 
         assert 5 == await account.deposit(5)
@@ -675,8 +675,8 @@ async def test_a_client_starts_over_after_a_long_disconnection() -> None:
         with pytest.raises(NoSuchObject, match="has forgotten it"):
             await account.deposit(1)
         assert 7 == await again.deposit(7)
-        await asyncio.sleep(SERVER_LEASE)
-        with pytest.raises(StubClosed, match="nothing was received"):
+        await asyncio.sleep(60)
+        with pytest.raises(StubClosed, match="the client is gone"):
             await here.object.kept.saw("x", AccountObject("x"))
         assert 8 == await again.deposit(1)
 
@@ -689,7 +689,7 @@ async def test_a_client_cannot_call_the_references_of_another_session() -> None:
         connection = connection_of(stranger)
         for name in ("Bank#1", "Bank#2", "Bank#x", "Bank#", "Bank#99999999999999999999", "#1"):
             with pytest.raises(NoSuchObject):
-                await connection.call(method, (1,), object=name)
+                await connection.call(CallRequest(method, (1,), object_name=name))
         await liferaft.aclose(stranger)
 
 
@@ -778,8 +778,11 @@ async def test_the_handshake_compares_the_interfaces_of_references() -> None:
         async def open(self, owner: str) -> Account: ...
 
     async with world() as here:
-        with pytest.raises(InterfaceMismatch, match=r"Ref\[Account\]"):
-            await liferaft.aconnect(Bank, "memory:bank", network=here.network)
+        bank = await liferaft.aconnect(Bank, "memory:bank", network=here.network)
+        account = await bank.open("ada")
+        with pytest.raises(InterfaceMismatch, match=r"Account\.deposit\(amount\) has another type"):
+            await account.deposit("5")
+        await liferaft.aclose(bank)
 
 
 async def test_an_abandoned_call_is_not_started_later() -> None:

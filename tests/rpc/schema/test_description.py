@@ -36,10 +36,9 @@ from liferaft.rpc.schema.description import (
     Named,
     ParameterDescription,
     Plain,
-    describe,
 )
 from liferaft.rpc.schema.generation import interface_class, python_source
-from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises
+from liferaft.rpc.schema.interface import Interface, describe, idempotent, oneway, raises
 
 ItemT = TypeVar("ItemT")
 
@@ -201,7 +200,7 @@ def test_an_interface_made_from_its_description_has_the_same_signatures() -> Non
 
 
 def test_a_generated_interface_has_the_same_decorators_docstrings_and_exceptions() -> None:
-    made = interface_class(carried(Everything), is_async=True)
+    made = interface_class(carried(Everything))
     methods = Interface.of(made).methods
 
     assert (Everything.__doc__ or "").splitlines()[0] == (made.__doc__ or "").splitlines()[0]
@@ -218,7 +217,7 @@ def test_generated_classes_have_the_same_encoding_as_the_originals() -> None:
     method = Interface.of(interface_class(carried(Everything))).methods["plain"]
     tree = msgspec.msgpack.encode(Tree(1, Tree(2), ["a"]))
 
-    made = method.decode_result(tree)
+    made = method.result.decode(tree)
 
     assert ("Tree", 2, ["a"]) == (type(made).__name__, made.left.value, made.tags)
     assert msgspec.msgpack.decode(tree) == msgspec.msgpack.decode(msgspec.msgpack.encode(made))
@@ -226,7 +225,7 @@ def test_generated_classes_have_the_same_encoding_as_the_originals() -> None:
 
 def test_an_omitted_value_with_a_server_side_default_is_not_sent() -> None:
     method = Interface.of(interface_class(carried(Everything))).methods["plain"]
-    cls = type(method.decode_result(msgspec.msgpack.encode(Tree(1))))
+    cls = type(method.result.decode(msgspec.msgpack.encode(Tree(1))))
 
     assert {"value": 1, "left": None, "tags": []} == msgspec.to_builtins(cls(1))
 

@@ -139,7 +139,7 @@ def test_every_msgspec_type_is_accepted(annotation: Any, value: Any, text: str) 
     encoded = method.arguments.encode((value,))
 
     assert (value,) == method.arguments.decode(encoded)
-    assert value == method.decode_result(bytes(encoded)[1:])
+    assert value == method.result.decode(bytes(encoded)[1:])
     head, _, tail = text.partition(" where ")
     assert f"carry(value: {head}) -> {text}" == method.text, tail
 
@@ -162,7 +162,7 @@ class OpenKeywords:
 
 class WithProperty:
     @property
-    def size(self) -> int:
+    def size(self):  # type: ignore[no-untyped-def] # noqa: ANN201
         raise NotImplementedError
 
 

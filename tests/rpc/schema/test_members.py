@@ -11,7 +11,7 @@ import pytest
 import liferaft
 from liferaft import Interface, InterfaceError
 from liferaft.replicated.hosted_object import ReplicatedObject
-from liferaft.rpc.schema.description import describe
+from liferaft.rpc.schema.interface import describe
 
 
 @liferaft.role("admin")

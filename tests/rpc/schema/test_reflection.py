@@ -104,6 +104,8 @@ async def test_a_stub_of_a_generic_interface_can_make_calls() -> None:
         await store.put("a", 1)
         assert (1, None) == (await store.get("a"), await store.get("b"))
         assert [("a", 1)] == [item async for item in store.items()]
+        other = await liferaft.aconnect(Store[str, str], "memory:store", network=network)
         with pytest.raises(liferaft.InterfaceMismatch):
-            await liferaft.aconnect(Store[str, str], "memory:store", network=network)
+            await other.get("a")
+        await liferaft.aclose(other)
         await liferaft.aclose(store)

@@ -15,7 +15,7 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.rpc.client.addresses import BACKOFF_FIRST
-from liferaft.rpc.client.balancing import Balance
+from liferaft.rpc.client.router import Balance
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.server.server import LEAVING_INTERVAL, RETURN_WITHIN
 from liferaft.transport.base import Network

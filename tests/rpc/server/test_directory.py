@@ -16,7 +16,7 @@ async def test_a_stub_made_from_a_description_works_like_one_made_from_the_class
     network = MemoryNetwork()
     async with await liferaft.aserve(CounterObject(), Counter, "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
-        interface = liferaft.interface_class(description, is_async=True)
+        interface = liferaft.interface_class(description)
         stub: Any = await liferaft.aconnect(interface, "memory:host", network=network)
 
         assert [1, 6] == [await stub.increment(), await stub.increment(by=5)]
@@ -61,7 +61,7 @@ async def test_a_stub_from_an_outdated_description_reports_the_mismatch() -> Non
     network = MemoryNetwork()
     async with await liferaft.aserve(CounterObject(), Counter, "memory:host", network=network):
         description = await liferaft.adescribe("memory:host", network=network)
-    interface = liferaft.interface_class(description, is_async=True)
+    interface = liferaft.interface_class(description)
 
     class Newer(Protocol):
         async def increment(self, by: str) -> int: ...
@@ -72,8 +72,10 @@ async def test_a_stub_from_an_outdated_description_reports_the_mismatch() -> Non
         async def poke(self) -> None: ...
 
     async with await liferaft.aserve(CounterObject(), Newer, "memory:host", network=network):
-        with pytest.raises(InterfaceMismatch, match="increment differs"):
-            await liferaft.aconnect(interface, "memory:host", network=network)
+        stub: Any = await liferaft.aconnect(interface, "memory:host", network=network)
+        with pytest.raises(InterfaceMismatch, match=r"increment\(by\) has another type"):
+            await stub.increment(1)
+        await liferaft.aclose(stub)
 
 
 def test_an_unreadable_description_is_reported_as_an_error_of_the_server() -> None:

@@ -308,7 +308,7 @@ class StubbornObject:
 )
 async def test_long_names_are_not_sent_back(bind: wire.Bind) -> None:
     """An answer that repeats them could exceed the frame limit and cause an error in the server."""
-    network = MemoryNetwork(frame_bytes_max=1_000_000)
+    network = MemoryNetwork()
     async with serving(network, CounterObject(), Counter):
         peer = await Peer().connect(network)
         await peer.say(HELLO)

@@ -13,7 +13,6 @@ import numpy as np
 import numpy.typing as npt
 
 import liferaft
-from liferaft.transport.system import SystemNetwork
 
 ARRAY_BYTES = 256 * 1024 * 1024
 FRAME_BYTES_MAX = 300 * 1024 * 1024
@@ -47,8 +46,8 @@ def peak_bytes() -> int:
 
 def server(pipe: Connection) -> None:
     """Serve, and send the peak memory after each request, until the pipe receives False."""
-    network = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX)
-    with liferaft.serve(ArraysObject(), Arrays, "127.0.0.1:0", network=network) as stub:
+    limits = liferaft.Limits(frame_bytes_max=FRAME_BYTES_MAX)
+    with liferaft.serve(ArraysObject(), Arrays, "127.0.0.1:0", limits=limits) as stub:
         pipe.send(stub.address)
         while pipe.recv():
             pipe.send(peak_bytes())
@@ -62,8 +61,7 @@ def ask(pipe: Connection) -> int:
 
 def send(address: str, pipe: Connection) -> None:
     """Send an array, and print the memory growth of both processes."""
-    network = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX)
-    arrays = liferaft.connect(Arrays, address, network=network, timeout=300)
+    arrays = liferaft.connect(Arrays, address, timeout=300)
     values = np.ones(ARRAY_BYTES // 8)
     ours, theirs = peak_bytes(), ask(pipe)
     assert arrays.take(values) == 1.0
@@ -73,8 +71,7 @@ def send(address: str, pipe: Connection) -> None:
 
 def fetch(address: str, pipe: Connection) -> None:
     """Fetch an array, and print the memory growth, without the array that the server made."""
-    network = SystemNetwork(frame_bytes_max=FRAME_BYTES_MAX)
-    arrays = liferaft.connect(Arrays, address, network=network, timeout=300)
+    arrays = liferaft.connect(Arrays, address, timeout=300)
     ours, theirs = peak_bytes(), ask(pipe)
     assert arrays.give(ARRAY_BYTES // 8)[-1] == 1.0
     print(ask(pipe) - theirs - ARRAY_BYTES, peak_bytes() - ours)  # noqa: T201 - the figures

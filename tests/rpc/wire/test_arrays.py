@@ -141,7 +141,7 @@ async def test_a_stub_made_from_a_description_supports_arrays() -> None:
     async with await liferaft.aserve(Rows(), Maths, "memory:maths", network=network):
         described = await liferaft.adescribe("memory:maths", network=network)
         assert "numpy.ndarray" in liferaft.python_source(described)
-        interface = liferaft.interface_class(described, is_async=True)
+        interface = liferaft.interface_class(described)
         stub: Any = await liferaft.aconnect(interface, "memory:maths", network=network)
         assert [2, 4] == list(await stub.double(np.array([1, 2])))
         await liferaft.aclose(stub)

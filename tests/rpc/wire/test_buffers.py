@@ -13,7 +13,6 @@ import pytest
 import liferaft
 from liferaft.errors import InvalidArgument
 from liferaft.ops.certificates import issue_certificate, make_authority
-from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import buffers
 from liferaft.rpc.wire.arrays import ALIGNMENT
@@ -33,6 +32,7 @@ from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tls import Tls
+from tests.rpc.manual_client import RecordedCalls
 
 COUNT = LARGE_BYTES // 8
 Array = npt.NDArray[np.float64]
@@ -374,9 +374,7 @@ async def test_arguments_nested_too_deep_are_refused_beside_a_large_one() -> Non
 def test_a_retransmitted_call_carries_its_buffers_and_the_remaining_timeout() -> None:
     method = Interface.of(Store).methods["put"]
     array = np.arange(COUNT, dtype=np.float64)
-    protocol: OutgoingCalls[str] = OutgoingCalls(
-        object_name="Store", signatures={}, new_session_id=lambda: b"s" * 16
-    )
+    protocol: RecordedCalls[str] = RecordedCalls(Interface.of(Store), lambda: b"s" * 16)
     pending = protocol.call(method, (array,), now=0.0, deadline=9.0, waiter="w")
     before = decode_frame(joined(pending.frame))
     protocol.attached(4.0)

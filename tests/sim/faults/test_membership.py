@@ -8,7 +8,7 @@ import pytest
 
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.raft.types import NodeId
-from liferaft.recipes.todo import AsyncTodo, TodoList
+from liferaft.recipes.todo import Todo, TodoList
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.faults.membership import ACTIONS, KINDS, Operator, draw_changes
 from liferaft.sim.options import SimulationOptions
@@ -155,7 +155,7 @@ def test_a_client_that_knows_only_removed_nodes_cannot_find_the_cluster() -> Non
         client = Client(told.world, "client")
         # The leader is removed last. Otherwise the client could be redirected to a new node.
         await told.lead("n3")
-        client.stub("TodoList", AsyncTodo)
+        client.stub("TodoList", Todo)
         for _ in range(3):
             await told.add()
         for name in ("n1", "n2"):
@@ -164,7 +164,7 @@ def test_a_client_that_knows_only_removed_nodes_cannot_find_the_cluster() -> Non
         await told.remove("n3")
         is_lost = client.is_lost
         await client.leave()
-        item = await client.stub("TodoList", AsyncTodo).add("milk")
+        item = await client.stub("TodoList", Todo).add("milk")
         await client.leave()
 
         assert (False, True, "milk") == (was_lost, is_lost, item.text)

@@ -14,6 +14,7 @@ import pytest
 from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.incoming import MemoryLimits
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import RESERVED_MAX, Limits, Server
@@ -105,8 +106,8 @@ async def call_until(host: AttackedServer, attacker: Attacker, enough: int) -> i
     async with host.caller(1) as caller:
         while attacker.done < enough or calls < 50:
             value = b"%d" % calls
-            await caller.call(PUT, (b"honest", value))
-            assert value == await caller.call(GET, (b"honest",))
+            await caller.call(CallRequest(PUT, (b"honest", value)))
+            assert value == await caller.call(CallRequest(GET, (b"honest",)))
             calls += 1
             assert host.server.connection_count <= CONNECTIONS_MAX + RESERVED_MAX
             assert host.dispatcher.session_count <= MEMORY.sessions_max
@@ -122,10 +123,10 @@ async def test_honest_calls_succeed_under_attack_and_bounds_hold(name: str) -> N
             calls = await call_until(host, attacker, ENOUGH[name])
             # A client that connects during the attack is served too.
             async with host.caller(2) as late:
-                late_answer = await late.call(GET, (b"honest",))
+                late_answer = await late.call(CallRequest(GET, (b"honest",)))
         # A client that connects after the attack is served normally.
         async with host.caller(3) as afterwards:
-            answer = await afterwards.call(GET, (b"honest",))
+            answer = await afterwards.call(CallRequest(GET, (b"honest",)))
 
     assert calls >= 50
     assert late_answer == answer == b"%d" % (calls - 1)

@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+from typing import Any
 
 import msgspec
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from liferaft import api
 from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
 from liferaft.ops.local_cluster import LocalCluster
-from liferaft.recipes.kv import AsyncKeyValue
+from liferaft.recipes.kv import KeyValue
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table
 from tools.processes import resident_bytes
@@ -31,7 +32,7 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         )
         attacker = Attacker(target)
         attacking = asyncio.ensure_future(attacker.run("huge-numbers"))
-        store = await api.aconnect(AsyncKeyValue, cluster.address, name="KeyValue", timeout=60.0)
+        store: Any = await api.aconnect(KeyValue, cluster.address, name="KeyValue", timeout=60.0)
         puts = 0
         while attacker.done < MESSAGES:
             puts += 1

@@ -5,14 +5,14 @@
 
 import asyncio
 import functools
-from collections.abc import Awaitable, Mapping
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from typing_extensions import override
 
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
-from liferaft.recipes.kv import AsyncKeyValue
+from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.context.reads import Reads, Within
 from tools.bench.builds import Build
 from tools.bench.load import Calls, closed_loop
@@ -36,7 +36,7 @@ class Liferaft(Store):
         self._build = build
         self._options = options
         self._clients: list[Worker] = []
-        self._stub: AsyncKeyValue | None = None
+        self._stub: Any = None
 
     @override
     def _command(self, node: int) -> list[str]:
@@ -62,7 +62,7 @@ class Liferaft(Store):
     @override
     async def write_once(self, node: int) -> None:
         if self._stub is None:
-            self._stub = await aconnect(AsyncKeyValue, ",".join(self._addresses))
+            self._stub = await aconnect(KeyValue, ",".join(self._addresses))
             self._stack.push_async_callback(aclose, self._stub)
         await until_success(functools.partial(self._stub.put, KEYS[0], b""))
 
@@ -86,13 +86,13 @@ async def _ask_for_leader(address: str) -> int | None:
 
 
 async def _run_load(address: str, load: Load) -> Calls:
-    store = await aconnect(AsyncKeyValue, address, reads=READS[load.reads or "linearizable"])
+    store: Any = await aconnect(KeyValue, address, reads=READS[load.reads or "linearizable"])
     values = load.values()
 
-    def put(number: int) -> Awaitable[object]:
+    def put(number: int) -> Any:
         return store.put(KEYS[number % len(KEYS)], values[number % len(values)])
 
-    def get(number: int) -> Awaitable[object]:
+    def get(number: int) -> Any:
         return store.get(KEYS[number % len(KEYS)])
 
     try:

@@ -40,6 +40,8 @@ class ClassCode(msgspec.Struct, frozen=True, array_like=True):
     - `attributes`: a checksum of the initial value of each attribute, 0 if it has none.
     - `records`: the fields of the dataclasses and other records in the state, by class name.
     - `replaced`: the fingerprint of the class that was active before this one.
+    - `description`: the encoded description of the interface, with which a newer class reads the
+      arguments in the entries of this class.
     """
 
     id: ClassId
@@ -48,6 +50,7 @@ class ClassCode(msgspec.Struct, frozen=True, array_like=True):
     attributes: dict[str, int]
     records: dict[str, tuple[str, ...]]
     replaced: str = ""
+    description: bytes = b""
 
 
 class ActiveCode(msgspec.Struct, frozen=True, array_like=True):

@@ -19,6 +19,7 @@ from liferaft.ops.settings import CONFIG_VARIABLE, NodeSettings, read_settings
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import read_token
 from liferaft.transport.address import parse_address
 
@@ -220,12 +221,14 @@ class Node:
         reads: Reads = "linearizable",
         interceptors: Sequence[Interceptor] = (),
         token: str | None = None,
+        is_async: bool = False,
     ) -> InterfaceT:
         """Return a new stub that finds the leader, and that is closed when the node stops.
 
         This method does not wait for a connection, so errors such as `NoLeader` or
-        `InterfaceMismatch` appear only at the first call. An interface with `def` methods gives a
-        blocking stub. One with `async def` methods gives a stub for the running event loop.
+        `InterfaceMismatch` appear only at the first call. The stub is like one from
+        `liferaft.connect`. With `is_async`, or if the interface has only `async def` methods, it is
+        like one from `liferaft.aconnect`.
 
         The parameters are those of `liferaft.connect`. The stub uses the node's certificate, and
         the node's token unless you pass `token`. Raises `InterfaceError`, and `UsageError` before
@@ -237,6 +240,7 @@ class Node:
             token = read_token(config.token) if config.token else ""
         # Give the stub the addresses of all peers, so that it keeps working if this node fails.
         addresses = dict.fromkeys([f"unix:{self._socket_path}", *config.peers.values()])
+        is_async |= all(each.is_async for each in Interface.of(interface).methods.values())
         creator = CallerStubCreator(
             interface,
             name=name,
@@ -247,7 +251,7 @@ class Node:
             token=token,
             is_insecure=config.is_insecure,
         )
-        stub = creator.connect_in_background(",".join(addresses))
+        stub = creator.connect_in_background(",".join(addresses), is_async=is_async)
         self._stubs.add(stub)
         return stub
 

@@ -1,8 +1,8 @@
 """Answers the calls of clients for one replicated object on one node.
 
 `ReplicatedDispatcher` serves the object itself. A command becomes a log entry with the client's
-unchanged frame. A query is answered when the leader has confirmed that it still leads. A node that
-does not lead redirects the client to the leader.
+frame, which is unchanged if the client has the active class. A query is answered when the leader
+has confirmed that it still leads. A node that does not lead redirects the client to the leader.
 
 `ReadOnlyDispatcher` serves the read modes that any node may answer (docs/explanation/reads.md). A
 client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
@@ -55,8 +55,8 @@ from liferaft.rpc.protocol.dispatch import (
 )
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import encode, encode_failure
-from liferaft.rpc.wire.frames import Failure
+from liferaft.rpc.wire.codec import encode, encode_failure, is_by_name
+from liferaft.rpc.wire.frames import Call, Failure
 
 LEADER_WITHIN: Final = 0.5
 """Seconds that a new client waits for a leader during an election. Most elections take less."""
@@ -239,10 +239,11 @@ class ReplicatedDispatcher(BatchDispatcher):
         numbers, frames, name = [], [], self._hosted.name
         for request in requests:
             call, deadline = request.call, request.deadline
-            if request.is_beyond_limit or (deadline is not None and deadline <= now):
+            is_late = deadline is not None and deadline <= now
+            if is_late or request.is_beyond_limit or is_by_name(call.arguments):
                 return False
             numbers.append(call.number)
-            frames.append(request.frame if call.object == name else self._frame_of(request))
+            frames.append(request.frame if call.object == name else self._frame_of(request, call))
         pending, size_bytes = self._pending.get(session, {}), sum(map(len, frames))
         has_repeated_call = (
             len(set(numbers)) < len(numbers)
@@ -261,10 +262,10 @@ class ReplicatedDispatcher(BatchDispatcher):
         self._proposer.propose_batch(_CALL, commands, session, frames)
         return True
 
-    def _frame_of(self, request: Request) -> bytes:
+    def _frame_of(self, request: Request, call: Call) -> bytes:
         """Return the frame for the log, which names the object and not its view."""
-        if READ_MODE_MARK in request.call.object:
-            return encode(replace(request.call, object=self._hosted.name))
+        if call is not request.call or READ_MODE_MARK in call.object:
+            return encode(replace(call, object=self._hosted.name))
         return request.frame
 
     def _propose(self, request: Request) -> None:
@@ -287,9 +288,10 @@ class ReplicatedDispatcher(BatchDispatcher):
         if request.is_beyond_limit:
             request.refuse(too_many_in_flight())
             return
-        if self._versions.differs and self._is_too_new(request):
+        frame = self._frame_for_log(request)
+        if frame is None:
             return
-        size_bytes = len(request.frame)
+        size_bytes = len(frame)
         if size_bytes > self._command_bytes_max:
             # Refuse the command: its log entry would be too large to send to the followers.
             number, name = request.call.number, request.call.method
@@ -307,21 +309,22 @@ class ReplicatedDispatcher(BatchDispatcher):
             return
         command = pending[call.number] = _Command(self, request, pending, ticket)
         self._pending[session] = pending
-        self._proposer.propose(_CALL, command, session=session, frame=self._frame_of(request))
+        self._proposer.propose(_CALL, command, session=session, frame=frame)
 
-    def _is_too_new(self, request: Request) -> bool:
-        """Refuse or redirect a command that the active class lacks; return True in that case."""
-        versions, name, method = self._versions, self._hosted.name, request.call.method
-        if not versions.is_new(name, method):
-            return False
-        core = self._driver.core
-        if core.role == "leader":
-            request.refuse(versions.refusal_of(name, method))
-        else:
-            # The leader may already have activated the new version, and would then accept the
-            # command.
-            request.redirect(self.address_of(core.leader))
-        return True
+    def _frame_for_log(self, request: Request) -> bytes | None:
+        """Return the command as all nodes can read it; or answer it, and return None."""
+        call, core = request.call, self._driver.core
+        try:
+            if self._versions.differs or is_by_name(call.arguments):
+                call = self._versions.for_log(call)
+            return self._frame_of(request, call)
+        except (InvalidArgument, NoSuchObject) as error:
+            if core.role != "leader":
+                # The leader may have another class, or have activated the new version already.
+                request.redirect(self.address_of(core.leader))
+            else:
+                request.answer(encode_failure(call.number, error))
+            return None
 
 
 class _Command(msgspec.Struct, eq=False):

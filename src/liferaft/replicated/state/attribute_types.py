@@ -14,13 +14,14 @@ import functools
 import inspect
 from collections.abc import Callable, Iterator
 from types import FunctionType
-from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
+from typing import Any, ClassVar, Final, get_args, get_origin
 
 from msgspec import inspect as types
 
 from liferaft.errors import ConfigurationError
 from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.custom import CODECS
+from liferaft.rpc.wire.generics import hints_of
 from liferaft.rpc.wire.records import is_model
 from liferaft.rpc.wire.values import ValueCodec
 
@@ -64,12 +65,10 @@ def _hints_in_init(cls: type) -> dict[str, object]:
 
 def _evaluated(holder: type, where: str, names: dict[str, object] | None) -> dict[str, object]:
     try:
-        return get_type_hints(holder, globalns=names, include_extras=True)
-    except (NameError, AttributeError, TypeError, SyntaxError) as error:
+        return hints_of(holder, names)
+    except (NameError, TypeError) as error:
         raise ConfigurationError(
-            f"the annotation of {where} cannot be evaluated: {error}; it is needed to restore the "
-            "state from a snapshot, so its names must be there at run time, not only under "
-            "TYPE_CHECKING"
+            f"the annotation of {where}, which a snapshot needs, cannot be evaluated: {error}"
         ) from error
 
 

@@ -13,11 +13,11 @@ import inspect
 import zlib
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias, get_type_hints
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from liferaft.errors import ConfigurationError, InvariantViolated
+from liferaft.errors import ConfigurationError, InterfaceError, InvariantViolated
 from liferaft.replicated.state.attribute_types import (
     RESTORE_ADVICE,
     check_restorable,
@@ -28,9 +28,10 @@ from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.state.old_layout import OldLayout
-from liferaft.rpc.schema.interface import TypeWriter
-from liferaft.rpc.wire.converters import Mismatch, UnsupportedType, encode
+from liferaft.rpc.schema.interface import annotation_text
+from liferaft.rpc.wire.converters import Mismatch, encode
 from liferaft.rpc.wire.custom import CODECS
+from liferaft.rpc.wire.generics import hints_of
 from liferaft.rpc.wire.values import ValueCodec
 
 Pieces: TypeAlias = dict[str, object]
@@ -283,18 +284,13 @@ def _make_codec(where: str, hint: Any, _key: object) -> ValueCodec:
 def _shape(hint: object) -> str:
     """Return a short hash of a type and its fields. The hash is the same in every process.
 
-    Returns an empty string if `TypeWriter` does not support the type.
+    Returns an empty string if an interface cannot have the type.
     """
-    writer = TypeWriter(_no_reference)
     try:
-        text = writer.write(hint) + writer.definitions()
-    except UnsupportedType:
+        text = annotation_text("the state", hint)
+    except InterfaceError:
         return ""
     return f"{zlib.crc32(text.encode()):08x}"
-
-
-def _no_reference(_writer: TypeWriter, _target: object) -> str:
-    raise UnsupportedType("a state has no references")
 
 
 def _encode_checked(
@@ -366,7 +362,7 @@ def _restored_type(cls: type) -> object:
     restore = inspect.getattr_static(cls, "restore")
     try:
         _, parameter = inspect.signature(restore).parameters.values()
-        return get_type_hints(restore, include_extras=True)[parameter.name]
+        return hints_of(restore, owner=cls)[parameter.name]
     except (TypeError, ValueError, KeyError, NameError) as error:
         raise ConfigurationError(
             f"{where} must be a method restore(self, state: ...) whose parameter is annotated "

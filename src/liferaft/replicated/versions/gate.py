@@ -4,6 +4,10 @@
 tells the machine whether it may execute an entry. A class with a higher `liferaft_version` may
 execute entries for the active class. Until the version rises, its new commands are refused and its
 new attributes stay out of snapshots, so nodes with the old class keep the same state.
+
+Invariant: the arguments in an entry are valid for the active class, and have all its parameters. A
+leader converts them to that form (`for_log`), and a node with a newer class converts them to its
+own (`for_own_class`). So all nodes read an entry in the same way, whatever the client's version.
 """
 
 import inspect
@@ -13,6 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from liferaft.cluster.engine.pending import Proposal
 from liferaft.cluster.upgrades.active_code import (
@@ -35,8 +40,11 @@ from liferaft.replicated.state.digest import encoded_pieces
 from liferaft.replicated.state.encoding import ObjectState
 from liferaft.replicated.state.old_layout import OldLayout, record_fields
 from liferaft.replicated.versions.fingerprint import class_fingerprint, environment_of
+from liferaft.rpc.context.reads import READ_MODE_MARK
+from liferaft.rpc.schema.compatibility import Adapter, adapters_for, encoded_description
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import UPGRADE_METHOD
+from liferaft.rpc.wire.codec import is_by_name
 from liferaft.rpc.wire.frames import Call
 
 VERSION_MAX: Final = 10_000
@@ -66,6 +74,9 @@ class HostedObject(Protocol):
     @property
     def queries(self) -> frozenset[str]:
         """The names of the methods that only read."""
+
+    def check_arguments(self, call: Call) -> None:
+        """Raise `InvalidArgument` if the arguments do not fit the method."""
 
 
 _hosted: Final[weakref.WeakValueDictionary[int, HostedObject]] = weakref.WeakValueDictionary()
@@ -140,6 +151,7 @@ def _code_of(name: str, hosted: HostedObject) -> ClassCode:
         },
         attributes=attributes,
         records=record_fields(hosted.state.hints),
+        description=encoded_description(hosted.interface),
     )
 
 
@@ -273,7 +285,11 @@ class VersionGate:
         if active is self.active and not self.differs:
             return ""
         hosted = self._objects.get(name)
-        if hosted is None or not (method == UPGRADE_METHOD or hasattr(hosted.instance, method)):
+        if hosted is None or not (
+            method == UPGRADE_METHOD
+            or method in hosted.interface.methods
+            or hasattr(hosted.instance, method)
+        ):
             return "which this node does not have: it needs the class that the other nodes run"
         if self.is_inactive if active is self.active else not self._can_execute(active):
             return "and was written for other code of the hosted classes than this node has"
@@ -285,36 +301,67 @@ class VersionGate:
             return "and was written for a class whose __init__ sets other values"
         return ""
 
-    def obstacle_to_call(self, call: Call, *, is_initial: bool) -> str:
-        """Return why this node must not execute a client's command, or "" if it may."""
+    def for_own_class(self, call: Call, *, is_initial: bool) -> tuple[Call, str]:
+        """Return a command of the log for this node's class, and an `obstacle` to executing it."""
         name, method = call.object, call.method
         found = self.obstacle(self.active, name, method, is_initial=is_initial)
-        if found or not self.differs or not self.is_new(name, method):
-            return found
-        if (
-            method not in self.active.classes[name].commands
-            or method not in self.own[name].commands
-        ):
-            return "which is a command in only one of the active class and this node's class"
+        if not self._is_changed(name, method):
+            return call, found
+        if method not in self.active.classes[name].commands.keys() & self.own[name].commands:
+            return (
+                call,
+                found or "which is a command in only one of the active class and this node's class",
+            )
         try:
-            self._objects[name].interface.methods[method].arguments.decode(call.arguments, None)
+            if (adapter := self._adapter(name, method, is_outward=False)) is not None:
+                call = replace(call, arguments=adapter.convert_arguments(call.arguments))
+            self._objects[name].check_arguments(call)
         except InvalidArgument:
-            return "with arguments that do not fit the signature in this node's class"
-        return ""
+            return (
+                call,
+                found or "with arguments that do not fit the signature in this node's class",
+            )
+        return call, found
 
-    def is_new(self, name: str, method: str) -> bool:
-        """Return whether a higher version has added a command, or has changed its signature."""
-        own, active = self.own[name], self.active.classes.get(name)
+    def for_log(self, call: Call) -> Call:
+        """Return a client's command in the form for the log; `call` itself if it has that form.
+
+        Raises `InvalidArgument`, or `NoSuchObject` if the command must wait for the new version.
+        """
+        name, method = call.object.partition(READ_MODE_MARK)[0], call.method
+        if is_by_name(call.arguments):
+            codec = self._objects[name].interface.methods[method].arguments
+            call = replace(call, arguments=codec.in_order(call.arguments))
+        if not self._is_changed(name, method):
+            return call
+        own, active = self.own[name].id.version, self.active.classes[name]
+        adapter, reason = self._adapter(name, method, is_outward=True), ""
+        # The version may rise before this entry is applied, so the new class must be able to read
+        # the result, too.
+        if method in active.commands and adapter is not None and adapter.are_arguments_by_name:
+            try:
+                return replace(call, arguments=adapter.convert_arguments(call.arguments))
+            except InvalidArgument as error:
+                reason = f"\n{error}"
+        raise NoSuchObject(
+            f"{name}.{method} is new or has a new signature in version {own}, and the cluster still"
+            f" runs version {active.id.version}. Nothing was executed. Call it when the new class"
+            f" is active; `liferaft upgrade` shows the progress{reason}"
+        )
+
+    def _is_changed(self, name: str, method: str) -> bool:
+        """Return whether a command differs between the active class and this node's class."""
+        own, active = self.own.get(name), self.active.classes.get(name)
         return (
-            active is not None
-            and own.id.version > active.id.version
+            own is not None
+            and active is not None
             and own.commands.get(method) != active.commands.get(method)
         )
 
-    def refusal_of(self, name: str, method: str) -> NoSuchObject:
-        """Return the error for a client that calls a command for which `is_new` is true."""
-        return NoSuchObject(
-            f"{name}.{method} is new or has a new signature in version {self.own[name].id.version},"
-            f" and the cluster still runs version {self._objects[name].version}. Nothing was"
-            " executed. Call it when the version has risen; `liferaft upgrade` shows the progress"
+    def _adapter(self, name: str, method: str, *, is_outward: bool) -> Adapter | None:
+        """Return the adapter to the active class or from it; None if that has no description."""
+        interface = self._objects[name].interface
+        adapters = adapters_for(interface, self.active.classes[name].description)
+        return (adapters.calls if is_outward else adapters.callbacks).get(
+            interface.methods[method].key
         )

@@ -1,10 +1,10 @@
 """The client's connections to servers.
 
 - `stub_creator`: `CallerStubCreator` makes connected stubs; `liferaft.connect` uses it
-- `connection`: `ClientConnection` connects to one of several addresses and reconnects.
-  `FailoverConnection` moves to another server when the current one stops
+- `router`: `Router` decides which connection takes a call: failover and load balancing
+- `connection`: `ClientConnection` connects to one of several addresses and reconnects
+- `thread_calls`: the calls of blocking stubs, which a thread may send itself
 - `addresses`: which address to try next, and when
-- `balancing`: distributes calls over several servers
 - `inquiry`: finds the new leader of a cluster while the current server is silent
 - `watch`: iterates over the results of a query of a replicated object
 """

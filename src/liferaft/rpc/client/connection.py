@@ -1,22 +1,17 @@
 """The client's connection to a server: connects to one of several addresses, and reconnects.
 
-- `ClientConnection` keeps a connection to one of its addresses.
-- `FailoverConnection` is what a stub uses. When a server announces that it is stopping,
-  `FailoverConnection` opens a `ClientConnection` to another server for new calls, while the old one
-  receives its last replies.
-
-Each connection is used on a single event loop. The code that makes the calls is in
-`liferaft.rpc.runtime.driver`.
+`ClientConnection` is used on a single event loop. The code that makes the calls is in its base
+class, `runtime.driver.CallDriver`. `router.Router` chooses the connection for each call of a stub.
 """
 
 import asyncio
 import logging
 import weakref
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
-import msgspec
+from typing_extensions import override
 
 from liferaft.errors import (
     AddressError,
@@ -29,31 +24,38 @@ from liferaft.errors import (
 )
 from liferaft.operating_system import after_fork, suspended_seconds
 from liferaft.rpc.client.addresses import AddressBook
-from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, Inquirer, is_silent
+from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, find_server, is_silent
+from liferaft.rpc.client.thread_calls import LOCK_TIMEOUT, DirectCalls, ThreadCall
+from liferaft.rpc.context import call_chain
+from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.core import RpcProtocol, Side
-from liferaft.rpc.protocol.outgoing import (
-    GONE_AFTER,
+from liferaft.rpc.protocol.effects import (
+    Connected,
     Disconnect,
-    OutgoingCalls,
-    PendingCall,
-    State,
-    Timing,
-    copy_error,
+    Outcome,
+    ReferencesLost,
+    ServerLeaving,
 )
+from liferaft.rpc.protocol.handshake import Handshake
+from liferaft.rpc.protocol.liveness import Timing
+from liferaft.rpc.protocol.outgoing import GONE_AFTER, OutgoingCalls, State, copy_error
 from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
+from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import FORKED
 from liferaft.rpc.runtime.callbacks import CALLBACK_SESSION
-from liferaft.rpc.runtime.driver import CallDriver, ThreadWaiter, Waiter
+from liferaft.rpc.runtime.driver import CallDriver, Waiter
 from liferaft.rpc.runtime.interception import Interceptor
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.runtime.references import CLIENT_LEASE
-from liferaft.rpc.runtime.streams import StreamedCall
-from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.address import Address, parse_address
-from liferaft.transport.base import Network, Transport
+from liferaft.transport.base import FRAME_BYTES_MAX, Network, Transport
+from liferaft.transport.loan import STREAK, WAIT
+from liferaft.transport.stream import StreamTransport
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -65,6 +67,19 @@ _open: "weakref.WeakSet[ClientConnection]" = weakref.WeakSet()
 _forked: list[object] = []
 """Tasks inherited through `fork()`. The child process cannot finish these tasks, so this list keeps
 them from being garbage-collected."""
+
+
+class Owner(Protocol):
+    """Gives the new calls of a connection whose server stops to another connection."""
+
+    def replace(self, leaving: "ClientConnection", addresses: Sequence[Address]) -> None:
+        """Send new calls to the first of the addresses that answers, from now on."""
+
+    def take_over(self, calls: Sequence[PendingCall[Any]]) -> None:
+        """Resend idempotent calls that a stopped server left unanswered."""
+
+    def drained(self, connection: "ClientConnection") -> None:
+        """Forget a connection that has received its last reply."""
 
 
 class ClientConnection(CallDriver):
@@ -96,34 +111,21 @@ class ClientConnection(CallDriver):
         """
         self._book = AddressBook(addresses, random)
         self._random = random
-        self._owner: FailoverConnection | None = None
+        self._owner: Owner | None = None
         calls: OutgoingCalls[Waiter] = OutgoingCalls(
-            object_name=object,
-            signatures=interface.signatures,
-            interface_name=interface.name,
+            Handshake(interface, object, token),
             new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
             timing=timing,
             is_balanced=is_balanced,
-            token=token,
             metadata=metadata,
-            frame_bytes_max=network.frame_bytes_max,
             suspended=suspended_seconds,
         )
-        super().__init__(
-            calls,
-            interface=interface,
-            timeout=timeout,
-            interceptors=interceptors,
-            on_state_change=self._state_changed,
-        )
+        super().__init__(calls, interface=interface, timeout=timeout, interceptors=interceptors)
+        self.direct: DirectCalls | None = None
+        """Set while threads may use the socket themselves."""
+        # The number of quick calls of threads in a row.
+        self._streak = 0
         self._network = network
-        self._inquirer = Inquirer(
-            network,
-            object_name=object,
-            signatures=interface.signatures,
-            token=token,
-            interface_name=interface.name,
-        )
         self._inquiry: asyncio.Task[None] | None = None
         self._transport: Transport | None = None
         self._events: _ConnectionEvents | None = None
@@ -139,7 +141,7 @@ class ClientConnection(CallDriver):
         self._callback_interceptors = callback_interceptors
 
     def __repr__(self) -> str:
-        state = "closed" if self._is_closed else self._calls.state.name.lower()
+        state = "closed" if self.is_closed else self._calls.state.name.lower()
         return f"<ClientConnection {self.interface.name} at {self.address_text} {state}>"
 
     @property
@@ -148,8 +150,8 @@ class ClientConnection(CallDriver):
         return self._book.addresses
 
     @property
+    @override
     def address_text(self) -> str:
-        """The known addresses, as a user writes them."""
         return ",".join(map(str, self.addresses))
 
     @property
@@ -162,14 +164,15 @@ class ClientConnection(CallDriver):
         """Why there is no connection at present, None if there is one."""
         return None if self._calls.state.is_bound else self._calls.failure
 
-    def open(self, owner: "FailoverConnection | None" = None) -> None:
+    @override
+    def open(self, owner: Owner | None = None) -> None:
         """Start to connect, and reconnect when the connection is lost; called once, on the loop.
 
         If there is an `owner`, this connection ends when its server stops, and the owner sends new
         calls to a different server.
         """
         self._owner = owner
-        self._check_open()
+        self._check_not_closed()
         assert self._reconnecting is None
         self._loop = asyncio.get_running_loop()
         self._start_protocol()
@@ -178,6 +181,7 @@ class ClientConnection(CallDriver):
         )
         _open.add(self)
 
+    @override
     async def wait_bound(self) -> None:
         """Wait until calls can be sent, at most until the deadline.
 
@@ -185,7 +189,7 @@ class ClientConnection(CallDriver):
         `Unreachable` or a `Refused` such as `NoLeader` at the deadline. The connection stays open
         in each case.
         """
-        self._check_open()
+        self._check_not_closed()
         calls = self._calls
         if calls.is_failure_permanent:
             raise copy_error(calls.failure)
@@ -194,7 +198,8 @@ class ClientConnection(CallDriver):
         if self._bound_waiter is None or self._bound_waiter.done():
             self._bound_waiter = self._loop.create_future()
         try:
-            async with asyncio.timeout(self._time_left()):
+            left = ambient.time_left()
+            async with asyncio.timeout(self.timeout if left is None else left):
                 await asyncio.shield(self._bound_waiter)
         except TimeoutError:
             reason = copy_error(calls.failure)
@@ -209,19 +214,17 @@ class ClientConnection(CallDriver):
                 reason = Unreachable(f"no server answers at {self.address_text}: {reason}")
             raise reason from None
 
+    @override
     def close(self) -> None:
         """Close the connection. Unanswered calls raise `StubClosed`. May be called again."""
         if self._closing is not None:
             self._closing.abort()
-        if self._is_closed:
+        if self.is_closed:
             return
+        self._end_loan()
         self._set_closed("is closed")
         self._calls.fail_all(StubClosed(f"the {self.interface.name} stub was closed"))
-        if self._bound_waiter is not None and not self._bound_waiter.done():
-            self._bound_waiter.set_exception(
-                StubClosed(f"the {self.interface.name} stub was closed")
-            )
-            self._bound_waiter.exception()  # avoids asyncio's "never retrieved" warning
+        self._end_waiting(StubClosed(f"the {self.interface.name} stub was closed"))
         if self._transport is not None:
             self._transport.send(encode(wire.Goodbye("closed by the client", is_final=True)))
             self._transport.close()
@@ -230,6 +233,7 @@ class ClientConnection(CallDriver):
             self._reconnecting.cancel()
         self._stop_callbacks()
 
+    @override
     async def aclose(self) -> None:
         """Close the connection, and wait until its socket is closed."""
         transports, reconnecting = (self._transport, self._closing), self._reconnecting
@@ -251,14 +255,12 @@ class ClientConnection(CallDriver):
 
     def frames_received(self, frames: list[bytes]) -> None:
         """Process the frames of one socket read."""
-        if self._is_closed:
+        if self._why_closed:
             return
         now = self._loop.time()
         self._calls.frames_received(now)
         try:
             self._protocol.receive(frames, now)
-            if self._calls.state is State.LEAVING and self._successor is None:
-                self._start_draining()
         except ProtocolError as error:
             logger.warning("%s: %s; the connection is closed", self.address_text, ascii(str(error)))
             self._leave(Disconnect(error))
@@ -298,6 +300,7 @@ class ClientConnection(CallDriver):
                 interceptors=self._callback_interceptors,
                 is_called_back=True,
             )
+            self._callbacks.adapters = self._calls.handshake.adapters.callbacks
             self._callbacks.open_session(CALLBACK_SESSION)
             self._callbacks.references.adopt(CALLBACK_SESSION, self.references)
             self._protocol.bind("", self._callbacks)
@@ -312,8 +315,9 @@ class ClientConnection(CallDriver):
                 self._stopping_callbacks.add(stopping)
                 stopping.add_done_callback(self._stopping_callbacks.discard)
 
-    def _clear_references(self) -> None:
-        super()._clear_references()
+    @override
+    def _references_lost(self, effect: ReferencesLost) -> None:
+        super()._references_lost(effect)
         # Discard the stored replies to callbacks. A new server numbers its callbacks from 1 again,
         # so an old reply could match a new callback.
         self._stop_callbacks()
@@ -323,39 +327,104 @@ class ClientConnection(CallDriver):
         if self._send is not None and self._calls.state.is_bound:
             self._send(frame)
 
-    # Handling of the answers and state changes that `OutgoingCalls` produces.
+    # Calls of threads.
 
-    def _deliver_answers(self) -> None:
-        super()._deliver_answers()
+    def begin(self, call: ThreadCall) -> None:
+        """Start a call for a waiting thread. Errors are passed to the thread as its outcome."""
+        call.driver = self
+        try:
+            if call.sent is None:
+                self._check_callable(call.request)
+                # This is the chain of the calling thread: the loop runs `begin` in its context.
+                call.pending = self.start(call.request, call, call_chain.current.get())
+            else:
+                call.pending = self.start(call.request, call, (), sent_at=call.sent[1])
+        except (LiferaftError, *ENCODING_ERRORS) as error:
+            call.set_result(error)
+
+    def _lend_socket(self) -> None:
+        transport = self._transport
+        # With references, the server may call back at any time.
+        if self._has_references or not isinstance(transport, StreamTransport):
+            return
+        socket = self._calls.lend() and transport.lend(self._loan_ended, lock_timeout=LOCK_TIMEOUT)
+        if socket:
+            self.direct = DirectCalls(socket, self._calls, self._loop.time)
+
+    @override
+    def _end_loan(self) -> None:
+        if self.direct is not None:
+            self.direct.socket.end()
+
+    def _loan_ended(self) -> None:
+        direct, self.direct = self.direct, None
+        assert direct is not None
+        call = direct.unanswered
+        if call is None or call.sent is None:
+            self._calls.resume(direct.next_number, self._loop.time())
+        else:
+            self._calls.resume(call.sent[0], self._loop.time())
+            self.begin(call)
+
+    # Effects.
+
+    @override
+    def _answered(self, call: PendingCall[Waiter], outcome: Outcome) -> None:
         if self._calls.state.is_bound:
             self._book.succeeded()
+        if type(call.waiter) is ThreadCall:
+            is_quick = not self._calls.session.pending and self._loop.time() - call.made_at < WAIT
+            self._streak = self._streak + 1 if is_quick else 0
+            if self._streak >= STREAK and self.direct is None:
+                self._streak = 0
+                self._lend_socket()  # before the thread wakes up and makes its next call
+        super()._answered(call, outcome)
 
-    def _state_changed(self) -> None:
-        calls, waiter = self._calls, self._bound_waiter
-        if calls.state.is_bound:
-            self._book.bound()
-            if calls.is_durable and self._transport is not None:
-                self._transport.use_large_batches()
-            self._protocol.frame_bytes_max = calls.frame_bytes_max
-        if waiter is not None and not waiter.done():
-            if calls.state is State.BOUND:
-                waiter.set_result(None)
-            elif calls.is_failure_permanent:
-                waiter.set_exception(copy_error(calls.failure))
-                waiter.exception()  # avoids asyncio's "never retrieved" warning
-        if calls.disconnect is not None:
-            disconnect, calls.disconnect = calls.disconnect, None
-            self._leave(disconnect)
+    @override
+    def _connection_changed(self, effect: Connected | ServerLeaving | Disconnect) -> None:
+        if isinstance(effect, ServerLeaving):
+            self._start_draining()
+        elif isinstance(effect, Connected):
+            self._connected()
+        else:
+            if effect.is_permanent:
+                self._end_waiting(copy_error(effect.reason))
+            self._leave(effect)
+
+    def _connected(self) -> None:
+        calls, transport = self._calls, self._transport
+        assert transport is not None
+        self._book.bound()
+        transport.limit_frames(max(calls.frame_bytes_max, FRAME_BYTES_MAX))
+        self._protocol.frame_bytes_max = calls.frame_bytes_max
+        if calls.handshake.is_durable:
+            transport.use_large_batches()
+        if self._callbacks is not None:
+            self._callbacks.adapters = calls.handshake.adapters.callbacks
+        if self.is_bound:
+            self._end_waiting(None)
+
+    def _end_waiting(self, error: LiferaftError | None) -> None:
+        """Let `wait_bound` return, or raise `error`."""
+        waiter = self._bound_waiter
+        if waiter is None or waiter.done():
+            return
+        if error is None:
+            waiter.set_result(None)
+        else:
+            waiter.set_exception(error)
+            waiter.exception()  # avoids asyncio's "never retrieved" warning
 
     def _leave(self, disconnect: Disconnect) -> None:
+        if self._events is None or self._events.ended.done():
+            return
         if disconnect.address is not None:
             self._redirected(disconnect.address)
         if disconnect.is_graceful and self._transport is not None:
             self._closing = self._transport
             self._closing.close()
-        if self._events is not None:
-            is_gone = disconnect.address is None and not isinstance(disconnect.reason, Refused)
-            self._events.end(disconnect.reason, is_gone=is_gone)
+        is_gone = disconnect.address is None and not isinstance(disconnect.reason, Refused)
+        self._events.end(disconnect.reason, is_gone=is_gone, stays=disconnect.stays)
 
     def _redirected(self, text: str) -> None:
         try:
@@ -366,7 +435,7 @@ class ClientConnection(CallDriver):
     async def _keep_connected(self) -> None:
         while not self._is_drained():
             self._check_lease()
-            address, is_gone = self._book.current, True
+            address, is_gone, stays = self._book.current, True, False
             timeout = self._book.connect_timeout
             try:
                 async with asyncio.timeout(timeout):
@@ -377,10 +446,11 @@ class ClientConnection(CallDriver):
                 self._flush()
                 self._hand_over(is_refused=isinstance(error, LiferaftError))
             else:
-                is_gone = await self._use(transport)
+                events = await self._use(transport)
+                is_gone, stays = events.is_gone, events.stays
             if self._is_drained():
                 break
-            stays = self._calls.is_failure_permanent
+            stays |= self._calls.is_failure_permanent
             pause = self._book.choose_next(self._loop.time(), is_gone=is_gone, stays=stays)
             await asyncio.sleep(pause)
         await self._close_drained()
@@ -389,32 +459,33 @@ class ClientConnection(CallDriver):
 
     def _is_drained(self) -> bool:
         """Whether new calls go to a different server and this connection has no pending call."""
-        return self._successor is not None and not self._calls.session.pending
+        return self.is_draining and not self._calls.session.pending
 
     def _start_draining(self) -> None:
         """Route new calls to a new connection. This one ends when its calls are answered."""
-        if self._owner is None:
+        if self._owner is None or self.is_draining:
             return
         here, others = self._book.current, self._book.others
         self._book = AddressBook([here], self._random)
-        self._successor, self._calls.is_draining = self._owner, True
+        self.is_draining = True
+        self._calls.drain()
         self._owner.replace(self, [*others, here])
-        if self._bound_waiter is not None and not self._bound_waiter.done():
-            self._bound_waiter.set_result(None)
+        self._end_waiting(None)
 
     def _hand_over(self, *, is_refused: bool) -> None:
-        """Once a draining server is gone, let the `FailoverConnection` resend idempotent calls.
+        """Once a draining server is gone, let the owner resend idempotent calls.
 
         All other unanswered calls fail.
         """
         calls = self._calls
         is_late = self._loop.time() - calls.received_at > GONE_AFTER
-        if self._owner is not None and self._successor is not None and (is_refused or is_late):
+        if self._owner is not None and self.is_draining and (is_refused or is_late):
             self._owner.take_over(calls.give_up())
             self._flush()
 
     def take_over(self, pending: Sequence[PendingCall[Waiter]]) -> None:
         """Resend idempotent calls that a different server left unanswered."""
+        self._end_loan()
         for call in pending:
             self._calls.take_over(call, self._loop.time())
         self._flush()
@@ -432,26 +503,27 @@ class ClientConnection(CallDriver):
         self._owner.drained(self)
 
     def _set_closed(self, why: str) -> None:
-        self._is_closed, self._why_closed = True, why
+        self._why_closed = why
         _open.discard(self)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._cancel_timer()
+
+    def _check_not_closed(self) -> None:
+        if self.is_closed:
+            raise StubClosed(f"the {self.interface.name} stub {self._why_closed}")
 
     def _check_lease(self) -> None:
         """Start a new session if the server was silent for longer than `CLIENT_LEASE`.
 
-        The server may soon drop this client's references, and the client must not keep objects
-        alive forever for a dead server.
+        The client must not keep objects alive forever for a dead server.
         """
-        references, calls = self._references, self._calls
-        if references is None or references.table.is_empty:
-            return
-        if self._loop.time() - calls.received_at > CLIENT_LEASE:
+        calls = self._calls
+        if self._has_references and self._loop.time() - calls.received_at > CLIENT_LEASE:
             calls.start_new_session(f"nothing was received from the server for {CLIENT_LEASE:g} s")
             self._flush()
 
+    @override
     def _time_passed(self) -> None:
+        self._end_loan()
         super()._time_passed()
         events = self._events
         if events is None or self._inquiry is not None or not self._book.others:
@@ -479,7 +551,7 @@ class ClientConnection(CallDriver):
         for address in self._book.others:
             if calls.received_at != silent_since:
                 return None
-            found = await self._inquirer.find_server(address, calls.session.session_id)
+            found = await find_server(self._network, address, calls)
             if found not in (None, self._book.current):
                 return found if calls.received_at == silent_since else None
         return None
@@ -490,8 +562,8 @@ class ClientConnection(CallDriver):
             inquiry.cancel()
             await asyncio.wait([inquiry])
 
-    async def _use(self, transport: Transport) -> bool:
-        """Run the connection until either side ends it; return whether the server may be down."""
+    async def _use(self, transport: Transport) -> "_ConnectionEvents":
+        """Run the connection until either side ends it."""
         opened_at = self._loop.time()
         events = _ConnectionEvents(self, self._loop.create_future())
         self._transport, self._events = transport, events
@@ -502,7 +574,8 @@ class ClientConnection(CallDriver):
         def leave_if_silent() -> None:
             # The kernel accepts connections even if the server process is paused. So if the
             # handshake gets no answer, try the other servers.
-            if self._calls.state is State.GREETING and self._book.others:
+            may_leave = self._book.others and not self._calls.must_stay
+            if may_leave and self._calls.state is State.GREETING:
                 events.end(silent)
 
         timer = self._loop.call_later(self._book.connect_timeout, leave_if_silent)
@@ -515,25 +588,25 @@ class ClientConnection(CallDriver):
             reason = await events.ended
         finally:
             timer.cancel()
+            self._end_loan()
             was_bound = self._calls.state.is_bound
             self._transport = self._events = self._send = None
             events.is_current = False
-            if not self._is_closed and not transport.is_closed:
+            if not self.is_closed and not transport.is_closed:
                 transport.abort()
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
-            self._calls.connection_lost(self._book.failed(reason))
+            self._calls.connection_lost(self._book.failed(reason), stays=events.stays)
             self._flush()
             if was_bound and self._loop.time() - opened_at > SETTLED_AFTER:
                 self._book.succeeded()
             await self._end_inquiry()
-        return events.is_gone
+        return events
 
     # Helpers.
 
     def after_fork(self) -> None:
         """Mark the connection as closed in a forked child, because the parent still uses it."""
-        self._is_closed = True
-        self._why_closed = FORKED
+        self._why_closed, self.direct = FORKED, None
         if self._reconnecting is not None:
             _forked.append(self._reconnecting)
 
@@ -546,16 +619,19 @@ class _ConnectionEvents:
     ) -> None:
         self.is_current = True
         self.is_gone = True
+        self.stays = False
         self.ended = ended
         self._connection = connection
 
-    def end(self, reason: LiferaftError | None, *, is_gone: bool = True) -> None:
+    def end(
+        self, reason: LiferaftError | None, *, is_gone: bool = True, stays: bool = False
+    ) -> None:
         """End the use of this connection; later calls of `end` are ignored.
 
-        `is_gone` means that the server may be down.
+        `is_gone` means that the server may be down. For `stays`, see `Disconnect`.
         """
         if not self.ended.done():
-            self.is_gone = is_gone
+            self.is_gone, self.stays = is_gone, stays
             self.ended.set_result(reason)
 
     def frames_received(self, frames: list[bytes]) -> None:
@@ -589,146 +665,3 @@ def _after_fork() -> None:
 
 
 after_fork(_after_fork)
-
-
-class FailoverConnection:
-    """Uses one of several servers, and moves to the next one when the current server stops.
-
-    A server that shuts down gracefully tells its clients to move to a different server. New calls
-    then go to the next address over a new `ClientConnection`, while the old one receives its last
-    replies and ends. `make` creates a connection from a list of addresses, which are tried in
-    order.
-    """
-
-    def __init__(
-        self, addresses: Sequence[Address], make: Callable[[Sequence[Address]], ClientConnection]
-    ) -> None:
-        self._make = make
-        self._closing: dict[ClientConnection, None] = {}
-        self._current = make(addresses)
-        self.interface = self._current.interface
-        self.timeout = self._current.timeout
-        # An attribute instead of a method that delegates, because every call uses it.
-        self.call = self._current.call
-
-    @property
-    def current(self) -> ClientConnection:
-        """The connection that takes new calls."""
-        return self._current
-
-    @property
-    def address_text(self) -> str:
-        """The known addresses, as a user writes them."""
-        return self._current.address_text
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether `close` was called."""
-        return self._current.is_closed
-
-    @property
-    def is_in_use(self) -> bool:
-        """Whether a call is running, or either end holds a reference to an object of its peer."""
-        return bool(self._closing) or self._current.is_in_use
-
-    @property
-    def takes_values(self) -> bool:
-        """False: this connection accepts arguments both as values and already encoded."""
-        return False
-
-    def open(self) -> None:
-        """Start to connect, and reconnect when the connection is lost; called once, on the loop."""
-        self._current.open(self)
-
-    async def wait_bound(self) -> None:
-        """Wait until calls can be sent; see `ClientConnection.wait_bound` for the exceptions."""
-        while True:
-            current = self._current
-            await current.wait_bound()
-            if current is self._current:
-                return
-
-    def call_from_thread(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        time_left: float | None,
-        call_soon: Callable[..., None],
-    ) -> Any:
-        """Make a call from a thread; see `ClientConnection.call_from_thread`."""
-        return self._current.call_from_thread(
-            method, arguments, time_left=time_left, call_soon=call_soon
-        )
-
-    def call_streaming(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...],
-        *,
-        time_left: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> Any:
-        """Make a call with streams as arguments and return its result."""
-        return self._current.call_streaming(
-            method, arguments, time_left=time_left, metadata=metadata
-        )
-
-    def start_streaming(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...],
-        *,
-        time_left: float | None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> StreamedCall:
-        """Start a call whose result is a stream; see `ClientConnection.start_streaming`."""
-        return self._current.start_streaming(
-            method, arguments, time_left=time_left, metadata=metadata
-        )
-
-    def notify(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        metadata: Mapping[str, str] | None = None,
-    ) -> None:
-        """Send a one-way call. Without a connection it is lost."""
-        self._current.notify(method, arguments, metadata=metadata)
-
-    def close(self) -> None:
-        """Close all connections. Unanswered calls raise `StubClosed`. May be called again."""
-        for connection in (self._current, *self._closing):
-            connection.close()
-
-    async def aclose(self) -> None:
-        """Close all connections, and wait until their sockets are closed."""
-        await asyncio.gather(*(each.aclose() for each in (self._current, *self._closing)))
-
-    # Methods that `ClientConnection` calls; see `liferaft.rpc.runtime.driver.Successor`.
-
-    def replace(self, leaving: ClientConnection, addresses: Sequence[Address]) -> None:
-        """Send new calls to the first of the addresses that answers, from now on."""
-        self._closing[leaving] = None
-        self._current = self._make(addresses)
-        self.call = self._current.call
-        self._current.open(self)
-
-    def drained(self, connection: ClientConnection) -> None:
-        """Forget a connection that has received its last reply."""
-        self._closing.pop(connection, None)
-
-    def begin(
-        self,
-        waiter: ThreadWaiter,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        time_left: float | None,
-    ) -> None:
-        """Start a call for a waiting thread."""
-        self._current.begin(waiter, method, arguments, time_left)
-
-    def take_over(self, calls: Sequence[PendingCall[Any]]) -> None:
-        """Resend idempotent calls that a stopped server left unanswered."""
-        self._current.take_over(calls)

@@ -1,16 +1,10 @@
 """Finds the new leader of a cluster while the current server is silent."""
 
 import asyncio
-from typing import Final
+from typing import Any, Final
 
-from liferaft.errors import (
-    AddressError,
-    LiferaftError,
-    ProtocolError,
-)
-from liferaft.rpc.protocol.outgoing import (
-    OutgoingCalls,
-)
+from liferaft.errors import AddressError, LiferaftError, ProtocolError
+from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.protocol.retransmission import RESEND_FIRST
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
@@ -37,49 +31,36 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
 
     The connection checks this on each of its timeouts, for example when a call must be resent.
     """
-    if not calls.is_durable or not calls.state.is_bound:
+    if not calls.handshake.is_durable or not calls.state.is_bound:
         return False
     if not calls.session.pending:
         return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
     return now - calls.received_at >= SILENCE_MIN
 
 
-class Inquirer:
-    """Asks other servers which one serves an object while the current server is silent.
+async def find_server(
+    network: Network, address: Address, calls: OutgoingCalls[Any]
+) -> Address | None:
+    """Ask the server at `address` where the object of `calls` is served; None if it does not know.
 
     A crashed machine does not close its connections, so a client cannot tell it from a slow server.
     If clients left every silent server, an overloaded server would lose all its clients at once. So
     a client leaves only if another server has the object, or redirects the client to a different
     server. Switching servers works only for replicated objects, whose sessions are valid on every
-    node. The inquirer never opens a session and sends no calls.
+    node. This function never opens a session and sends no calls.
     """
-
-    def __init__(
-        self,
-        network: Network,
-        *,
-        object_name: str,
-        signatures: dict[str, str],
-        token: str,
-        interface_name: str = "",
-    ) -> None:
-        self._network = network
-        self._token = token
-        # Pretend to resume the session, so that the server does not open a new one.
-        self._bind = wire.Bind(object_name, signatures, is_resumed=True, interface=interface_name)
-
-    async def find_server(self, address: Address, session: bytes) -> Address | None:
-        """Ask the server at `address` where the object is served; None if it does not know."""
-        hello = wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session, self._token)
-        try:
-            async with asyncio.timeout(ANSWER_WITHIN):
-                transport = await self._network.connect(address)
-                try:
-                    return await _Probe(transport, address, hello, self._bind).answered()
-                finally:
-                    transport.abort()
-        except (LiferaftError, TimeoutError):
-            return None  # the client then asks the next server
+    hello = calls.handshake.hello(calls.session.session_id)
+    # Pretend to resume the session, so that the server does not open a new one.
+    bind = calls.handshake.bind(is_resumed=True)
+    try:
+        async with asyncio.timeout(ANSWER_WITHIN):
+            transport = await network.connect(address)
+            try:
+                return await _Probe(transport, address, hello, bind).answered()
+            finally:
+                transport.abort()
+    except (LiferaftError, TimeoutError):
+        return None  # the client then asks the next server
 
 
 class _Probe:

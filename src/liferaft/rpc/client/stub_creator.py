@@ -7,12 +7,13 @@ from typing import Generic, TypeVar, get_args
 
 from typing_extensions import TypeForm
 
-from liferaft.errors import ConfigurationError, InterfaceError
-from liferaft.rpc.client.balancing import Balance, BalancedConnection
-from liferaft.rpc.client.connection import ClientConnection, FailoverConnection
+from liferaft.errors import ConfigurationError
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.client.router import Balance, Router
 from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
-from liferaft.rpc.runtime.interception import Connection, InterceptedConnection, Interceptor
-from liferaft.rpc.runtime.stub import StubCore, declared_stub
+from liferaft.rpc.runtime.connection import Connection
+from liferaft.rpc.runtime.interception import InterceptedConnection, Interceptor
+from liferaft.rpc.runtime.stub import StubCore, new_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.base import Network
@@ -68,25 +69,20 @@ class CallerStubCreator(Generic[InterfaceT]):
 
     def connect(self, address: str) -> InterfaceT:
         """Return a connected blocking stub; raises the exceptions of `liferaft.connect`."""
-        _check_form(self._interface, is_async=False)
-        stub: InterfaceT = declared_stub(StubCore.connect(self._connector(address)))
+        stub: InterfaceT = new_stub(StubCore.connect(self._connector(address)), is_async=False)
         return stub
 
     async def aconnect(self, address: str) -> InterfaceT:
         """Return a connected stub for the running event loop, as `liferaft.aconnect` does."""
-        _check_form(self._interface, is_async=True)
-        stub: InterfaceT = declared_stub(await StubCore.aconnect(self._connector(address)))
+        stub: InterfaceT = new_stub(
+            await StubCore.aconnect(self._connector(address)), is_async=True
+        )
         return stub
 
-    def connect_in_background(self, address: str) -> InterfaceT:
-        """Return a stub at once; its calls wait until it is connected.
-
-        The stub is async if the interface has `async def` methods, and blocking otherwise.
-        """
-        is_async = any(each.is_async for each in self._interface.methods.values())
-        _check_form(self._interface, is_async=is_async)
+    def connect_in_background(self, address: str, *, is_async: bool = False) -> InterfaceT:
+        """Return a blocking or an async stub at once; its calls wait until it is connected."""
         core = StubCore.connect_in_background(self._connector(address), is_async=is_async)
-        stub: InterfaceT = declared_stub(core)
+        stub: InterfaceT = new_stub(core, is_async=is_async)
         return stub
 
     def _connector(self, address: str) -> Callable[[], Connection]:
@@ -99,32 +95,9 @@ class CallerStubCreator(Generic[InterfaceT]):
             )
 
         def new_connection() -> Connection:
-            connection: Connection
-            if self._balance == "failover":
-                connection = FailoverConnection(addresses, self._make)
-            else:
-                each_server = [self._make([each]) for each in addresses]
-                connection = BalancedConnection(each_server, self._balance)
+            connection = Router(addresses, self._make, self._balance)
             if self._interceptors:
                 return InterceptedConnection(connection, self._interceptors)
             return connection
 
         return new_connection
-
-
-def _check_form(interface: Interface, *, is_async: bool) -> None:
-    """Raise `InterfaceError` unless all methods are async (with `is_async`) or all blocking."""
-    wrong = [each.name for each in interface.methods.values() if each.is_async != is_async]
-    if not wrong:
-        return
-    forms = [("connect", "def"), ("aconnect", "async def")]
-    (function, form), (other_function, other_form) = forms[::-1] if is_async else forms
-    advice = f"pass an interface that declares all methods with `{form}`"
-    if len(wrong) == len(interface.methods):
-        advice = f"use liferaft.{other_function}, or {advice}"
-    else:
-        advice = f"{advice}, or all with `{other_form}` for liferaft.{other_function}"
-    raise InterfaceError(
-        f"{interface.name}.{wrong[0]} is declared with `{other_form}`, but liferaft.{function}"
-        f" requires `{form}` methods: {advice}. The same server accepts both forms"
-    )

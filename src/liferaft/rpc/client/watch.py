@@ -26,11 +26,12 @@ from liferaft.errors import (
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import Bridge
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import StubCore, core_of, is_stub
 from liferaft.rpc.schema.interface import MethodSignature
 
 ResultT = TypeVar("ResultT")
-Parameters = ParamSpec("Parameters")
+Params = ParamSpec("Params")
 
 RENEW_INTERVAL: Final = 30.0
 """Seconds after which a watch repeats its query. If a command forgets to call `liferaft.changed`,
@@ -55,7 +56,6 @@ class Watch(Generic[ResultT]):
         self._watched = copy.copy(method)
         self._watched.name += WATCH_MARK
         self._watched.is_idempotent = True
-        self._watched.decode_result = self._decode
         # `_received` is the last result from the server, and `_returned` is the last result given
         # to the application. Both are stored in encoded form.
         self._received = self._returned = b""
@@ -104,7 +104,7 @@ class Watch(Generic[ResultT]):
                 if is_early or deadline - asked_at <= RENEW_INTERVAL:
                     raise
             else:
-                if not self._is_repeated(result):
+                if not self._is_repeated():
                     return result
                 seen = self._received
 
@@ -114,7 +114,13 @@ class Watch(Generic[ResultT]):
         self._received = b""  # An interceptor may return a result without making the call.
         try:
             result: ResultT = await connection.call(
-                self._watched, self._arguments, time_left=time_left, metadata=metadata
+                CallRequest(
+                    self._watched,
+                    self._arguments,
+                    time_left,
+                    metadata=metadata,
+                    on_reply=self._note_reply,
+                )
             )
         except NoSuchObject as error:
             if self._watched.name not in str(error):
@@ -126,40 +132,35 @@ class Watch(Generic[ResultT]):
             ) from None
         return result
 
-    def _decode(self, data: bytes | msgspec.Raw) -> Any:
+    def _note_reply(self, data: msgspec.Raw) -> None:
         self._received = bytes(data)
-        return self._method.decode_result(data)
 
-    def _is_repeated(self, result: ResultT) -> bool:
-        """Return whether the result equals the previous one, although its encoding may differ.
+    def _is_repeated(self) -> bool:
+        """Return whether the last result equals the previous one, although its encoding may differ.
 
         Two nodes can encode the same set in different orders.
         """
         if not self._returned or len(self._returned) != len(self._received):
             return False
-        # Decode the previous result again, because the application may have changed its copy.
-        previous = self._method.decode_result(self._returned)
+        # Decode both results again, because the application may have changed its copy.
+        decode = self._method.result.decode
         try:
-            return (previous == result) is True
+            return (decode(self._returned) == decode(self._received)) is True
         except ValueError:
-            return False  # The results contain numpy arrays, whose comparison has no truth value.
+            # The results contain numpy arrays, whose comparison has no truth value, or they have
+            # the form of another version of the interface.
+            return False
 
 
 @overload
 def watch(
-    method: Callable[Parameters, Awaitable[ResultT]],
-    /,
-    *arguments: Parameters.args,
-    **keywords: Parameters.kwargs,
+    method: Callable[Params, Awaitable[ResultT]], /, *args: Params.args, **kwargs: Params.kwargs
 ) -> Watch[ResultT]: ...
 @overload
 def watch(
-    method: Callable[Parameters, ResultT],
-    /,
-    *arguments: Parameters.args,
-    **keywords: Parameters.kwargs,
+    method: Callable[Params, ResultT], /, *args: Params.args, **kwargs: Params.kwargs
 ) -> Watch[ResultT]: ...
-def watch(method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Watch[Any]:
+def watch(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Watch[Any]:
     """Iterate over the results of a query, with `for` or `async for`.
 
     `watch(stub.get, "key")` yields the present result, and then each result that differs from the
@@ -180,7 +181,7 @@ def watch(method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Wa
     signature = None if core is None else core.connection.interface.methods.get(method.__name__)
     if core is None or signature is None or signature.has_streams:
         raise UsageError(
-            f"cannot watch {method!r}: pass a query of a stub and then its arguments, as in"
+            f"cannot watch {method!r}: pass a query of a stub and then its args, as in"
             " liferaft.watch(store.get, key)"
         )
-    return Watch(core, signature, signature.flatten(arguments, keywords))
+    return Watch(core, signature, signature.flatten(args, kwargs))

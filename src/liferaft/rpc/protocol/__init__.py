@@ -5,7 +5,12 @@ passed by reference. So both ends use the same classes to make calls and to serv
 modules, "client" is the end that makes a call, and "server" the end that serves it.
 
 - `core`: `RpcProtocol`, one end of a conversation. Every received frame goes through it
-- `outgoing`: calls that this end makes: handshake, numbering, resending, deadlines
+- `outgoing`: `OutgoingCalls`, the calls that this end makes. It has these parts:
+  - `session`: the numbers of the calls, and the calls without a reply
+  - `handshake`: the first frames of a connection
+  - `liveness`: pings, and when a server counts as silent
+  - `waiting`: queries that wait for a change of a replicated object
+  - `effects`: the results, which a driver carries out
 - `incoming`: calls that this end serves: duplicate detection and stored replies
 - `stream_delivery`: order, resending and flow control of the chunks of streams
 - `retransmission`: when a frame counts as lost

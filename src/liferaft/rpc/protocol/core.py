@@ -30,6 +30,7 @@ from liferaft.rpc.protocol.dispatch import (
 from liferaft.rpc.protocol.incoming import Refusals
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, outline_of
+from liferaft.rpc.wire.call_limits import excess_text
 from liferaft.rpc.wire.codec import decode_frame, encode, encode_failure
 from liferaft.rpc.wire.nesting import NESTING_MAX, UNCHECKED_BYTES_MAX, is_nested_too_deep
 
@@ -59,7 +60,7 @@ FrameHandler = Callable[[wire.Frame, float], None]
 _HAS_SESSIONS: Final[dict[type, bool]] = {}
 
 
-def _has_sessions(dispatcher: Dispatcher) -> TypeGuard[SessionDispatcher]:
+def has_sessions(dispatcher: Dispatcher) -> TypeGuard[SessionDispatcher]:
     """Return whether the dispatcher is a `SessionDispatcher`.
 
     The result is cached by class, because `isinstance` with a protocol is slow in Python 3.11.
@@ -125,7 +126,7 @@ class RpcProtocol:
     def bind(self, name: str, dispatcher: Dispatcher) -> None:
         """Let the peer call the object `name`, and the objects that it hands out by reference."""
         self.bound[name] = dispatcher
-        if dispatcher not in self.session_dispatchers and _has_sessions(dispatcher):
+        if dispatcher not in self.session_dispatchers and has_sessions(dispatcher):
             self.session_dispatchers.append(dispatcher)
         if isinstance(dispatcher, BatchDispatcher) and dispatcher not in self._batch_dispatchers:
             self._batch_dispatchers += (dispatcher,)
@@ -165,6 +166,14 @@ class RpcProtocol:
             # Flush also after an invalid frame, so that no call joins another connection's batch.
             if self._batch_dispatchers:
                 self._flush_batches()
+
+    def request_of(self, call: wire.Call, data: bytes, now: float) -> "_Request | None":
+        """Return the request for a call without dispatching it; None if it needs `receive`."""
+        left = call.time_left
+        is_usual = left is None or 0 < left <= TIME_LEFT_MAX
+        if not (is_usual and self.session) or self.refusals.answer_to(call.number, data):
+            return None
+        return _Request(self.session, call, data, left and now + left, self)
 
     def _flush_batches(self) -> None:
         for dispatcher in self._batch_dispatchers:
@@ -272,7 +281,7 @@ class _Request(msgspec.Struct, eq=False):
         self.is_answered = True
         protocol, size_bytes = self.protocol, len(frame)
         if size_bytes > protocol.frame_bytes_max:
-            text = f"the result has {size_bytes} bytes; {protocol.frame_bytes_max} are allowed"
+            text = f"the result has {excess_text(size_bytes, protocol.frame_bytes_max)}"
             frame = encode_failure(self.call.number, ProtocolError(text))
         elif size_bytes > UNCHECKED_BYTES_MAX and is_nested_too_deep(outline_of(frame)):
             text = f"the result is nested more than {NESTING_MAX} deep"

@@ -187,11 +187,15 @@ class SessionDispatcher(Dispatcher, Protocol):
     def answered(self, session: bytes, frame: Frame) -> None:
         """Process the client's reply to a callback; raises `ProtocolError`."""
 
-    def leave(self, session: bytes) -> None:
-        """Close a session, because its client will not use this server any more.
+    def end_session(self, session: bytes, *, is_final: bool) -> None:
+        """Release the streams and references of a client that is gone.
 
-        If the client comes back, the session is admitted again.
+        The stored replies stay, so no call is executed twice if the client returns. `is_final`
+        means that the client has said goodbye.
         """
+
+    def epoch_of(self, session: bytes) -> int:
+        """Return how often the session was ended."""
 
     def acknowledge(self, session: bytes, acked_below: int) -> None:
         """Drop the stored replies to calls numbered below `acked_below`; the client has them."""

@@ -70,6 +70,8 @@ class IncomingSession(Generic[ExecutionT]):
         self.active_at = 0.0
         # Whether the client has said that it will not use this server any more.
         self.has_left = False
+        # How often the streams and references of the session were released.
+        self.epoch = 0
         self._replies_max = replies_max
         self._reply_bytes_max = reply_bytes_max
         self._total = total or ReplyBytes()
@@ -239,12 +241,6 @@ class IncomingSessions(Generic[ExecutionT]):
         )
         fresh.active_at = now
 
-    def leave(self, session_id: bytes) -> None:
-        """Record that the client has left this server."""
-        known = self._sessions.get(session_id)
-        if known is not None:
-            known.has_left = True
-
     def may_come_back(self, session_id: bytes) -> bool:
         """Whether the session exists and its client has not sent a final `Goodbye`."""
         known = self._sessions.get(session_id)
@@ -254,11 +250,6 @@ class IncomingSessions(Generic[ExecutionT]):
         """Whether any client was active since the time `since` and sent no final `Goodbye`."""
         sessions = self._sessions.values()
         return any(each.active_at >= since and not each.has_left for each in sessions)
-
-    def received_at(self, session_id: bytes) -> float | None:
-        """Return when the session was last active, None if it is unknown."""
-        known = self._sessions.get(session_id)
-        return None if known is None else known.active_at
 
     def drop_replies(self) -> None:
         """Drop replies until all sessions together are within their limit.

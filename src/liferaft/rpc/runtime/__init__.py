@@ -3,9 +3,13 @@
 Making calls:
 
 - `stub`: the objects whose methods a user calls
+- `typed_calls`: `acall`, an awaited call that type checkers understand
+- `connection`: `CallRequest`, and the interface of all connections
 - `bridge`: the background event loop for code that blocks
-- `interception`: interceptors around calls, and the interface of all connections
+- `interception`: interceptors around calls
 - `driver`: `CallDriver` makes calls over one connection at a time
+- `call_queue`: holds back the calls of a burst that a cluster would refuse
+- `reference_calls`: calls to objects that the other end has passed by reference
 - `callbacks`: the calls of a server to objects of its clients
 
 Serving calls:

@@ -103,7 +103,7 @@ class LoopRunner:
         if self.is_own_thread:
             raise ConfigurationError(
                 "a blocking call on the thread of its event loop would wait for itself; nothing was"
-                " sent. Use an `async def` interface, or make the call with asyncio.to_thread"
+                " sent. Use liferaft.aconnect, or make the call with `await liferaft.acall(...)`"
             )
         _check_real_threads()
 

@@ -5,23 +5,22 @@ through a `CallbackConnection`, over the connection that the client opened.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Final
 
-from liferaft.errors import (
-    ConnectionLost,
-    NoSuchObject,
-)
-from liferaft.rpc.protocol.outgoing import OutgoingCalls, Timing
+from typing_extensions import override
+
+from liferaft.errors import ConnectionLost, NoSuchObject
+from liferaft.rpc.protocol.handshake import Handshake
+from liferaft.rpc.protocol.liveness import Timing
+from liferaft.rpc.protocol.outgoing import OutgoingCalls
 from liferaft.rpc.runtime.driver import CallDriver, Waiter
 from liferaft.rpc.runtime.interception import Interceptor
-from liferaft.rpc.runtime.references import RELEASES, SERVER_LEASE, ReferenceTable, Target
+from liferaft.rpc.runtime.references import RELEASES, ReferenceTable, Target
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
-from liferaft.rpc.wire.codec import (
-    encode,
-)
+from liferaft.rpc.wire.codec import encode
 
 CALLBACK_SESSION: Final = bytes(wire.SESSION_BYTES)
 """The session id of calls from a server to its client."""
@@ -30,27 +29,28 @@ NEVER: Final = 1e7
 pings, because a server never pings its client."""
 
 
+class _Releases:
+    """Implements `references.Releases` for one session, whose table may be gone."""
+
+    def __init__(self, table: ReferenceTable | None) -> None:
+        self._table = table
+
+    async def release(self, dropped: list[tuple[int, int]]) -> None:
+        if self._table is not None:
+            self._table.release(dropped)
+
+
 class SessionReferences:
     """The references between one object and its clients, by session.
 
     A callback uses the connection that the client's session has at present. Callbacks are numbered
-    separately from the client's calls, and their state is dropped with the client's session. A
-    client that was silent for `SERVER_LEASE` seconds loses its references.
-
-    `received_at` returns when a session was last active, in the loop's time. Calls to objects of
-    clients go through the `interceptors`.
+    separately from the client's calls, and their state is dropped with the client's session. Calls
+    to objects of clients go through the `interceptors`.
     """
 
-    def __init__(
-        self,
-        interface: Interface,
-        *,
-        received_at: Callable[[bytes], float | None],
-        interceptors: Sequence[Interceptor] = (),
-    ) -> None:
+    def __init__(self, interface: Interface, *, interceptors: Sequence[Interceptor] = ()) -> None:
         self._interceptors = interceptors
         self._interface = interface
-        self._received_at = received_at
         self._tables: dict[bytes, ReferenceTable] = {}
         self._connections: dict[bytes, CallbackConnection] = {}
         self._sends: dict[bytes, Callable[[CallFrame], None]] = {}
@@ -59,7 +59,6 @@ class SessionReferences:
         # object.
         self._next_number = 1
         self._next_reference = 1
-        self._timer: asyncio.TimerHandle | None = None
 
     def adopt(self, session: bytes, table: ReferenceTable) -> None:
         """Use an existing table for a session.
@@ -83,7 +82,6 @@ class SessionReferences:
             if session in self._sends:
                 connection.attach(self._sends[session])
             table = self._tables[session] = connection.references
-            self._watch()
         return table
 
     def known(self, session: bytes) -> ReferenceTable:
@@ -98,17 +96,16 @@ class SessionReferences:
         digits = name.rpartition("#")[2]
         if not digits.isdecimal() or len(digits) > len(str(1 << 63)):
             raise NoSuchObject(f"{name!r} is not a reference")
-        if digits == "0":
-            return Target(RELEASES.methods, self._releases(session), {}, {})
         table = self._tables.get(session)
+        if digits == "0":
+            return Target(_Releases(table), RELEASES)
         if table is None:
             raise NoSuchObject("the referenced object is gone: its lease or its process has ended")
-        return table.find(int(digits)).target
+        return table.find(int(digits))
 
     def attach(self, session: bytes, send: Callable[[CallFrame], None]) -> None:
         """Send all further callbacks for this session through `send`."""
         self._sends[session] = send
-        self._watch()
         connection = self._connections.get(session)
         if connection is not None:
             connection.attach(send)
@@ -131,7 +128,7 @@ class SessionReferences:
         if connection is not None:
             self._next_number = max(self._next_number, connection.next_number)
             self._next_reference = max(self._next_reference, connection.references.next_number)
-            connection.end(reason)
+            connection.close(reason)
             # Clear the table explicitly. Otherwise objects of two clients that refer to each other
             # would never be released.
             connection.references.clear()
@@ -142,37 +139,6 @@ class SessionReferences:
             self.leave(session, "the server stops")
         self._tables.clear()
         self._sends.clear()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _releases(self, session: bytes) -> Mapping[str, tuple[Callable[..., Any], bool]]:
-        async def release(dropped: list[tuple[int, int]]) -> None:
-            table = self._tables.get(session)
-            if table is not None:
-                table.release(dropped)
-
-        return {"release": (release, True)}
-
-    # Expiry of the references of silent clients.
-
-    def _watch(self) -> None:
-        if self._timer is None:
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(SERVER_LEASE / 4, self._end_expired, loop)
-
-    def _end_expired(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._timer = None
-        for session in list(self._connections):
-            received_at = self._received_at(session)
-            if received_at is None or loop.time() - received_at > SERVER_LEASE:
-                self.leave(session, "nothing was received from the client for too long")
-        # Also clean up after clients that never passed a reference and disappeared without a
-        # `Goodbye`.
-        for session in [each for each in self._sends if self._received_at(each) is None]:
-            self.leave(session)
-        if self._connections or self._sends:
-            self._watch()
 
 
 class CallbackConnection(CallDriver):
@@ -188,17 +154,28 @@ class CallbackConnection(CallDriver):
         interceptors: Sequence[Interceptor] = (),
     ) -> None:
         """Create the connection. Calls without an ambient deadline end after `timeout` seconds."""
+        handshake = Handshake(interface, "")
+        handshake.is_durable = False  # callbacks need no handshake
         calls: OutgoingCalls[Waiter] = OutgoingCalls(
-            object_name="",
-            signatures={},
+            handshake,
             new_session_id=lambda: CALLBACK_SESSION,
             timing=Timing(NEVER, NEVER, NEVER, NEVER),
             calls_back=True,
         )
         calls.session.next_number = first_number
-        super().__init__(calls, interface=interface, timeout=timeout, interceptors=interceptors)
-        self._first_reference = first_reference
+        super().__init__(
+            calls,
+            interface=interface,
+            timeout=timeout,
+            interceptors=interceptors,
+            first_reference=first_reference,
+        )
         self._loop = asyncio.get_running_loop()
+
+    @property
+    @override
+    def address_text(self) -> str:
+        return "the client"
 
     @property
     def next_number(self) -> int:
@@ -218,19 +195,12 @@ class CallbackConnection(CallDriver):
         self._calls.receive(frame, now)
         self._flush()
 
-    def close(self) -> None:
-        """Fail every call, because the client is gone."""
-        self.end("the client is gone")
-
-    def end(self, reason: str) -> None:
+    def close(self, reason: str = "the client is gone") -> None:
         """Fail every call with `ConnectionLost(reason)`. Later calls raise `StubClosed`."""
-        if self._is_closed:
+        if self.is_closed:
             return
-        self._is_closed = True
         self._why_closed = f"is closed: {reason}"
         self._calls.fail_all(ConnectionLost(reason))
         self._flush()
         self._send = None
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._cancel_timer()

@@ -9,22 +9,23 @@ objects without interceptors do not use this module.
 
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
+from typing_extensions import override
 
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.runtime.bridge import Raised
+from liferaft.rpc.runtime.connection import CallRequest, Connection
 from liferaft.rpc.runtime.streams import (
     DeferredStream,
     Follow,
-    StartedStream,
     Tasks,
     not_repeatable,
     spawn,
     start_deferred,
 )
-from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.interface import MethodSignature
 
 
 class Invocation(msgspec.Struct, frozen=True):
@@ -58,6 +59,19 @@ class Invocation(msgspec.Struct, frozen=True):
             arguments=self.arguments if arguments is None else arguments,
             metadata=self.metadata if metadata is None else metadata,
         )
+
+
+def invocation_of(
+    interface: str,
+    name: str,
+    method: MethodSignature,
+    arguments: tuple[Any, ...],
+    metadata: Mapping[str, str] | None,
+    peer: str,
+) -> Invocation:
+    """Return a call of the object `name` as interceptors see it."""
+    kind = method.is_idempotent, method.is_oneway, method.has_streams
+    return Invocation(interface, name, method.name, arguments, metadata or {}, peer, *kind)
 
 
 Proceed = Callable[[Invocation], Awaitable[Any]]
@@ -96,85 +110,10 @@ def _around(interceptor: Interceptor, inner: Proceed) -> Proceed:
     return lambda invocation: interceptor(invocation, proceed)
 
 
-class Connection(Protocol):
-    """The interface through which a stub makes calls, to one server or to several.
+class InterceptedConnection(Connection):
+    """A connection whose calls go through interceptors first."""
 
-    Parameters and exceptions are described at `liferaft.rpc.client.connection.ClientConnection`.
-    """
-
-    interface: Interface
-    timeout: float | None
-
-    @property
-    def address_text(self) -> str:
-        """The addresses, as a user writes them."""
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether `close` was called."""
-
-    @property
-    def is_in_use(self) -> bool:
-        """Whether a call is running, or either end holds a reference to an object of its peer."""
-
-    @property
-    def takes_values(self) -> bool:
-        """Whether arguments must be passed as values, because interceptors need to see them."""
-
-    def open(self) -> None:
-        """Begin to connect."""
-
-    async def wait_bound(self) -> None:
-        """Wait until calls can be sent."""
-
-    async def call(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        time_left: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> Any:
-        """Return the result of a call."""
-
-    async def call_streaming(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...],
-        *,
-        time_left: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> Any:
-        """Return the result of a call whose arguments have streams."""
-
-    def start_streaming(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...],
-        *,
-        time_left: float | None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> StartedStream:
-        """Begin a call whose result is a stream."""
-
-    def notify(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        metadata: Mapping[str, str] | None = None,
-    ) -> None:
-        """Send a one-way call."""
-
-    def close(self) -> None:
-        """End the connection."""
-
-    async def aclose(self) -> None:
-        """Close, and wait until the sockets are closed."""
-
-
-class InterceptedConnection:
-    """A connection whose calls go through interceptors first; see `Connection`."""
+    takes_values = True
 
     def __init__(self, inner: Connection, interceptors: Sequence[Interceptor]) -> None:
         self.interface = inner.interface
@@ -184,148 +123,94 @@ class InterceptedConnection:
         self._tasks: Tasks = {}
 
     @property
+    @override
     def address_text(self) -> str:
-        """See `Connection`."""
         return self._inner.address_text
 
     @property
+    @override
     def is_closed(self) -> bool:
-        """See `Connection`."""
         return self._inner.is_closed
 
     @property
+    @override
     def is_in_use(self) -> bool:
-        """See `Connection`."""
         return bool(self._tasks) or self._inner.is_in_use
 
-    @property
-    def takes_values(self) -> bool:
-        """See `Connection`."""
-        return True
-
+    @override
     def open(self) -> None:
-        """See `Connection`."""
         self._inner.open()
 
+    @override
     async def wait_bound(self) -> None:
-        """See `Connection`."""
         await self._inner.wait_bound()
 
-    async def call(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        time_left: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> Any:
-        """See `Connection`."""
+    @override
+    async def call(self, request: CallRequest) -> Any:
+        has_streams, is_begun = request.method.has_streams, False
 
-        def send(invocation: Invocation) -> Awaitable[Any]:
-            return self._inner.call(method, invocation.arguments, metadata=invocation.metadata)
-
-        with _bounded(time_left, self.timeout):
-            return await self._through(method, arguments, metadata, send)
-
-    async def call_streaming(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...],
-        *,
-        time_left: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> Any:
-        """See `Connection`."""
-        is_begun = False
-
-        def send(invocation: Invocation) -> Awaitable[Any]:
+        def send(changed: CallRequest) -> Awaitable[Any]:
             nonlocal is_begun
-            if is_begun:
+            if is_begun and has_streams:
                 raise not_repeatable()
             is_begun = True
-            return self._inner.call_streaming(
-                method, invocation.arguments, time_left=time_left, metadata=invocation.metadata
-            )
+            return self._inner.call(changed)
 
-        return await self._through(method, arguments, metadata, send)
+        # One ambient deadline covers the interceptors and all attempts, so that retries must end.
+        left, request.time_left = request.time_left, None
+        if left is None and ambient.time_left() is None and not has_streams:
+            left = self.timeout
+        with contextlib.nullcontext() if left is None else ambient.deadline(left):
+            return await self._through(request, send)
 
-    def start_streaming(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...],
-        *,
-        time_left: float | None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> DeferredStream:
-        """See `Connection`. An interceptor's `proceed` returns only when the stream has ended."""
+    @override
+    def start_streaming(self, request: CallRequest) -> DeferredStream:
+        """Begin the call. An interceptor's `proceed` returns only when the stream has ended."""
 
         def begin(follow: Follow) -> Awaitable[Any]:
-            def send(invocation: Invocation) -> Awaitable[None]:
-                return follow(
-                    lambda: self._inner.start_streaming(
-                        method,
-                        invocation.arguments,
-                        time_left=time_left,
-                        metadata=invocation.metadata,
-                    )
-                )
-
-            return self._through(method, arguments, metadata, send)
+            return self._through(
+                request, lambda changed: follow(lambda: self._inner.start_streaming(changed))
+            )
 
         return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
 
-    def notify(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        *,
-        metadata: Mapping[str, str] | None = None,
-    ) -> None:
-        """See `Connection`. If an interceptor raises, the event loop logs the exception."""
+    @override
+    def notify(self, request: CallRequest) -> None:
+        """Send the call. If an interceptor raises, the event loop logs the exception."""
 
-        async def send(invocation: Invocation) -> None:
-            self._inner.notify(method, invocation.arguments, metadata=invocation.metadata)
+        async def send(changed: CallRequest) -> None:
+            self._inner.notify(changed)
 
-        spawn(lambda: self._through(method, arguments, metadata, send), self._tasks)
+        spawn(lambda: self._through(request, send), self._tasks)
 
+    @override
     def close(self) -> None:
-        """See `Connection`."""
         for task in self._tasks:
             task.cancel()
         self._inner.close()
 
+    @override
     async def aclose(self) -> None:
-        """See `Connection`."""
         for task in self._tasks:
             task.cancel()
         await self._inner.aclose()
 
     def _through(
-        self,
-        method: MethodSignature,
-        arguments: tuple[Any, ...] | msgspec.Raw,
-        metadata: Mapping[str, str] | None,
-        send: Proceed,
+        self, request: CallRequest, send: Callable[[CallRequest], Awaitable[Any]]
     ) -> Awaitable[Any]:
-        assert isinstance(arguments, tuple), "`takes_values` is True"
-        invocation = Invocation(
+        assert isinstance(request.arguments, tuple), "`takes_values` is True"
+        invocation = invocation_of(
             self.interface.name,
             "",
-            method.name,
-            arguments,
-            metadata or {},
+            request.method,
+            request.arguments,
+            request.metadata,
             self.address_text,
-            method.is_idempotent,
-            method.is_oneway,
-            method.has_streams,
         )
-        return chained(self._interceptors, send)(invocation)
 
+        def innermost(last: Invocation) -> Awaitable[Any]:
+            return send(
+                msgspec.structs.replace(request, arguments=last.arguments, metadata=last.metadata)
+            )
 
-def _bounded(
-    time_left: float | None, timeout: float | None
-) -> contextlib.AbstractContextManager[None]:
-    """Set a deadline for the interceptors and the call, so that retries cannot go on forever."""
-    if time_left is None and ambient.time_left() is None:
-        time_left = timeout
-    return contextlib.nullcontext() if time_left is None else ambient.deadline(time_left)
+        return chained(self._interceptors, innermost)(invocation)

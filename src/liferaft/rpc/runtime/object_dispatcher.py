@@ -13,6 +13,8 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from liferaft.errors import (
     ConfigurationError,
     DeadlineExceeded,
@@ -43,19 +45,15 @@ from liferaft.rpc.protocol.incoming import (
 )
 from liferaft.rpc.protocol.stream_delivery import WINDOW, WINDOW_FIRST
 from liferaft.rpc.runtime.callbacks import SessionReferences
-from liferaft.rpc.runtime.interception import Interceptor, Invocation, chained
+from liferaft.rpc.runtime.interception import Interceptor, Invocation, chained, invocation_of
 from liferaft.rpc.runtime.references import ReferenceTable, Target
 from liferaft.rpc.runtime.streams import ServedStreams, not_repeatable, run_streaming
-from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited, runs_on_loop
+from liferaft.rpc.runtime.workers import STOPPING, Job, Workers, awaited
+from liferaft.rpc.schema.compatibility import Adapter
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame, encode_reply
-from liferaft.rpc.wire.codec import (
-    encode,
-    encode_expired,
-    encode_failure,
-    encode_raised,
-)
+from liferaft.rpc.wire.codec import encode, encode_expired, encode_failure, encode_raised
 from liferaft.rpc.wire.exceptions import make_printable
 from liferaft.rpc.wire.frames import Chunk, Credit, Notify, Reply
 from liferaft.rpc.wire.values import ENCODING_ERRORS
@@ -63,65 +61,11 @@ from liferaft.rpc.wire.values import ENCODING_ERRORS
 logger = logging.getLogger("liferaft.rpc")
 logger.addFilter(make_printable)
 
+CLIENT_GONE: Final = "the server ended the streams of the call, because the client was disconnected"
+
 BLOCKED_THREADS_MAX: Final = 256
 """The number of stream threads allowed beyond `MemoryLimits.streams_max`. A blocked generator
 keeps its thread even after the client has cancelled the stream."""
-
-
-class ServedInterceptors:
-    """The interceptors around the calls of one object.
-
-    An intercepted call runs as a task. Its method still runs where it would without interceptors:
-    in that task, or on a worker thread.
-    """
-
-    def __init__(self, interceptors: Sequence[Interceptor], *, name: str) -> None:
-        self._interceptors = tuple(interceptors)
-        self._name = name
-
-    def around(
-        self,
-        job: Job,
-        signature: MethodSignature,
-        function: Callable[..., Any],
-        values: tuple[Any, ...],
-        *,
-        interface: str,
-        object: str,  # noqa: A002 - the name on the wire
-        metadata: Mapping[str, str] | None,
-        peer: str,
-        run: Callable[[Callable[[], Any]], Awaitable[Any]],
-    ) -> Callable[[], Awaitable[Any]]:
-        """Return a function that calls the method through the interceptors, for the job's task.
-
-        `object` is the name that was called, with a "#" for a reference. `run` runs the method and
-        returns when the call has ended, including its streams. `job.is_begun` is False until the
-        innermost interceptor lets the call continue.
-        """
-        job.is_begun = False
-        received = Invocation(
-            interface,
-            object if "#" in object else self._name,
-            signature.name,
-            values,
-            metadata or {},
-            peer,
-            signature.is_idempotent,
-            signature.is_oneway,
-            signature.has_streams,
-        )
-
-        async def execute(invocation: Invocation) -> Any:
-            if job.is_begun and signature.has_streams:
-                raise not_repeatable()
-            job.is_begun = True
-            cancellation.executing(job)
-            return await run(signature.prepare(function, invocation.arguments))
-
-        def begin() -> Awaitable[Any]:
-            return chained(self._interceptors, execute)(received)
-
-        return begin
 
 
 class _Execution(Job, eq=False, kw_only=True):
@@ -140,6 +84,7 @@ class _Execution(Job, eq=False, kw_only=True):
     given: tuple[ReferenceTable, tuple[Any, ...], tuple[Any, ...]] | None = None
     # The stubs in the result, which must not be garbage-collected until the client has the reply.
     held: Sequence[Any] = ()
+    is_counted: bool = False
 
     def encode(self, result: Any) -> CallFrame:
         """See `Job`."""
@@ -147,7 +92,11 @@ class _Execution(Job, eq=False, kw_only=True):
         try:
             if signature.result_walk is not None:
                 result, self.held = self.dispatcher.result_out(self, result)
-            result = signature.result.pack(result)
+            if type(result) not in signature.result.plain:
+                result = signature.result.pack(result)
+            adapters = self.dispatcher.adapters
+            if adapters and (adapter := adapters.get(signature.key)) is not None:
+                result = adapter.convert_result(msgspec.Raw(encode(result)))
             if signature.returns_buffers:
                 return encode_reply(self.number, result)
             return encode(Reply(self.number, result))
@@ -225,26 +174,16 @@ class ObjectDispatcher:
         interface.check_implementation(implementation)
         self.interface = interface
         self.calls_served = 0
-        functions: dict[str, tuple[Callable[..., Any], bool]] = {}
-        for method, signature in interface.methods.items():
-            function = getattr(implementation, method)
-            functions[method] = (
-                function,
-                runs_on_loop(function, is_declared_async=signature.is_async),
-            )
-        self._own = Target(
-            interface.methods, functions, dict.fromkeys(interface.methods, interface.name), {}
-        )
+        self._own = Target(implementation, interface)
+        self.adapters: Mapping[str, Adapter] = {}
+        """On a client: the conversions for callbacks of a server that has other signatures."""
         self._memory = memory or MemoryLimits()
         self._sessions: Final = IncomingSessions[_Execution](self._memory)
-        self.references = SessionReferences(
-            interface, received_at=self._sessions.received_at, interceptors=callback_interceptors
-        )
+        self.references = SessionReferences(interface, interceptors=callback_interceptors)
         self._has_references = any(m.has_references for m in interface.methods.values())
         self.workers = Workers(threads=threads, is_serial=is_serial)
-        self._interception: ServedInterceptors | None = None
-        if interceptors:
-            self._interception = ServedInterceptors(interceptors, name=name or interface.name)
+        self._interceptors = tuple(interceptors)
+        self._name = name or interface.name
         self._is_called_back = is_called_back
         self._clock: Callable[[], float]
         self._execution_count = 0
@@ -324,29 +263,19 @@ class ObjectDispatcher:
             logger.warning("a one-way call was dropped: %s", denial(method, signature.roles))
             return
         try:
-            values = signature.arguments.decode(notification.arguments)
+            values = self._decode(signature, notification.arguments)
         except (InvalidArgument, MemoryError) as error:
             logger.warning("a one-way call was dropped: %s", ascii(str(error)))
             return
-        function, is_async = target.functions[method]
+        function, is_async = target.function(signature)
         job = _Notification(signature.prepare(function, values), None, name=method)
         if notification.metadata or target.contexts:
             # Use the call chain only to choose the context. `job.chain` stays empty, because the
             # sender does not wait for a one-way call and so cannot deadlock on it.
             job.context = target.context_for(call_chain.take_from(notification.metadata))
-        interface = target.interfaces.get(method)
-        if self._interception is not None and interface is not None:
-            job.function = self._interception.around(
-                job,
-                signature,
-                function,
-                values,
-                interface=interface,
-                object=notification.object,
-                metadata=notification.metadata,
-                peer=sender.peer,
-                run=_run_awaited if is_async else functools.partial(self._run_blocking, job),
-            )
+        if self._interceptors and method in target.interfaces:
+            run = _run_awaited if is_async else functools.partial(self._run_blocking, job)
+            self._intercept(job, target, notification, values, sender.peer, run)
             is_async = True
         self.workers.start(job, is_async=is_async)
 
@@ -385,10 +314,67 @@ class ObjectDispatcher:
             known.active_at = self._clock()
             self.references.answered(session, frame)
 
-    def leave(self, session: bytes) -> None:
+    def end_session(self, session: bytes, *, is_final: bool) -> None:
         """See `SessionDispatcher`."""
-        self._sessions.leave(session)
+        known = self._sessions.get(session)
+        if known is not None:
+            known.has_left |= is_final
+            known.epoch += 1
+            for execution in list(known.running.values()):
+                if execution is not None and execution.streams is not None:
+                    self._interrupt(execution, OutcomeUnknown(CLIENT_GONE))
         self.references.leave(session)
+
+    def epoch_of(self, session: bytes) -> int:
+        """See `SessionDispatcher`."""
+        known = self._sessions.get(session)
+        return 0 if known is None else known.epoch
+
+    # Calls that a worker thread receives itself: see `server.direct_calls`.
+
+    def plain_method(self, call: wire.Call) -> Callable[..., Any] | None:
+        """Return the blocking method of a call that needs nothing of the event loop, else None."""
+        signature = self._own.methods.get(call.method)
+        if signature is None or signature.has_streams or signature.has_references:
+            return None
+        function, is_async = self._own.function(signature)
+        return None if is_async or self._interceptors or call.metadata else function
+
+    def bind_arguments(self, call: wire.Call) -> Callable[[], Any] | None:
+        """Return `plain_method` with its arguments; None if the loop must handle the call."""
+        function = self.plain_method(call)
+        if function is None:
+            return None
+        signature = self._own.methods[call.method]
+        try:
+            return signature.prepare(function, signature.arguments.decode(call.arguments))
+        except (InvalidArgument, MemoryError):
+            return None
+
+    def answer_early(self, execution: _Execution, reply: bytes) -> None:
+        """Send the reply of a call that counts as running until `reuse` or `executed`."""
+        self.calls_served += 1
+        execution.is_counted = True
+        execution.request.answer(reply)
+
+    def reuse(self, execution: _Execution, request: Request, function: Callable[[], Any]) -> bool:
+        """Turn an answered call into the next call of its session.
+
+        Return False unless the new call acknowledges the reply, and may be executed.
+        """
+        call, session = request.call, execution.session
+        signature, number = self._own.methods[call.method], call.number
+        is_next = number == call.acked_below == execution.number + 1
+        if not is_next or call.object != execution.request.call.object:
+            return False
+        if self._refusal(request, signature) or session.receive(number, number) is not EXECUTE:
+            return False
+        session.running[number] = session.running.pop(execution.number)
+        session.active_at = self._clock()
+        execution.request, execution.number, execution.signature = request, number, signature
+        execution.function, execution.deadline = function, request.deadline
+        execution.is_counted = False
+        return True
 
     def result_out(self, execution: _Execution, result: Any) -> tuple[Any, list[Any]]:
         """See `ReferenceTable`; called in the thread in which the method ran."""
@@ -428,7 +414,7 @@ class ObjectDispatcher:
             return
         assert signature is not None, "it would have been refused"
         try:
-            values = signature.arguments.decode(call.arguments)
+            values = self._decode(signature, call.arguments)
             given = None
             if signature.has_references:
                 encoded, table = values, self.references.of(request.session)
@@ -438,7 +424,7 @@ class ObjectDispatcher:
             session.withdraw(number)
             request.answer(encode_failure(number, error))
             return
-        function, is_async = target.functions[call.method]
+        function, is_async = target.function(signature)
         execution = _Execution(
             signature.prepare(function, values),
             request.deadline,
@@ -455,11 +441,15 @@ class ObjectDispatcher:
         session.running[number] = execution
         self._execution_count += 1
         self._execution_bytes += execution.size_bytes
-        if signature.has_streams or self._interception is not None:
+        if signature.has_streams or self._interceptors:
             execution.given = given
-            interface = None if self._interception is None else target.interfaces.get(call.method)
-            is_async = self._prepare(execution, function, values, interface, is_async=is_async)
+            is_async = self._prepare(execution, target, values)
         self.workers.start(execution, is_async=is_async)
+
+    def _decode(self, signature: MethodSignature, arguments: msgspec.Raw) -> tuple[Any, ...]:
+        if self.adapters and (adapter := self.adapters.get(signature.key)) is not None:
+            arguments = adapter.convert_arguments(arguments)
+        return signature.arguments.decode(arguments)
 
     def _refusal(self, request: Request, signature: MethodSignature | None) -> Refused | None:
         """Return the reason to refuse a new call, None to execute it."""
@@ -483,17 +473,10 @@ class ObjectDispatcher:
             return PermissionDenied(denial(call.method, signature.roles))
         return None
 
-    def _prepare(
-        self,
-        execution: _Execution,
-        function: Callable[..., Any],
-        values: tuple[Any, ...],
-        interface: str | None,
-        *,
-        is_async: bool,
-    ) -> bool:
+    def _prepare(self, execution: _Execution, target: Target, values: tuple[Any, ...]) -> bool:
         """Add streams and interceptors around the method; return whether it must run as a task."""
-        signature = execution.signature
+        signature, request = execution.signature, execution.request
+        function, is_async = target.function(signature)
         is_blocking = not is_async and not _gives_async_iterator(function, signature)
         run: Callable[..., Awaitable[Any]] = (
             functools.partial(self._run_blocking, execution) if is_blocking else _run_awaited
@@ -510,23 +493,44 @@ class ObjectDispatcher:
                     workers=self.workers,
                 )
                 is_async = True
-        if self._interception is not None and interface is not None:
-            execution.function = self._interception.around(
-                execution,
-                signature,
-                function,
-                values,
-                interface=interface,
-                object=execution.request.call.object,
-                metadata=execution.request.call.metadata,
-                peer=execution.request.peer,
-                run=run,
-            )
+        if self._interceptors and signature.name in target.interfaces:
+            self._intercept(execution, target, request.call, values, request.peer, run)
             return True
         call = signature.prepare(function, values)
         has_stream = signature.result_items is not None
         execution.function = functools.partial(run, call) if has_stream else call
         return is_async
+
+    def _intercept(
+        self,
+        job: Job,
+        target: Target,
+        call: wire.Call | Notify,
+        values: tuple[Any, ...],
+        peer: str,
+        run: Callable[[Callable[[], Any]], Awaitable[Any]],
+    ) -> None:
+        """Make the job's task call the method through the interceptors.
+
+        The method still runs where it would without them: `run` runs it, and returns when the call
+        has ended, including its streams. `job.is_begun` is False until the innermost interceptor
+        lets the call continue.
+        """
+        signature = target.methods[call.method]
+        name = call.object if "#" in call.object else self._name
+        received = invocation_of(
+            target.interfaces[call.method], name, signature, values, call.metadata, peer
+        )
+
+        async def execute(invocation: Invocation) -> Any:
+            if job.is_begun and signature.has_streams:
+                raise not_repeatable()
+            job.is_begun = True
+            cancellation.executing(job)
+            return await run(signature.prepare(target.function(signature)[0], invocation.arguments))
+
+        job.is_begun = False
+        job.function = functools.partial(chained(self._interceptors, execute), received)
 
     async def _run_blocking(self, job: Job, call: Callable[[], Any]) -> Any:
         with contextlib.closing(self.workers.thread_for(job, is_stream=False)) as thread:
@@ -536,9 +540,7 @@ class ObjectDispatcher:
         streams = execution.streams = ServedStreams(
             signature,
             request=lambda: execution.request,
-            received_at=lambda: execution.session.active_at,
             is_called_back=self._is_called_back,
-            give_up=lambda reason: self._interrupt(execution, reason),
             window=self._window(),
         )
         self._stream_count += 1
@@ -578,7 +580,7 @@ class ObjectDispatcher:
         """Store the reply of a call that has ended, and send it."""
         request, session = execution.request, execution.session
         self._ended(execution)
-        self.calls_served += 1
+        self.calls_served += not execution.is_counted
         sessions = self._sessions
         session.finish(execution.number, reply, execution.held)
         if sessions.replies.count > self._memory.reply_bytes_max:

@@ -8,8 +8,8 @@ import contextvars
 import threading
 import types
 import weakref
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Protocol
 
 from liferaft.errors import InvalidArgument, NoSuchObject, Overloaded
 from liferaft.rpc.context.call_chain import Chain
@@ -35,19 +35,12 @@ class Releases(Protocol):
 RELEASES: Final = Interface.of(Releases)
 RELEASE: Final = RELEASES.methods["release"]
 
-SERVER_LEASE: Final = 60.0
-"""Seconds of silence after which a server drops the references of a client. A connected client
-sends something every five seconds."""
 CLIENT_LEASE: Final = 30.0
-"""Seconds of silence after which a client drops the references of its server. Shorter than
-`SERVER_LEASE`, so that a server never forgets references that its client still uses."""
+"""Seconds of silence after which a disconnected client drops the references of its server."""
 
 
-class Target(NamedTuple):
-    """An object that can be called: the signatures and implementations of its methods.
-
-    `functions` maps each method name to its function and to whether that function runs on the event
-    loop.
+class Target:
+    """An object that can be called, and the signatures of the methods that the peer may use.
 
     `interfaces` has the interface of each method. Internal methods have no entry in `interfaces`,
     so interceptors do not see them. `contexts` holds the `contextvars` context of each running call
@@ -56,10 +49,41 @@ class Target(NamedTuple):
     call started while another such call was running.
     """
 
-    methods: Mapping[str, MethodSignature]
-    functions: Mapping[str, tuple[Callable[..., Any], bool]]
-    interfaces: Mapping[str, str]
-    contexts: dict[str, contextvars.Context]
+    def __init__(self, value: Any, interface: Interface | None = None) -> None:
+        self.value = value
+        self.count = 0
+        """How many times a reference to the object was sent and not released."""
+        self.methods: dict[str, MethodSignature] = {}
+        self.interfaces: dict[str, str] = {}
+        self.contexts: Final[dict[str, contextvars.Context]] = {}
+        self._functions: dict[str, tuple[Callable[..., Any], bool]] = {}
+        self._is_function = False
+        if interface is not None:
+            self.offer(interface)
+
+    def offer(self, interface: Interface) -> None:
+        """Let the peer also call the methods of `interface` on this object."""
+        self.methods = self.methods | interface.methods
+        self._is_function |= interface.is_function
+        if interface is not RELEASES:
+            self.interfaces = self.interfaces | dict.fromkeys(interface.methods, interface.name)
+
+    def function(self, method: MethodSignature) -> tuple[Callable[..., Any], bool]:
+        """Return the implementation of a method, and whether it runs on the event loop.
+
+        The method is looked up for each call, so that a test can patch it.
+        """
+        is_function = self._is_function and method.name == "call"
+        function = self.value if is_function else method.implementation_in(self.value)
+        known = self._functions.get(method.name)
+        if known is None or known[0] != function:
+            # Trust the declaration of an async callback. Users often pass a lambda that returns a
+            # coroutine, and inspection cannot recognize such a lambda as async.
+            is_async = (is_function and method.is_async) or runs_on_loop(
+                function, is_declared_async=method.is_async
+            )
+            known = self._functions[method.name] = function, is_async
+        return known
 
     def context_for(self, chain: Chain) -> contextvars.Context | None:
         """Return the context for a call with this chain; None if it is unknown."""
@@ -67,32 +91,8 @@ class Target(NamedTuple):
         return next((self.contexts[key] for key in keys if key in self.contexts), None)
 
 
-class Exported:
-    """An object that the other end may call, and the methods that it may use."""
-
-    def __init__(self, value: Any) -> None:
-        self.value = value
-        self.count = 0
-        self.target = Target({}, {}, {}, {})
-
-    def offer(self, interface: Interface) -> None:
-        """Let the peer also call the methods of `interface` on this object."""
-        found: dict[str, tuple[Callable[..., Any], bool]] = {}
-        for name, method in interface.methods.items():
-            function = self.value if interface.is_function else getattr(self.value, name)
-            # Trust the declaration of an async callback. Users often pass a lambda that returns a
-            # coroutine, and inspection cannot recognize such a lambda as async.
-            is_async = (interface.is_function and method.is_async) or runs_on_loop(
-                function, is_declared_async=method.is_async
-            )
-            found[name] = (function, is_async)
-        methods, functions, interfaces, contexts = self.target
-        self.target = Target(
-            {**methods, **interface.methods},
-            {**functions, **found},
-            {**interfaces, **dict.fromkeys(interface.methods, interface.name)},
-            contexts,
-        )
+_ImportKey = tuple[int, ReferenceTarget, bool | None]
+"""The number of a reference, its declared type, and the form of its stub."""
 
 
 class ReferenceTable:
@@ -104,14 +104,15 @@ class ReferenceTable:
     resolves to the existing stub. Thread-safe, because threads convert their own arguments and
     results.
 
-    `make_stub` creates a stub from the reference number of one of the peer's objects. `on_release`
-    is called, from any thread, when `take_released` has something to send.
+    `make_stub` creates a stub from the reference number of one of the peer's objects, in a form
+    (see `stub.new_stub`). `on_release` is called, from any thread, when
+    `take_released` has something to send.
     """
 
     def __init__(
         self,
         *,
-        make_stub: Callable[[int, Interface], Any],
+        make_stub: Callable[[int, Interface, bool | None], Any],
         on_release: Callable[[], None],
         first_number: int = 1,
     ) -> None:
@@ -119,9 +120,9 @@ class ReferenceTable:
         self._on_release = on_release
         self._lock = threading.RLock()
         self._next = first_number
-        self._exports: dict[int, Exported] = {}
+        self._exports: dict[int, Target] = {}
         self._numbers: dict[object, int] = {}
-        self._imports: dict[tuple[int, ReferenceTarget], weakref.ref[Any]] = {}
+        self._imports: dict[_ImportKey, weakref.ref[Any]] = {}
         self._stub_numbers: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
         self._counts: dict[int, _Count] = {}
         self._released: list[_Count] = []
@@ -183,7 +184,7 @@ class ReferenceTable:
         """Make callbacks to these objects run in copies of the current context; see `Target`."""
         context = contextvars.copy_context()
         for exported in filter(None, map(self._exports.get, numbers)):
-            contexts = exported.target.contexts
+            contexts = exported.contexts
             contexts.pop("", None)
             contexts[call_id] = context
             # Set the fallback context only if no other running call has passed this object.
@@ -194,7 +195,7 @@ class ReferenceTable:
     def remove_context(self, numbers: list[int], call_id: str) -> None:
         """Undo `add_context` for a call that has ended, but keep the fallback context (key "")."""
         for exported in filter(None, map(self._exports.get, numbers)):
-            exported.target.contexts.pop(call_id, None)
+            exported.contexts.pop(call_id, None)
 
     def take_back(self, numbers: list[int]) -> None:
         """Decrement the counts of references that never reached the peer."""
@@ -212,7 +213,7 @@ class ReferenceTable:
                     del self._exports[number]
                     del self._numbers[_identity(exported.value)]
 
-    def find(self, number: int) -> Exported:
+    def find(self, number: int) -> Target:
         """Return the object with this number; raises `NoSuchObject`."""
         exported = self._exports.get(number)
         if exported is None:
@@ -222,7 +223,7 @@ class ReferenceTable:
     def _export(self, target: ReferenceTarget, value: Any, out: list[int]) -> int:
         interface = Interface.of_target(target)
         with self._lock:
-            home = self._stub_numbers.get(value) if _is_weakly_held(value) else None
+            home = self._stub_numbers.get(value) if _is_stub(value) else None
             if home is not None:
                 out.append(-home)
                 return -home
@@ -234,10 +235,10 @@ class ReferenceTable:
                     text = f"the peer holds {REFERENCES_MAX} references already"
                     raise mark_as_call_error(Overloaded(text))
                 number, self._next = self._next, self._next + 1
-                self._exports[number] = Exported(value)
+                self._exports[number] = Target(value)
                 self._numbers[identity] = number
             exported = self._exports[number]
-            if not interface.methods.keys() <= exported.target.methods.keys():
+            if not interface.methods.keys() <= exported.methods.keys():
                 _check(value, target, interface)
                 exported.offer(interface)
             exported.count += 1
@@ -255,7 +256,7 @@ class ReferenceTable:
         came: list[tuple[int, Any]] = []
 
         def take(target: ReferenceTarget, number: Any) -> Any:
-            reference = self._import(target, number)
+            reference = self._import(target, number, None)
             came.append((number, reference))
             return reference
 
@@ -283,9 +284,11 @@ class ReferenceTable:
                 if count is not None:
                     count.times -= 1
 
-    def result_in(self, method: MethodSignature, value: Any) -> Any:
+    def result_in(self, method: MethodSignature, value: Any, *, is_async: bool | None) -> Any:
         """Replace each reference number in the result by a stub or by the local object."""
-        return method.walk_result(value, self._import)
+        return method.walk_result(
+            value, lambda target, number: self._import(target, number, is_async)
+        )
 
     def take_released(self) -> list[tuple[int, int]]:
         """Return the references released since the last call, and how often each was received."""
@@ -327,14 +330,15 @@ class ReferenceTable:
             self._counts.clear()
             self._released.clear()
 
-    def _import(self, target: ReferenceTarget, number: Any) -> Any:
+    def _import(self, target: ReferenceTarget, number: Any, is_async: bool | None) -> Any:
         if number < 0:
             try:
                 return self.find(-number).value
             except NoSuchObject as error:
                 raise mark_as_call_error(InvalidArgument(str(error))) from error
+        key = number, target, is_async
         with self._lock:
-            held = self._imports.get((number, target))
+            held = self._imports.get(key)
             stub = None if held is None else held()
             count = self._counts.get(number)
             if count is None:
@@ -342,19 +346,19 @@ class ReferenceTable:
             count.times += 1
             if stub is not None:
                 return stub
-            stub = self._make_stub(number, Interface.of_target(target))
+            stub = self._make_stub(number, Interface.of_target(target), is_async)
             count.stubs += 1
-            self._imports[number, target] = weakref.ref(stub)
+            self._imports[key] = weakref.ref(stub)
             self._stub_numbers[stub] = number
-            weakref.finalize(stub, self._collected, count, target).atexit = False
+            weakref.finalize(stub, self._collected, count, key).atexit = False
             return stub
 
-    def _collected(self, count: "_Count", target: ReferenceTarget) -> None:
+    def _collected(self, count: "_Count", key: _ImportKey) -> None:
         """Record that a stub was deleted; called by the garbage collector, in any thread."""
         with self._lock:
-            held = self._imports.get((count.number, target))
+            held = self._imports.get(key)
             if held is not None and held() is None:
-                del self._imports[count.number, target]
+                del self._imports[key]
             count.stubs -= 1
             if not count.stubs:
                 self._dropped(count)
@@ -385,10 +389,6 @@ def _identity(value: object) -> object:
     if isinstance(value, types.MethodType):
         return (id(value.__self__), id(value.__func__))
     return id(value)
-
-
-def _is_weakly_held(value: object) -> bool:
-    return getattr(type(value), "__weakref__", None) is not None and _is_stub(value)
 
 
 def _is_stub(value: object) -> bool:

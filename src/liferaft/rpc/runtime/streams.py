@@ -24,13 +24,14 @@ from liferaft.errors import (
     ConfigurationError,
     ConnectionLost,
     InvalidArgument,
-    LiferaftError,
     ProtocolError,
     StubClosed,
     UsageError,
 )
 from liferaft.rpc.context import cancellation
 from liferaft.rpc.protocol.dispatch import Request
+from liferaft.rpc.protocol.effects import Outcome
+from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.protocol.stream_delivery import CHUNK_BYTES, RESULT, CallStreams, Receiver, Sender
 from liferaft.rpc.runtime.bridge import LoopRunner, check_running_loop
 from liferaft.rpc.runtime.threads import CallThread, as_failure, close_iterator
@@ -97,10 +98,10 @@ class StreamReader(AsyncIterator[Any]):
             await self._progress.wait()
         return self._take()
 
-    async def some(self, count_max: int) -> list[Any]:
-        """Wait for an item, and return up to `count_max` items; [] if the stream has ended."""
+    async def some(self) -> list[Any]:
+        """Wait for an item, and return a batch of items; [] if the stream has ended."""
         try:
-            return [await self.__anext__(), *self.ready(count_max - 1)]
+            return [await self.__anext__(), *self.ready(ITEMS_AT_ONCE_MAX - 1)]
         except StopAsyncIteration:
             return []
 
@@ -134,7 +135,7 @@ class StreamReader(AsyncIterator[Any]):
 
 async def send_all(
     items: AsyncIterator[Any],
-    codec: ItemCodec,
+    encode: Callable[[Any], msgspec.Raw],
     sender: Sender,
     *,
     progress: Progress,
@@ -150,7 +151,7 @@ async def send_all(
                 item = await anext(items)
             except StopAsyncIteration:
                 break
-            raw = codec.encode(item)
+            raw = encode(item)
             while not sender.has_room and not sender.is_closed:
                 flush()
                 await progress.wait()
@@ -165,8 +166,6 @@ async def send_all(
 ITEMS_AT_ONCE_MAX: Final = 64
 """Maximum number of items that cross between the event loop and a blocking thread at a time."""
 
-Outcome = wire.Reply | wire.Failure | LiferaftError
-
 
 class StreamedCall:
     """The client's side of a running call with streams. Used only on the connection's loop.
@@ -175,13 +174,19 @@ class StreamedCall:
     """
 
     def __init__(
-        self, method: MethodSignature, *, flush: Callable[[], None], cancel: Callable[[], None]
+        self,
+        method: MethodSignature,
+        *,
+        flush: Callable[[PendingCall[Any]], None],
+        cancel: Callable[[PendingCall[Any]], None],
     ) -> None:
         has_result = method.result_items is not None
         self.streams = CallStreams(
             sending=method.argument_items, receiving=(RESULT,) if has_result else ()
         )
         self.method = method
+        self.call: PendingCall[Any]
+        """The driver sets this attribute when it has started the call."""
         self.progress = Progress()
         self.outcome: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._loop = asyncio.get_running_loop()
@@ -228,7 +233,7 @@ class StreamedCall:
     def cancel(self) -> None:
         """Give up the call if it has not ended."""
         if not self.outcome.done():
-            self._cancel_call()
+            self._cancel_call(self.call)
             self.outcome.cancel()
 
     def reader(self) -> "ResultStream":
@@ -251,10 +256,15 @@ class StreamedCall:
         raise outcome
 
     async def _write(self, place: int, items: AsyncIterator[Any]) -> None:
+        def encode(item: Any) -> msgspec.Raw:
+            data, adapter = self.method.argument_items[place].encode(item), self.call.adapter
+            return data if adapter is None else adapter.convert_item[place](data)
+
         sender = self.streams.senders[place]
         try:
-            codec = self.method.argument_items[place]
-            await send_all(items, codec, sender, progress=self.progress, flush=self.flush)
+            while not self.call.sent_count:  # The form of the items depends on the server.
+                await self.progress.wait()
+            await send_all(items, encode, sender, progress=self.progress, flush=self.flush)
         except BaseException as error:
             if isinstance(error, asyncio.CancelledError | GeneratorExit) and (
                 self.outcome.done() or self._loop.is_closed()
@@ -265,7 +275,7 @@ class StreamedCall:
             # Store the iterator's exception, so that the call raises it in the calling code.
             self._failure = error
             if not self.outcome.done():
-                self._cancel_call()
+                self._cancel_call(self.call)
                 self.outcome.set_result(ProtocolError("an argument iterator failed"))
         else:
             sender.end()
@@ -274,7 +284,7 @@ class StreamedCall:
     def _flush(self) -> None:
         self._is_flush_due = False
         if not self.outcome.done():
-            self._flush_now()
+            self._flush_now(self.call)
 
     def _ended(self, _: "asyncio.Future[Outcome]") -> None:
         for writer in self._writers:
@@ -294,7 +304,9 @@ class ResultStream(AsyncIterator[Any]):
         self._call = call
         self._reader = StreamReader(
             call.streams.receivers[RESULT],
-            items.decode,
+            lambda data: items.decode(
+                data if call.call.adapter is None else call.call.adapter.convert_result(data)
+            ),
             progress=call.progress,
             flush=call.flush,
             is_over=call.is_over,
@@ -320,7 +332,7 @@ class ResultStream(AsyncIterator[Any]):
 
     async def some(self) -> list[Any]:
         """Wait for an item, and return a batch of items; [] if the stream has ended."""
-        return await self._reader.some(ITEMS_AT_ONCE_MAX)
+        return await self._reader.some()
 
     def ready(self) -> list[Any]:
         """Return the items that have arrived, without waiting."""
@@ -343,14 +355,16 @@ class ResultStream(AsyncIterator[Any]):
                 self._loop.call_soon_threadsafe(self._call.cancel)
 
 
-class BlockingStream(Iterator[Any]):
-    """A `ResultStream` for blocking code: use `for`, and `close` to end it early."""
+class _BlockingItems(Iterator[Any]):
+    """Reads a stream of the event loop from another thread, several items at a time.
 
-    def __init__(self, stream: ResultStream, bridge: LoopRunner, stub: object) -> None:
-        # Keep the stub alive, because deleting it may end the background event loop.
+    `stub` is kept alive, because deleting it may end the background event loop.
+    """
+
+    def __init__(self, stream: Any, runner: LoopRunner, stub: object = None) -> None:
         self._stub = stub
         self._stream = stream
-        self._bridge = bridge
+        self._runner = runner
         self._items: list[Any] = []
 
     def __repr__(self) -> str:
@@ -362,26 +376,24 @@ class BlockingStream(Iterator[Any]):
         If the remote method failed, its exception is raised after all earlier items have been read.
         """
         if not self._items:
-            self._items = self._bridge.run(self._stream.some())[::-1]
+            self._items = self._runner.run(self._stream.some())[::-1]
         if not self._items:
             raise StopIteration
         return self._items.pop()
 
+
+class BlockingStream(_BlockingItems):
+    """A `ResultStream` for blocking code: use `for`, and `close` to end it early."""
+
     def close(self) -> None:
         """End the stream, and notify the server. May be called again."""
-        self._bridge.run(self._stream.aclose())
+        self._runner.run(self._stream.aclose())
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-SILENCE_MAX: Final = 60.0
-"""The server ends a client's streams after receiving nothing from it for this many seconds."""
-CHECK_INTERVAL: Final = 10.0
-"""Seconds between checks whether the client is still active."""
 
 
 class ServedStreams:
@@ -391,10 +403,9 @@ class ServedStreams:
     wait in the method's own thread. An iterator that a blocking method returns is read in the
     thread that called the method, a few items at a time.
 
-    `request` returns the newest copy of the call, whose connection carries the stream's frames, and
-    `received_at` returns when the client was last active. `give_up` is called if the client was
-    silent for more than `SILENCE_MAX` seconds. Each stream buffers at most `window` bytes.
-    `is_called_back` is True on a client that serves a call of its server.
+    `request` returns the newest copy of the call, whose connection carries the stream's frames.
+    Each stream buffers at most `window` bytes. `is_called_back` is True on a client that serves a
+    call of its server.
     """
 
     def __init__(
@@ -402,8 +413,6 @@ class ServedStreams:
         signature: MethodSignature,
         *,
         request: Callable[[], Request],
-        received_at: Callable[[], float],
-        give_up: Callable[[LiferaftError], None],
         window: int,
         is_called_back: bool = False,
     ) -> None:
@@ -416,14 +425,12 @@ class ServedStreams:
         self._signature = signature
         self._sign = -1 if is_called_back else 1
         self._request = request
-        self._received_at = received_at
-        self._give_up = give_up
         self._loop = asyncio.get_running_loop()
         self._progress = Progress()
         self._timer: asyncio.TimerHandle | None = None
         self._is_flush_due = False
+        self._has_ended = False
         self._failure: BaseException | None = None
-        self._arm()
 
     def take(self, frame: Chunk | Credit) -> None:
         """Process a frame of the client; raises `ProtocolError`."""
@@ -440,7 +447,7 @@ class ServedStreams:
         """Release all buffers, because the call has ended."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
+        self._has_ended = True
         self._streams.close()
         if self._failure is None:
             self._failure = ConnectionLost("the call that the stream belongs to has ended")
@@ -448,10 +455,10 @@ class ServedStreams:
 
     def arguments(self, values: tuple[Any, ...], *, is_blocking: bool) -> tuple[Any, ...]:
         """Return the method's arguments with iterators in place of streams."""
-        filled = list(values)
+        filled, runner = list(values), LoopRunner(self._loop)
         for place, items in self._signature.argument_items.items():
             reader = self._reader(place, items)
-            filled[place - 1] = BlockingReader(reader, self._loop) if is_blocking else reader
+            filled[place - 1] = BlockingReader(reader, runner) if is_blocking else reader
         return tuple(filled)
 
     @property
@@ -465,7 +472,11 @@ class ServedStreams:
         sender = self._streams.senders[RESULT]
         try:
             await send_all(
-                items, self.result_codec, sender, progress=self._progress, flush=self._flush_soon
+                items,
+                self.result_codec.encode,
+                sender,
+                progress=self._progress,
+                flush=self._flush_soon,
             )
         except (asyncio.CancelledError, GeneratorExit):
             raise
@@ -502,50 +513,28 @@ class ServedStreams:
 
     def _flush(self) -> None:
         self._is_flush_due = False
-        if self._timer is None:
-            return  # the call has ended
+        if self._has_ended:
+            return
         request = self._request()
         for frame in self._streams.frames(self._sign * request.call.number, self._loop.time()):
             request.push(frame)
-        self._arm()
-
-    def _arm(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        now = self._loop.time()
         due = self._streams.due()
-        at = now + CHECK_INTERVAL if due is None else min(max(due, now), now + CHECK_INTERVAL)
-        self._timer = self._loop.call_at(at, self._check_client)
-
-    def _check_client(self) -> None:
-        if self._loop.time() - self._received_at() > SILENCE_MAX:
-            self._give_up(ConnectionLost("nothing was received from the client for too long"))
-        self._flush()
+        self._timer = None if due is None else self._loop.call_at(due, self._flush)
 
 
-class BlockingReader(Iterator[Any]):
+class BlockingReader(_BlockingItems):
     """The iterator that a blocking method gets for a stream argument; `next` blocks."""
-
-    def __init__(self, reader: StreamReader, loop: asyncio.AbstractEventLoop) -> None:
-        self._reader = reader
-        self._runner = LoopRunner(loop)
-        self._items: list[Any] = []
 
     def __aiter__(self) -> StreamReader:
         """Support `async for`, in case the method is an `async def` inside a plain decorator."""
-        return self._reader
-
-    def __next__(self) -> Any:
-        """Return the next item; raises `StopIteration` at the end."""
-        if not self._items:
-            self._items = self._runner.run(self._reader.some(ITEMS_AT_ONCE_MAX))[::-1]
-        if not self._items:
-            raise StopIteration
-        return self._items.pop()
+        reader: StreamReader = self._stream
+        return reader
 
     def close(self) -> None:
         """Stop reading, and notify the client."""
-        self._runner.call_soon(self._reader.close)
+        self._runner.call_soon(self._stream.close)
 
 
 async def run_streaming(
@@ -722,9 +711,8 @@ def _ended(
     if items.done():
         return
     if error is None:
-        items.set_result(
-            None
-        )  # an interceptor returned a result itself, or the reader has closed the stream
+        # An interceptor returned a result itself, or the reader has closed the stream.
+        items.set_result(None)
     else:
         items.set_exception(error)
         items.exception()  # avoids asyncio's "never retrieved" warning if there is no reader

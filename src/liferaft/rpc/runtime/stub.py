@@ -10,6 +10,7 @@ import contextlib
 import functools
 import inspect
 import threading
+import types
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import Any, ClassVar, Final, NoReturn
@@ -26,13 +27,13 @@ from liferaft.rpc.runtime.bridge import (
     check_process,
     check_running_loop,
 )
-from liferaft.rpc.runtime.interception import Connection
-from liferaft.rpc.runtime.streams import (
-    BlockingStream,
-)
+from liferaft.rpc.runtime.connection import CallRequest, Connection
+from liferaft.rpc.runtime.streams import BlockingStream
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
 from liferaft.rpc.schema.interface import Interface, MethodSignature
+from liferaft.rpc.schema.members import SETTER_MARK
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+from liferaft.rpc.wire.buffers import may_have_large
 
 _CORE: Final = "_liferaft"
 
@@ -85,8 +86,8 @@ class StubCore:
                 runner = LoopRunner(asyncio.get_running_loop())
             except RuntimeError:
                 raise UsageError(
-                    f"{connection.interface.name} has `async def` methods, and no event loop is"
-                    " running: create the stub in a coroutine, or use an interface with `def`"
+                    f"an async stub of {connection.interface.name} needs a running event loop:"
+                    " create it in a coroutine"
                 ) from None
         else:
             runner = Bridge.acquire()
@@ -101,11 +102,6 @@ class StubCore:
 
     def _use(self, connection: Connection, runner: LoopRunner) -> None:
         self.connection = connection
-        # The connection's fast path for blocking calls, which creates no asyncio task; None if the
-        # connection has no such path.
-        self._call_from_thread: Callable[..., Any] | None = getattr(
-            connection, "call_from_thread", None
-        )
         # Assign the runner last: other threads use the connection as soon as they see the new
         # runner.
         self.runner = runner
@@ -166,47 +162,28 @@ class StubCore:
 
     # Blocking calls.
 
-    def call(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
-        """Make a call without streams from this thread, and wait for its result."""
+    def call(self, method: MethodSignature, values: tuple[Any, ...], is_async: bool | None) -> Any:
+        """Make a call from this thread; return its result or its stream.
+
+        A one-way call waits until the loop has queued it, which keeps calls in order.
+        """
         runner = self.runner_for(method)
         connection = self.connection
-        arguments = self._encoded(method, values)
-        if (time_left := ambient.time_left()) is None:
-            time_left = connection.timeout
-        if self._call_from_thread is None or method.has_references:
-            return runner.run(connection.call(method, arguments, time_left=time_left))
-        runner.check()
-        return self._call_from_thread(
-            method, arguments, time_left=time_left, call_soon=runner.call_soon
-        )
-
-    def call_streaming(self, method: MethodSignature, values: tuple[Any, ...]) -> Any:
-        """Make a call with streams from this thread; return its result or its stream."""
-        runner = self.runner_for(method)
-        time_left = ambient.time_left()
-        values = tuple(
-            ThreadIterator(_as_generator(value), CallThread.new("liferaft-argument"))
-            if place in method.argument_items
-            else value
-            for place, value in enumerate(values, 1)
-        )
+        request = CallRequest(method, self._encoded(method, values), ambient.time_left(), is_async)
+        if method.is_oneway:
+            return runner.do(functools.partial(connection.notify, request))
         if method.result_items is None:
-            return runner.run(self.connection.call_streaming(method, values, time_left=time_left))
+            return connection.call_blocking(request, runner)
 
         async def start() -> Any:
-            return self.connection.start_streaming(method, values, time_left=time_left).reader()
+            return connection.start_streaming(request).reader()
 
         return BlockingStream(runner.run(start()), runner, self)
 
-    def notify(self, method: MethodSignature, values: tuple[Any, ...]) -> None:
-        """Send a one-way call, and wait until the loop has queued it, to keep calls in order."""
-        runner = self.runner_for(method)
-        runner.do(functools.partial(self.connection.notify, method, self._encoded(method, values)))
-
     def runner_for(self, method: MethodSignature) -> LoopRunner:
         """Return the runner of the connection's loop; in a forked process, connect first."""
-        self._check_open(method)
-        if self.runner.is_forked:
+        if self._is_closed or self.runner.is_forked:
+            self._check_open(method)
             with self._reconnect_lock:
                 if self.runner.is_forked:
                     connection = self._connection_for_child(method)
@@ -217,9 +194,11 @@ class StubCore:
         self, method: MethodSignature, values: tuple[Any, ...]
     ) -> tuple[Any, ...] | msgspec.Raw:
         """Return the arguments, encoded in this thread if the connection accepts that."""
+        if method.has_streams:
+            return _with_async_streams(method, values)
         # Copy the buffers of a one-way call now. Without a reply, the user cannot know when it is
         # safe to modify them again.
-        is_zero_copy = method.has_buffers and not method.is_oneway
+        is_zero_copy = method.has_buffers and not method.is_oneway and may_have_large(values)
         if self.connection.takes_values or method.has_references or is_zero_copy:
             return values
         return method.arguments.encode(values)
@@ -238,6 +217,16 @@ class StubCore:
 
 
 after_fork(StubCore.after_fork)
+
+
+def _with_async_streams(method: MethodSignature, values: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the arguments with each blocking stream replaced by one that a thread reads."""
+    return tuple(
+        ThreadIterator(_as_generator(value), CallThread.new("liferaft-argument"))
+        if place in method.argument_items and not hasattr(value, "__aiter__")
+        else value
+        for place, value in enumerate(values, 1)
+    )
 
 
 def _as_generator(items: Iterable[Any]) -> Iterator[Any]:
@@ -288,29 +277,20 @@ def _close_when_unused(connection: Connection, runner: LoopRunner) -> None:
         runner.release()
 
 
-def declared_stub(core: StubCore) -> Any:
-    """Return a stub whose `def` methods block, and whose `async def` methods are awaited."""
-    return _new_stub(core, _declared_method)
+def new_stub(core: StubCore, *, is_async: bool | None) -> Any:
+    """Return a stub whose methods are all awaited (`is_async`) or all block.
 
-
-def borrowing_stub(connection: Connection) -> Any:
-    """Return a stub that borrows an existing connection on the running event loop.
-
-    All methods are awaited, even those that the interface declares with `def`; one-way methods stay
-    as they are declared. Nodes and the simulator use such stubs.
+    With None, each method has the form that the interface declares. A method gets such stubs for
+    the references in its arguments.
     """
-    return _new_stub(StubCore(connection, LoopRunner(asyncio.get_running_loop())), _method_on_loop)
-
-
-def _new_stub(core: StubCore, make_method: Callable[[MethodSignature], Callable[..., Any]]) -> Any:
-    stub = _make_class(core.connection.interface, make_method)()
-    setattr(stub, _CORE, core)
+    stub = _make_class(core.connection.interface, is_async)()
+    object.__setattr__(stub, _CORE, core)
     return stub
 
 
-def reference_stub(connection: Connection, runner: LoopRunner) -> Any:
-    """Return a stub for an object that the other end passed by reference."""
-    return declared_stub(StubCore(connection, runner))
+def borrowing_stub(connection: Connection) -> Any:
+    """Return an async stub that borrows an existing connection; nodes and the simulator use it."""
+    return new_stub(StubCore(connection, LoopRunner(asyncio.get_running_loop())), is_async=True)
 
 
 def core_of(stub: object) -> StubCore:
@@ -327,16 +307,15 @@ def is_stub(value: object) -> bool:
 
 
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
-def _make_class(
-    interface: Interface, make_method: Callable[[MethodSignature], Callable[..., Any]]
-) -> type:
+def _make_class(interface: Interface, is_async: bool | None) -> type:
     """Return the class of the stub. It has only the names and signatures of the interface.
 
     `__class__` is the interface, so that `isinstance(stub, Todo)` is True although nothing else of
     `Todo` is inherited.
     """
     namespace: dict[str, Any] = {
-        "__slots__": (_CORE, "__weakref__"),
+        "__slots__": (_CORE, "__weakref__", "__dict__"),  # `mock.patch.object` needs the dictionary
+        "__setattr__": _set_attribute,
         "__module__": interface.cls.__module__,
         "__doc__": interface.cls.__doc__,
         "__class__": property(lambda _: interface.cls),
@@ -352,7 +331,10 @@ def _make_class(
         "__aexit__": _aexit,
     }
     for method in interface.methods.values():
-        function = make_method(method)
+        is_awaited = method.is_async if is_async is None else is_async
+        function = (
+            _async_method(method, is_async) if is_awaited else _blocking_method(method, is_async)
+        )
         function.__name__ = method.name
         function.__qualname__ = f"{interface.name}.{method.name}"
         function.__doc__ = method.function.__doc__
@@ -360,6 +342,12 @@ def _make_class(
         namespace[method.name] = function
         if interface.is_function:
             namespace["__call__"] = function
+    for method in interface.methods.values():
+        if method.is_property and not method.is_setter:
+            setter = namespace.get(method.name + SETTER_MARK)
+            if setter is not None and is_async:
+                setter = functools.partial(_refuse_assignment, method.name)
+            namespace[method.name] = property(namespace[method.name], setter)
     return type(f"{interface.name}Stub", (), namespace)
 
 
@@ -370,54 +358,67 @@ def _signature_with_self(method: MethodSignature) -> inspect.Signature:
     return method.signature.replace(parameters=[own, *method.signature.parameters.values()])
 
 
-def _declared_method(method: MethodSignature) -> Callable[..., Any]:
-    if method.is_async:
-        return _method_on_loop(method)
-    start: Callable[..., Any] = StubCore.call
-    if method.is_oneway:
-        start = StubCore.notify
-    elif method.has_streams:
-        start = StubCore.call_streaming
-
+def _blocking_method(method: MethodSignature, is_async: bool | None) -> Callable[..., Any]:
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return start(self._liferaft, method, method.flatten(args, kwargs))
+        return self._liferaft.call(method, method.flatten(args, kwargs), is_async)
 
+    vars(call)["is_blocking"] = True  # for `acall`
     return call
 
 
-def _method_on_loop(method: MethodSignature) -> Callable[..., Any]:
+def _async_method(method: MethodSignature, is_async: bool | None) -> Callable[..., Any]:
     # Awaited methods are real coroutine functions, because frameworks such as FastAPI check that.
 
     async def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        connection = self._liferaft.on_running_loop(method)
-        return await connection.call(method, method.flatten(args, kwargs))
+        connection, values = self._liferaft.on_running_loop(method), method.flatten(args, kwargs)
+        if method.has_streams:
+            values = _with_async_streams(method, values)
+        return await connection.call(CallRequest(method, values, None, is_async))
 
-    async def call_streaming(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        connection = self._liferaft.on_running_loop(method)
-        return await connection.call_streaming(method, method.flatten(args, kwargs))
-
-    def notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
-        self._liferaft.connection.notify(method, method.flatten(args, kwargs))
-
-    async def awaited_notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
+    async def notify(self: Any, /, *args: Any, **kwargs: Any) -> None:
         previous = self._liferaft.connection
         if (connection := self._liferaft.on_running_loop(method)) is not previous:
             await connection.wait_bound()  # otherwise the first call after a fork would be lost
-        connection.notify(method, method.flatten(args, kwargs))
+        connection.notify(CallRequest(method, method.flatten(args, kwargs)))
 
     def stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
-        values = method.flatten(args, kwargs)
         connection: Connection = self._liferaft.on_running_loop(method)
-        return connection.start_streaming(method, values, time_left=ambient.time_left()).reader()
+        values = _with_async_streams(method, method.flatten(args, kwargs))
+        return connection.start_streaming(CallRequest(method, values, ambient.time_left())).reader()
 
     async def awaited_stream(self: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         return stream(self, *args, **kwargs)
 
-    if method.is_oneway:
-        return awaited_notify if method.is_async else notify
     if method.result_items is not None:
         return awaited_stream if method.is_awaited else stream
-    return call_streaming if method.has_streams else call
+    return notify if method.is_oneway else call
+
+
+def method_of_stub(stub: object, name: str) -> Callable[..., Any]:
+    """Return the method of a stub by its name on the wire; a property counts as two methods."""
+    getter = getattr(getattr(type(stub), name), "fget", None)
+    return getattr(stub, name) if getter is None else types.MethodType(getter, stub)
+
+
+async def call_from_any_loop(stub: object, method: MethodSignature, values: tuple[Any, ...]) -> Any:
+    """Make a call without streams through a blocking stub, and use no thread while it waits."""
+    core = core_of(stub)
+    runner, left = core.runner_for(method), ambient.time_left()
+    return await runner.arun(core.connection.call(CallRequest(method, values, left, False)))
+
+
+def _set_attribute(self: Any, name: str, value: object) -> None:
+    # A misspelled property must not become an attribute that the server never sees.
+    if not hasattr(type(self), name):
+        raise AttributeError(f"{self!r} has no method or property {name!r}")
+    object.__setattr__(self, name, value)
+
+
+def _refuse_assignment(name: str, _stub: object, _value: object) -> NoReturn:
+    raise UsageError(
+        f"an assignment cannot be awaited; nothing was sent. Use `await liferaft.acall(setattr,"
+        f" stub, {name!r}, value)`"
+    )
 
 
 def _refuse_pickling(self: Any, _protocol: int) -> NoReturn:

@@ -90,6 +90,11 @@ class Job(msgspec.Struct, eq=False, weakref=True):
         raise NotImplementedError
 
 
+Exchange = Callable[[Job, bytes], contextvars.Context | None]
+"""Sends the reply of a job from its worker. If the job now stands for the client's next call, the
+function returns the context for that call; see `server.direct_calls`."""
+
+
 class Workers:
     """Runs the methods of one object: as tasks, on worker threads, or on the event loop itself.
 
@@ -106,6 +111,7 @@ class Workers:
     def __init__(self, *, threads: int, is_serial: bool) -> None:
         self._threads = 1 if is_serial and threads else threads
         self._is_serial = is_serial
+        self.exchange: Exchange | None = None
         self._waiting: collections.deque[tuple[Job, bool]] = collections.deque()
         self._jobs: dict[Job, None] = {}
         self._pool = ThreadPool(self._threads, "liferaft-worker")
@@ -129,6 +135,11 @@ class Workers:
     def is_used(self) -> bool:
         """Whether a job was started since the last `stop`."""
         return self._loop is not None
+
+    @property
+    def has_idle_threads(self) -> bool:
+        """Whether blocking methods run on threads, and no method is running."""
+        return self._threads > 0 and not self._jobs and not self._part_count
 
     @property
     def additional_count(self) -> int:
@@ -168,7 +179,14 @@ class Workers:
         elif self._threads:
             self._start_in_thread(job, context, loop)
         else:
-            self._returned(job, context, context.run(_run_blocking, job, _time_left(job, loop)))
+            self._returned(job, context, context.run(_run_blocking, job, loop))
+
+    def renew(self, job: Job) -> contextvars.Context:
+        """Give a running job a new id and a new context, so that it can stand for another call."""
+        self._ids.remove(job.id)
+        job.id, context = "", self._context.copy()
+        context.run(self._extend_chain, job)
+        return context
 
     def thread_for(self, job: Job, *, is_stream: bool) -> CallThread:
         """Return a thread for the blocking parts of a job that runs as the current task.
@@ -262,7 +280,8 @@ class Workers:
     ) -> None:
         try:
             pool = self._pool_for(job, is_stream=False)
-            job.handle = pool.submit(functools.partial(self._run_in_thread, job, context, loop))
+            run = functools.partial(self._run_in_thread, job, context, loop, self.exchange)
+            job.handle = pool.submit(run)
         except RuntimeError as error:  # too many nested calls, or the system has no more threads
             self._finish(job, error)
             return
@@ -270,11 +289,19 @@ class Workers:
             pool.close()
 
     def _run_in_thread(
-        self, job: Job, context: contextvars.Context, loop: asyncio.AbstractEventLoop
+        self,
+        job: Job,
+        context: contextvars.Context,
+        loop: asyncio.AbstractEventLoop,
+        exchange: Exchange | None,
     ) -> None:
-        left = _time_left(job, loop)  # the job may have waited for a thread
-        is_late = left is not None and left <= 0
-        outcome = DeadlineExceeded(TOO_LATE) if is_late else context.run(_run_blocking, job, left)
+        """Run a job, and with `exchange` also the following calls of the same client."""
+        is_late = job.deadline is not None and job.deadline <= loop.time()  # it may have waited
+        outcome = DeadlineExceeded(TOO_LATE) if is_late else context.run(_run_blocking, job, loop)
+        while (
+            exchange and type(outcome) is bytes and (renewed := exchange(job, outcome)) is not None
+        ):
+            context, outcome = renewed, renewed.run(_run_blocking, job, loop)
         _call_on_loop(loop, self._returned, job, context, outcome)
 
     def _returned(self, job: Job, context: contextvars.Context, outcome: "_Outcome") -> None:
@@ -374,10 +401,6 @@ class Workers:
             self._watch(min(later), loop)
 
 
-def _time_left(job: Job, loop: asyncio.AbstractEventLoop) -> float | None:
-    return None if job.deadline is None else job.deadline - loop.time()
-
-
 class _Unfinished(msgspec.Struct, frozen=True):
     """The awaitable that a method has returned instead of a result."""
 
@@ -387,14 +410,14 @@ class _Unfinished(msgspec.Struct, frozen=True):
 _Outcome = CallFrame | BaseException | _Unfinished
 
 
-def _run_blocking(job: Job, time_left: float | None) -> _Outcome:
-    ambient.set_time_left(time_left)
+def _run_blocking(job: Job, loop: asyncio.AbstractEventLoop) -> _Outcome:
+    ambient.set_deadline(loop.time, job.deadline)
     cancellation.executing(job)
     try:
         # Keep the result in a list and pop it, so that `encode` gets the only reference to it.
         # `buffers.encode_reply` can then avoid a copy.
         result = [job.function()]
-        if inspect.isawaitable(result[0]):
+        if hasattr(type(result[0]), "__await__"):
             return _Unfinished(result[0])
         return job.encode(result.pop())
     except BaseException as error:  # noqa: BLE001 - a method must not end a worker or the loop

@@ -4,6 +4,8 @@
   (`idempotent`, `oneway`, `raises`, `role`)
 - `members`: finds the methods of a class, and refuses public members that cannot be served
 - `reference_types`: finds the parameters and results that are passed by reference
-- `description`: describes an interface as data, for clients that do not have its class
+- `description`: describes an interface as data, for clients that do not have its class, and
+  writes signatures
+- `compatibility`: converts calls between two versions of an interface
 - `generation`: makes a class, or its Python source, from a description
 """

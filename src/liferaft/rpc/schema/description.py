@@ -1,32 +1,30 @@
 """Describes interfaces as data: names, types and docstrings.
 
-`describe` makes a `Description` of an `Interface`. A client that does not have the class rebuilds
-the class from the description with `liferaft.rpc.schema.generation`. A description contains no
-code, and no names to import.
+`TypeDescriber` describes annotations, and `interface.describe` uses it to make a `Description`. A
+client that does not have the class rebuilds it from the description (`generation`). A description
+contains no code, and no names to import.
+
+A *signature* is the description of one method as text, without docstrings and exceptions. Client
+and server compare their signatures during the handshake.
 """
 
-import enum
+import contextlib
 import inspect
-from collections.abc import Mapping, Sequence
+import typing
+from collections import abc
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 from msgspec import inspect as types
 
 from liferaft.errors import InterfaceError
-from liferaft.rpc.schema.interface import (
-    CONSTRAINTS,
-    PLAIN_NAMES,
-    Interface,
-    MethodSignature,
-    RecordType,
-    StreamType,
-)
 from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace_references
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
-from liferaft.rpc.wire.converters import STAND_IN
+from liferaft.rpc.wire.converters import STAND_IN, UnsupportedType, unsupported_text
 from liferaft.rpc.wire.generics import class_name
-from liferaft.rpc.wire.values import PublicTypes, public_value
+from liferaft.rpc.wire.records import Field, layout_of
+from liferaft.rpc.wire.values import ENCODING_ERRORS, PublicTypes, public_value
 
 
 class Plain(msgspec.Struct, frozen=True, tag="plain"):
@@ -88,6 +86,15 @@ class Function(msgspec.Struct, frozen=True, tag="function"):
     parameters: list["Type"]
     result: "Type"
     is_async: bool
+    signature: str = ""
+
+    def as_method(self) -> "MethodDescription":
+        """Return the method through which the function is called."""
+        parameters = [
+            ParameterDescription(f"value{n}", "positional", each)
+            for n, each in enumerate(self.parameters, 1)
+        ]
+        return MethodDescription("call", "", self.signature, parameters, self.result, [])
 
 
 class Stream(msgspec.Struct, frozen=True, tag="stream"):
@@ -154,7 +161,10 @@ class ExceptionDescription(msgspec.Struct, frozen=True):
 
 
 class MethodDescription(msgspec.Struct, frozen=True):
-    """One method. Client and server compare the text `signature` during the handshake."""
+    """One method. Client and server compare the text `signature` during the handshake.
+
+    A property is a method without parameters. Its setter has the same name, followed by "=".
+    """
 
     name: str
     doc: str
@@ -162,9 +172,11 @@ class MethodDescription(msgspec.Struct, frozen=True):
     parameters: list[ParameterDescription]
     result: Type
     raises: list[ExceptionDescription]
-    is_async: bool
-    is_oneway: bool
-    is_idempotent: bool
+    is_async: bool = False
+    is_oneway: bool = False
+    is_idempotent: bool = False
+    is_query: bool = False
+    is_property: bool = False
 
 
 class InterfaceDescription(msgspec.Struct, frozen=True, tag="interface"):
@@ -197,85 +209,132 @@ PARAMETER_KINDS: Final[Mapping[str, Any]] = {
     "keyword": inspect.Parameter.KEYWORD_ONLY,
 }
 _KIND_NAMES: Final = {kind: name for name, kind in PARAMETER_KINDS.items()}
-_RECORD_KINDS: Final[Sequence[tuple[type, str]]] = (
-    (types.StructType, "struct"),
-    (types.TypedDictType, "typed_dict"),
-    (types.NamedTupleType, "named_tuple"),
-    (types.DataclassType, "dataclass"),
-)
+_STREAMS: Mapping[Any, bool] = {
+    abc.Iterator: False,
+    abc.Iterable: False,
+    abc.Generator: False,
+    abc.AsyncIterator: True,
+    abc.AsyncIterable: True,
+    abc.AsyncGenerator: True,
+}
+"""Maps each type that declares a stream to whether that stream is async."""
+
+PLAIN_NAMES: dict[type[types.Type], str] = {
+    types.AnyType: "Any",
+    types.NoneType: "None",
+    types.BoolType: "bool",
+    types.IntType: "int",
+    types.FloatType: "float",
+    types.StrType: "str",
+    types.BytesType: "bytes",
+    types.ByteArrayType: "bytearray",
+    types.MemoryViewType: "memoryview",
+    types.DateTimeType: "datetime",
+    types.TimeType: "time",
+    types.DateType: "date",
+    types.TimeDeltaType: "timedelta",
+    types.UUIDType: "UUID",
+    types.DecimalType: "Decimal",
+    types.RawType: "Raw",
+    types.ExtType: "Ext",
+    types.CollectionType: "Collection",
+    types.ListType: "list",
+    types.SetType: "set",
+    types.FrozenSetType: "frozenset",
+}
+_BUFFERS: Final = (bytes, bytearray, memoryview)
+CONSTRAINTS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
+_RECORD_KINDS: Final[Mapping[type, str]] = {
+    types.StructType: "struct",
+    types.TypedDictType: "typed_dict",
+    types.NamedTupleType: "named_tuple",
+    types.DataclassType: "dataclass",
+}
 
 
-def describe(name: str, interface: Interface) -> Description:
-    """Return the description of the object that is served under `name`."""
-    writer = _TypeDescriber()
-    methods = [_describe_method(writer, method) for method in interface.methods.values()]
-    return Description(
-        object=name,
-        interface=interface.name,
-        doc=_doc(interface.cls),
-        methods=methods,
-        classes=writer.classes,
-    )
+class StreamType(typing.NamedTuple):
+    """An annotation such as `AsyncIterator[int]`."""
+
+    item: Any
+    is_async: bool
+
+    @staticmethod
+    def of(hint: Any) -> "StreamType | None":
+        """Return the stream type of an annotation, or None for any other annotation."""
+        origin = typing.get_origin(hint) or hint
+        if origin not in _STREAMS:
+            return None
+        arguments = typing.get_args(hint)
+        return StreamType(arguments[0] if arguments else Any, _STREAMS[origin])
 
 
-def _describe_method(writer: "_TypeDescriber", method: MethodSignature) -> MethodDescription:
-    return MethodDescription(
-        name=method.name,
-        doc=_doc(method.function),
-        signature=method.text,
-        parameters=[
-            ParameterDescription(
-                parameter.name,
-                _KIND_NAMES[parameter.kind],
-                writer.annotation(parameter.annotation),
-                msgspec.UNSET
-                if parameter.default is parameter.empty
-                else _plain(public_value(parameter.default, parameter.annotation)),
-            )
-            for parameter in method.signature.parameters.values()
-        ],
-        result=writer.annotation(method.signature.return_annotation),
-        raises=[
-            ExceptionDescription(
-                codec.name,
-                _doc(codec.cls),
-                {name: writer.annotation(hint) for name, hint in codec.fields.items()},
-            )
-            for codec in method.declared
-        ],
-        is_async=method.is_awaited,
-        is_oneway=method.is_oneway,
-        is_idempotent=method.is_idempotent,
-    )
+class TypeDescriber:
+    """Describes types, and collects the classes in them.
 
+    `methods_of` describes the methods of a reference, with this describer.
+    """
 
-class _TypeDescriber:
-    """Describes types, and collects the classes in them."""
-
-    def __init__(self) -> None:
+    def __init__(
+        self, methods_of: "Callable[[TypeDescriber, ReferenceTarget], list[MethodDescription]]"
+    ) -> None:
         self.classes: dict[str, ClassDescription] = {}
+        self._methods_of = methods_of
         self._public = PublicTypes()
         self._keys: dict[Any, str] = {}
 
-    def annotation(self, hint: Any) -> Type:
-        """Return the description of an annotation."""
+    def annotation(self, where: str, hint: Any) -> Type:
+        """Describe an annotation; raises `InterfaceError` with `where` if it cannot be sent."""
+        if isinstance(hint, typing.TypeVar) or getattr(hint, "__parameters__", None):
+            raise InterfaceError(
+                f"{where}: {hint} has an unbound type variable: give the interface its type"
+                " arguments, as in Store[int]"
+            )
         stream = StreamType.of(hint)
-        if stream is not None:
-            return Stream(self.annotation(stream.item), stream.is_async)
-        marked = replace_references(hint, lambda target: target.marker)
-        return self.known(types.type_info(self._public.of(marked)))
+        try:
+            public = self._public.of(
+                stream.item if stream else replace_references(hint, lambda target: target.marker)
+            )
+            info = types.type_info(public)
+            # Build a decoder only to validate the annotation. It finds errors that `type_info`
+            # misses, such as a constraint on a type that does not support it.
+            msgspec.msgpack.Decoder(public)
+            return self.known(info) if stream is None else Stream(self.known(info), stream.is_async)
+        except (UnsupportedType, TypeError, ValueError, NameError, RecursionError) as error:
+            raise InterfaceError(f"{where}: {error}") from error
+
+    def parameter(self, method: str, parameter: inspect.Parameter) -> ParameterDescription:
+        """Describe a parameter whose annotation is resolved; raises `InterfaceError`."""
+        where, hint, default = f"{method}({parameter.name})", parameter.annotation, msgspec.UNSET
+        described = self.annotation(where, hint)
+        if parameter.default is not parameter.empty:
+            try:
+                default = _plain(parameter.default, hint)
+            except ENCODING_ERRORS as error:
+                raise InterfaceError(f"{where}: the default cannot be sent: {error}") from error
+        return ParameterDescription(parameter.name, _KIND_NAMES[parameter.kind], described, default)
+
+    def definitions(self) -> str:
+        """Return a signature's ` where ...` clause, which defines the classes; "" if none."""
+        parts = [f"{key} = {_class_text(self.classes[key])}" for key in sorted(self.classes)]
+        return f" where {', '.join(parts)}" if parts else ""
 
     def _reference(self, target: ReferenceTarget) -> Type:
-        interface = Interface.of_target(target)
         if target.is_function:
-            call = _describe_method(self, interface.methods["call"])
+            (call,) = self._methods_of(self, target)
             parameter_types = [parameter.type for parameter in call.parameters]
-            return Function(parameter_types, call.result, call.is_async)
-        return Reference(self._key(target.interface_class, self._interface, interface))
+            return Function(parameter_types, call.result, call.is_async, call.signature)
+        try:
+            return Reference(self._key(target.interface_class, self._interface, target))
+        except InterfaceError as error:
+            text, reason = unsupported_text(target.interface_class), str(error).partition("\n")[0]
+            raise UnsupportedType(
+                f"{text}. It cannot be passed by reference either: {reason}"
+            ) from error
 
-    def _interface(self, name: str, interface: Any) -> InterfaceDescription:
-        methods = [_describe_method(self, method) for method in interface.methods.values()]
-        return InterfaceDescription(name, _doc(interface.cls), methods)
+    def _interface(self, name: str, target: Any) -> InterfaceDescription:
+        return InterfaceDescription(
+            name, doc_of(target.interface_class), self._methods_of(self, target)
+        )
 
     def known(self, info: types.Type) -> Type:
         """Return the description of a type that msgspec has reflected."""
@@ -302,10 +361,11 @@ class _TypeDescriber:
             case types.CollectionType():
                 name = PLAIN_NAMES[type(info)]
                 return Items(name, self.known(info.item_type), _constraints(info))
-            case _ if isinstance(info, RecordType):
-                return Named(self._key(info.cls, self._fields, info))
-            case _:
+            case _ if type(info) in _RECORD_KINDS:
+                return Named(self._key(typing.cast("Any", info).cls, self._fields, info))
+            case _ if type(info) in PLAIN_NAMES:
                 return Plain(PLAIN_NAMES[type(info)], _constraints(info))
+        raise UnsupportedType(f"{info} cannot be sent")
 
     def _key(self, cls: Any, describe_class: Any, info: Any) -> str:
         if cls in self._keys:
@@ -321,21 +381,24 @@ class _TypeDescriber:
         return key
 
     def _enum(self, name: str, info: Any) -> EnumDescription:
-        members: list[enum.Enum] = list(info.cls)
-        kind = "Enum"
-        if issubclass(info.cls, int):
-            kind = "IntEnum"
-        elif issubclass(info.cls, str):
-            kind = "StrEnum"
+        kind = (
+            "IntEnum"
+            if issubclass(info.cls, int)
+            else "StrEnum"
+            if issubclass(info.cls, str)
+            else "Enum"
+        )
         return EnumDescription(
-            name, _doc(info.cls), kind, {member.name: member.value for member in members}
+            name, doc_of(info.cls), kind, {each.name: each.value for each in info.cls}
         )
 
     def _fields(self, name: str, info: Any) -> FieldsDescription:
-        kind = next(kind for cls, kind in _RECORD_KINDS if isinstance(info, cls))
+        kind = _RECORD_KINDS[type(info)]
+        layout: Any = getattr(info.cls, STAND_IN, None) or layout_of(info.cls, is_exact=False)
+        declared = {each.name: each for each in layout.fields} if layout else {}
         return FieldsDescription(
             name=name,
-            doc=_doc(info.cls),
+            doc=doc_of(info.cls),
             kind=kind,
             fields=[
                 FieldDescription(
@@ -343,7 +406,7 @@ class _TypeDescriber:
                     field.encode_name,
                     self.known(field.type),
                     field.required,
-                    _field_default(field),
+                    _field_default(declared.get(field.name)),
                 )
                 for field in info.fields
             ],
@@ -357,21 +420,25 @@ class _TypeDescriber:
         )
 
 
-def _field_default(field: Any) -> Any:
-    """Return the default of a field.
+def _field_default(field: Field | None) -> Any:
+    """Return the default of a field, or `UNSET` if it has no constant default that can be sent.
 
     A default factory is called only if it is a built-in container type, such as `list`.
     """
-    if field.default_factory in (list, dict, set, tuple, frozenset):
-        return _plain(field.default_factory())
-    return msgspec.UNSET if field.default is msgspec.NODEFAULT else _plain(field.default)
+    if field is None or field.is_required:
+        return msgspec.UNSET
+    if field.factory in (list, dict, set, tuple, frozenset):
+        return {} if field.factory is dict else []
+    with contextlib.suppress(*ENCODING_ERRORS):
+        if field.factory is None and field.default is not msgspec.UNSET:
+            return _plain(field.default, field.hint)
+    return msgspec.UNSET
 
 
-def _plain(value: object) -> Any:
-    try:
-        return msgspec.to_builtins(value, builtin_types=(bytes, bytearray, memoryview))
-    except (TypeError, ValueError, OverflowError) as error:
-        raise InterfaceError(f"the default {value!r} cannot be sent: {error}") from error
+def _plain(value: object, hint: Any) -> Any:
+    return msgspec.to_builtins(
+        public_value(value, hint), builtin_types=_BUFFERS, order="deterministic"
+    )
 
 
 def _constraints(info: types.Type) -> dict[str, Any]:
@@ -379,10 +446,79 @@ def _constraints(info: types.Type) -> dict[str, Any]:
     return {name: value for name, value in found.items() if value is not None}
 
 
-def _doc(described: Any) -> str:
+def doc_of(described: Any) -> str:
     """Return the docstring, unless it is inherited or generated."""
     text = vars(described).get("__doc__") if isinstance(described, type) else described.__doc__
     if not text:
         return ""
     is_generated = isinstance(described, type) and text.startswith(f"{described.__name__}(")
     return "" if is_generated else inspect.cleandoc(text)
+
+
+# Signatures.
+
+
+def method_text(method: MethodDescription) -> str:
+    """Return the signature of a method, without the definitions of its classes."""
+    parameters = parameter_list(method.parameters, type_text, lambda each: repr(each.default))
+    kind = "oneway " if method.is_oneway else ""
+    return f"{kind}{method.name}({', '.join(parameters)}) -> {type_text(method.result)}"
+
+
+def parameter_list(
+    parameters: Sequence[ParameterDescription],
+    write_type: Callable[[Type], str],
+    write_default: Callable[[ParameterDescription], str],
+) -> list[str]:
+    """Return the parameters as Python declares them, with the separators "/" and "*"."""
+    texts = [
+        f"{each.name}: {write_type(each.type)}"
+        + ("" if each.default is msgspec.UNSET else f" = {write_default(each)}")
+        for each in parameters
+    ]
+    kinds = [each.kind for each in parameters]
+    if "keyword" in kinds:
+        texts.insert(kinds.index("keyword"), "*")
+    if "positional" in kinds:
+        texts.insert(kinds.count("positional"), "/")
+    return texts
+
+
+def type_text(kind: Type) -> str:
+    """Return a type as it appears in a signature. Blocking and async forms have the same text."""
+    match kind:
+        case Plain():
+            text = kind.name
+        case Items():
+            text = f"{kind.name}[{type_text(kind.item)}{', ...' if kind.name == 'tuple' else ''}]"
+        case Row():
+            text = f"tuple[{', '.join(map(type_text, kind.items)) or '()'}]"
+        case Mapped():
+            text = f"dict[{type_text(kind.key)}, {type_text(kind.value)}]"
+        case Union():
+            # Sorted, so that `int | None` and `None | int` have the same text.
+            text = " | ".join(sorted(map(type_text, kind.members)))
+        case Literal():
+            text = f"Literal[{', '.join(sorted(map(repr, kind.values)))}]"
+        case Named():
+            text = kind.key
+        case Reference():
+            text = f"Ref[{kind.key}]"
+        case Function():
+            text = f"Callable{method_text(kind.as_method()).removeprefix('call')}"
+        case Stream():
+            text = f"Iterator[{type_text(kind.item)}]"
+    limits = [f"{name}={value!r}" for name, value in getattr(kind, "constraints", {}).items()]
+    return f"{text}({', '.join(limits)})" if limits else text
+
+
+def _class_text(cls: ClassDescription) -> str:
+    if isinstance(cls, InterfaceDescription):
+        return f"{{{'; '.join(map(method_text, cls.methods))}}}"
+    if isinstance(cls, EnumDescription):
+        return f"{{{', '.join(f'{name}={value!r}' for name, value in cls.members.items())}}}"
+    fields = [] if cls.tag is None else [f"{cls.tag_field}: {cls.tag!r}"]
+    for each in cls.fields:
+        default = "" if each.is_required else " = ..."
+        fields.append(f"{each.encode_name}: {type_text(each.type)}{default}")
+    return f"({', '.join(fields)})" if cls.is_array else f"{{{', '.join(fields)}}}"

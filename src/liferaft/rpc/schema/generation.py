@@ -47,85 +47,38 @@ from liferaft.rpc.schema.description import (
     Stream,
     Type,
     Union,
+    parameter_list,
 )
-from liferaft.rpc.schema.interface import idempotent, oneway, raises
-from liferaft.rpc.schema.members import SPECIAL_METHODS
+from liferaft.rpc.schema.interface import QUERY, idempotent, oneway, raises
+from liferaft.rpc.schema.members import SETTER_MARK, SPECIAL_METHODS, declared_method
 from liferaft.rpc.wire.arrays import array_type
 
 MODULE: Final = "liferaft.described"
 """`__module__` of the generated classes; there is no such module."""
 
-_PLAIN: Final[Mapping[str, Any]] = {
-    "Any": Any,
+
+def _by_name(*classes: Any) -> Mapping[str, Any]:
+    return {each.__name__: each for each in classes}
+
+
+_PLAIN: Final = {
     "None": type(None),
-    "bool": bool,
-    "int": int,
-    "float": float,
-    "str": str,
-    "bytes": bytes,
-    "bytearray": bytearray,
-    "memoryview": memoryview,
-    "datetime": datetime,
-    "time": time,
-    "date": date,
-    "timedelta": timedelta,
-    "UUID": UUID,
-    "Decimal": Decimal,
-    "Raw": msgspec.Raw,
-    "Ext": msgspec.msgpack.Ext,
+    **_by_name(Any, bool, int, float, str, bytes, bytearray, memoryview),
+    **_by_name(datetime, time, date, timedelta, UUID, Decimal, msgspec.Raw, msgspec.msgpack.Ext),
 }
-_ITEMS: Final[Mapping[str, Any]] = {
-    "list": list,
-    "set": set,
-    "frozenset": frozenset,
-    "Collection": abc.Collection,
-}
-_ENUMS: Final[Mapping[str, type[enum.Enum]]] = {
-    "Enum": enum.Enum,
-    "IntEnum": enum.IntEnum,
-    "StrEnum": enum.StrEnum,
-}
+_ITEMS: Final = _by_name(list, set, frozenset, abc.Collection)
+_ENUMS: Final = _by_name(enum.Enum, enum.IntEnum, enum.StrEnum)
 
 
-def interface_class(description: Description, *, is_async: bool = False) -> type:
-    """Return a class that declares the described interface.
+def interface_class(description: Description) -> type:
+    """Return a class that declares the described interface, for `connect` or `aconnect`.
 
-    Pass the class to `liferaft.connect`, or to `liferaft.aconnect` if `is_async` is True. It does
-    not matter whether the server's own methods are async. Raises `ProtocolError` for an invalid
-    description.
+    Raises `ProtocolError` for an invalid description.
     """
-    description = _in_form(description, is_async=is_async)
     classes = Classes(description.classes)
     classes.make_all()
     made = _empty_interface(description.interface, description.doc)
     return _fill_interface(made, classes, description.methods)
-
-
-def _in_form(description: Description, *, is_async: bool) -> Description:
-    """Return the description with all methods and streams made async, or all made blocking."""
-    replace = msgspec.structs.replace
-
-    def stream(described: Any) -> Any:
-        return replace(described, is_async=is_async) if isinstance(described, Stream) else described
-
-    def methods(owner: Description | InterfaceDescription) -> list[MethodDescription]:
-        return [
-            replace(
-                method,
-                parameters=[replace(each, type=stream(each.type)) for each in method.parameters],
-                result=stream(method.result),
-                is_async=is_async and not isinstance(method.result, Stream),
-            )
-            for method in owner.methods
-        ]
-
-    classes = {
-        key: replace(each, methods=methods(each))
-        if isinstance(each, InterfaceDescription)
-        else each
-        for key, each in description.classes.items()
-    }
-    return replace(description, methods=methods(description), classes=classes)
 
 
 def _empty_interface(name: str, doc: str) -> type:
@@ -135,9 +88,18 @@ def _empty_interface(name: str, doc: str) -> type:
 def _fill_interface(made: type, classes: "Classes", methods: Sequence[MethodDescription]) -> type:
     """Add the methods to a class. The class is created first, as methods may refer to it."""
     for method in methods:
-        name = method.name if method.name in SPECIAL_METHODS else _identifier(method.name)
-        setattr(made, name, _method(classes, made.__name__, method))
+        name, function = _member_name(method), _method(classes, made.__name__, method)
+        if name != method.name:
+            setattr(made, name, property(getattr(vars(made).get(name), "fget", None), function))
+        else:
+            setattr(made, name, property(function) if method.is_property else function)
     return made
+
+
+def _member_name(method: MethodDescription) -> str:
+    """Check and return the name in the class; for a setter, this is the name of its property."""
+    name = method.name.removesuffix(SETTER_MARK)
+    return name if name in SPECIAL_METHODS else _identifier(name)
 
 
 class Classes:
@@ -216,7 +178,7 @@ class Classes:
 
 
 def _method(classes: Classes, interface: str, method: MethodDescription) -> Callable[..., Any]:
-    parameters = [inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)]
+    parameters = []
     for described in method.parameters:
         kind = _look_up(PARAMETER_KINDS, described.kind)
         hint = classes.type_of(described.type)
@@ -226,44 +188,23 @@ def _method(classes: Classes, interface: str, method: MethodDescription) -> Call
         name = _identifier(described.name)
         parameters.append(inspect.Parameter(name, kind, default=default, annotation=hint))
     result = classes.type_of(method.result)
-    function = _awaited_function() if method.is_async else _blocking_function()
+    try:
+        function = declared_method(parameters, result, is_async=method.is_async)
+    except ValueError as error:
+        raise ProtocolError(
+            f"{interface}.{method.name} has an invalid description: {error}"
+        ) from error
     function.__name__ = method.name
     function.__qualname__ = f"{interface}.{method.name}"
     function.__module__ = MODULE
     function.__doc__ = method.doc or None
-    try:
-        signature = inspect.Signature(parameters, return_annotation=result)
-    except ValueError as error:
-        raise ProtocolError(
-            f"{function.__qualname__} has an invalid description: {error}"
-        ) from error
-    function.__signature__ = signature  # type: ignore[attr-defined] # inspect reads it
-    hints = {parameter.name: parameter.annotation for parameter in parameters[1:]}
-    function.__annotations__ = hints | {"return": result}
     if method.is_oneway:
         oneway(function)
     if method.is_idempotent:
         idempotent(function)
+    if method.is_query:
+        setattr(function, QUERY, True)
     return raises(*(_exception(classes, each) for each in method.raises))(function)
-
-
-def _awaited_function() -> Callable[..., Any]:
-    async def described(self: object, /, *_args: object, **_kwargs: object) -> Any:
-        raise _no_implementation(self)
-
-    return described
-
-
-def _blocking_function() -> Callable[..., Any]:
-    def described(self: object, /, *_args: object, **_kwargs: object) -> Any:
-        raise _no_implementation(self)
-
-    return described
-
-
-def _no_implementation(instance: object) -> NotImplementedError:
-    name = type(instance).__name__
-    return NotImplementedError(f"{name} is an interface: connect to a server to call its methods")
 
 
 def _exception(classes: Classes, described: ExceptionDescription) -> type[Exception]:
@@ -448,6 +389,8 @@ _MODULES: Final[Mapping[str, str]] = {
 }
 """For each name that generated source may use, the module from which it is imported."""
 
+_QUALIFIED: Final = {"Raw": "msgspec.Raw", "Ext": "msgspec.msgpack.Ext", "ndarray": "numpy.ndarray"}
+
 _HEADS: Final[Mapping[str, str]] = {
     "dataclass": "",
     "struct": "msgspec.Struct",
@@ -596,38 +539,29 @@ class _Writer:
     def _method(self, method: MethodDescription) -> str:
         marks = [f"@{mark}" for mark in self._marks(method)]
         start = "async def" if method.is_async else "def"
-        parameters = ", ".join(["self", *self._parameters(method.parameters)])
-        head = f"{start} {method.name}({parameters}) -> {self._type(method.result)}:"
+        listed = parameter_list(method.parameters, self._type, self._parameter_default)
+        parameters = ", ".join(["self", *listed])
+        head = f"{start} {_member_name(method)}({parameters}) -> {self._type(method.result)}:"
         if method.doc:
             return "\n".join([*marks, head, textwrap.indent(_docstring(method.doc), "    ")])
         return "\n".join([*marks, f"{head} ..."])
 
-    def _marks(self, method: MethodDescription) -> Iterable[str]:
-        if method.is_oneway or method.is_idempotent or method.raises:
-            self._modules["liferaft"] = None
-        if method.is_oneway:
-            yield "liferaft.oneway"
-        if method.is_idempotent:
-            yield "liferaft.idempotent"
-        if method.raises:
-            yield f"liferaft.raises({', '.join(_python_name(each.name) for each in method.raises)})"
+    def _parameter_default(self, parameter: ParameterDescription) -> str:
+        return self._value(default_of(parameter.default, self._classes.type_of(parameter.type)))
 
-    def _parameters(self, parameters: list[ParameterDescription]) -> Iterable[str]:
-        positional = sum(1 for each in parameters if each.kind == "positional")
-        is_starred = False
-        for place, each in enumerate(parameters):
-            if place == positional and positional:
-                yield "/"
-            if each.kind == "keyword" and not is_starred:
-                is_starred = True
-                yield "*"
-            default = ""
-            if each.default is not msgspec.UNSET:
-                value = default_of(each.default, self._classes.type_of(each.type))
-                default = f" = {self._value(value)}"
-            yield f"{each.name}: {self._type(each.type)}{default}"
-        if positional and positional == len(parameters):
-            yield "/"
+    def _marks(self, method: MethodDescription) -> Iterable[str]:
+        if method.is_property:
+            yield "property" if method.is_query else f"{_member_name(method)}.setter"
+        raised = ", ".join(_python_name(each.name) for each in method.raises)
+        for mark, applies in {
+            "query": method.is_query and not method.is_property,
+            "oneway": method.is_oneway,
+            "idempotent": method.is_idempotent,
+            f"raises({raised})": raised,
+        }.items():
+            if applies:
+                self._modules["liferaft"] = None
+                yield f"liferaft.{mark}"
 
     # Types and values.
 
@@ -649,15 +583,9 @@ class _Writer:
 
     def _unquoted(self, described: Type) -> str:
         match described:
-            case Plain(name="Raw"):
-                self._modules["msgspec"] = None
-                return "msgspec.Raw"
-            case Plain(name="ndarray"):
-                self._modules["numpy"] = None
-                return "numpy.ndarray"
-            case Plain(name="Ext"):
-                self._modules["msgspec"] = None
-                return "msgspec.msgpack.Ext"
+            case Plain(name=name) if name in _QUALIFIED:
+                self._modules[_QUALIFIED[name].partition(".")[0]] = None
+                return _QUALIFIED[name]
             case Plain():
                 return self._annotated(self._use(described.name), described.constraints)
             case Items(name="tuple"):
@@ -721,32 +649,15 @@ class _Writer:
         return f"{head}\n{textwrap.indent(body, '    ')}"
 
 
-def _names_in(described: Type) -> Iterable[tuple[str, bool]]:
+def _names_in(described: object) -> Iterable[tuple[str, bool]]:
     """Yield the keys of the classes in a type, and whether each is a reference."""
-    match described:
-        case Named():
-            yield described.key, False
-        case Reference():
-            yield described.key, True
-        case _:
-            for part in _parts_of(described):
-                yield from _names_in(part)
-
-
-def _parts_of(described: Type) -> Iterable[Type]:
-    match described:
-        case Items() | Stream():
-            return [described.item]
-        case Row():
-            return described.items
-        case Mapped():
-            return [described.key, described.value]
-        case Union():
-            return described.members
-        case Function():
-            return [*described.parameters, described.result]
-        case _:
-            return []
+    if isinstance(described, Named | Reference):
+        yield described.key, isinstance(described, Reference)
+    elif isinstance(described, msgspec.Struct):
+        yield from _names_in(list(msgspec.structs.astuple(described)))
+    elif isinstance(described, list):
+        for part in described:
+            yield from _names_in(part)
 
 
 def _docstring(text: str) -> str:

@@ -1,41 +1,46 @@
 """Interfaces: the methods of a class, their parameters and types, and the decorators for them.
 
 An interface is any class with annotated public methods: a `Protocol`, an ABC or a plain class.
-`reflect` inspects the class once, when a stub or a server is made, and refuses methods that cannot
-be called remotely, with `Class.method(parameter)` in the message. Client and server compare the
-signatures as text (`TypeWriter`) during the handshake.
+`Interface.of` inspects the class once, when a stub or a server is made, and refuses methods that
+cannot be called remotely, with `Class.method(parameter)` in the message. Client and server compare
+the signatures (see `description`) during the handshake.
 """
 
 import contextlib
-import enum
 import functools
 import inspect
+import operator
 import typing
-from collections import abc
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
-import msgspec.inspect
 
 from liferaft.errors import InterfaceError, InvalidArgument
-from liferaft.rpc.schema.members import Method, methods_of, refusal_of
+from liferaft.rpc.schema.description import (
+    Description,
+    ExceptionDescription,
+    MethodDescription,
+    StreamType,
+    TypeDescriber,
+    doc_of,
+    method_text,
+    type_text,
+)
+from liferaft.rpc.schema.members import SETTER_MARK, Method, layers_of, methods_of, refusal_of
 from liferaft.rpc.schema.reference_types import (
     CACHED_CLASSES_MAX,
-    Marker,
     ReferenceTarget,
     Replace,
-    Walk,
     replace_references,
     walk_of,
 )
-from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
 from liferaft.rpc.wire.buffers import may_be_large
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as_call_error
-from liferaft.rpc.wire.converters import UnsupportedType, unsupported_text
+from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.exceptions import ExceptionCodec
-from liferaft.rpc.wire.generics import class_name
-from liferaft.rpc.wire.values import ENCODING_ERRORS, PublicTypes, ValueCodec, public_value
+from liferaft.rpc.wire.generics import hints_of, without_aliases
+from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 DecoratedT = TypeVar("DecoratedT", bound=Callable[..., Any] | type)
 MethodT = TypeVar("MethodT", bound=Callable[..., Any])
@@ -43,16 +48,8 @@ MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 ONEWAY = "__liferaft_oneway__"
 RAISES = "__liferaft_raises__"
 IDEMPOTENT = "__liferaft_idempotent__"
+QUERY = "__liferaft_query__"
 ROLES = "__liferaft_roles__"
-_STREAMS: Mapping[Any, bool] = {
-    abc.Iterator: False,
-    abc.Iterable: False,
-    abc.Generator: False,
-    abc.AsyncIterator: True,
-    abc.AsyncIterable: True,
-    abc.AsyncGenerator: True,
-}
-"""Maps each type that declares a stream to whether that stream is async."""
 
 
 def oneway(method: MethodT) -> MethodT:
@@ -101,22 +98,6 @@ def raises(*exceptions: type[BaseException]) -> Callable[[DecoratedT], Decorated
     return mark
 
 
-class StreamType(typing.NamedTuple):
-    """An annotation such as `AsyncIterator[int]`."""
-
-    item: Any
-    is_async: bool
-
-    @staticmethod
-    def of(hint: Any) -> "StreamType | None":
-        """Return the stream type of an annotation, or None for any other annotation."""
-        origin = typing.get_origin(hint) or hint
-        if origin not in _STREAMS:
-            return None
-        arguments = typing.get_args(hint)
-        return StreamType(arguments[0] if arguments else Any, _STREAMS[origin])
-
-
 class ItemCodec:
     """The codec for the items of a stream parameter, or of the result if `parameter` is None."""
 
@@ -147,57 +128,128 @@ class MethodSignature:
 
     `result_items` is set if the result is a stream. `argument_items` has the parameters that are
     streams, by position from 1. `result_walk` and `argument_walks` likewise identify the result and
-    the parameters that contain references.
+    the parameters that contain references. Raises `InterfaceError`.
     """
 
-    def __init__(
-        self,
-        *,
-        name: str,
-        text: str,
-        signature: inspect.Signature,
-        arguments: ArgumentsCodec,
-        result: ResultCodec,
-        is_async: bool,
-        is_awaited: bool | None = None,
-        function: Callable[..., Any],
-        declared: Sequence[ExceptionCodec],
-        result_items: ItemCodec | None = None,
-        argument_items: Mapping[int, ItemCodec] | None = None,
-        result_walk: Walk | None = None,
-        argument_walks: Mapping[int, Walk] | None = None,
-        roles: frozenset[str] = frozenset(),
-        has_buffers: bool = False,
-        returns_buffers: bool = False,
-    ) -> None:
-        self.result_walk = result_walk
-        self.argument_walks = dict(argument_walks or {})
-        self.has_references = bool(self.argument_walks) or result_walk is not None
-        self.result_items = result_items
-        self.argument_items = dict(argument_items or {})
-        self.has_streams = bool(self.argument_items) or result_items is not None
+    def __init__(self, cls: type, name: str, found: Method) -> None:
+        where, function, result = (
+            f"{cls.__name__}.{name}",
+            found.function,
+            found.hints.get("return"),
+        )
         self.name = name
-        self.text = text
-        self.signature = signature
-        self.arguments = arguments
-        # Whether an argument may be a large buffer that is sent without a copy; see `wire.buffers`.
-        self.has_buffers = has_buffers
-        # Whether the result may be a large buffer.
-        self.returns_buffers = returns_buffers
-        self.result = result
-        self.decode_result = result.decode
-        self.is_async = is_async
-        # Whether the call itself must be awaited. For a `def` method that returns an async
-        # iterator, `is_async` is True but `is_awaited` is False.
-        self.is_awaited = is_async if is_awaited is None else is_awaited
-        self.is_oneway = hasattr(function, ONEWAY)
-        self.is_idempotent = hasattr(function, IDEMPOTENT)
-        self.roles: frozenset[str] = roles
-        self.declared = tuple(declared)
         self.function = function
-        parameters = tuple(signature.parameters.values())
+        self._where, self._found = where, found
+        # Build the text before the codecs. Both steps reject unsupported types, but only this step
+        # names the parameter in its error.
+        describer = TypeDescriber(_outlines)
+        self.text = method_text(_outline(describer, where, name, found)) + describer.definitions()
+        self.key = f"{cls.__name__} {self.text}"
+        """Identifies the method among those of all interfaces of a connection."""
+        parameters = _parameters(where, found)
+        self.signature = inspect.Signature(parameters, return_annotation=result)
         self.positional_count = sum(1 for p in parameters if p.kind is not p.KEYWORD_ONLY)
         self.keyword_only = tuple(p.name for p in parameters if p.kind is p.KEYWORD_ONLY)
+
+        stream = StreamType.of(result)
+        self.result_items = stream and ItemCodec(where, None, stream)
+        self.argument_items = {
+            place: ItemCodec(where, each.name, stream)
+            for place, each in enumerate(parameters, 1)
+            if (stream := StreamType.of(each.annotation)) is not None
+        }
+        self.has_streams = bool(self.argument_items) or self.result_items is not None
+        self.result_walk = walk_of(result)
+        self.argument_walks = {
+            place: walk
+            for place, each in enumerate(parameters, 1)
+            if (walk := walk_of(each.annotation)) is not None
+        }
+        self.has_references = bool(self.argument_walks) or self.result_walk is not None
+
+        # Whether the call itself must be awaited. For a `def` method that returns an async
+        # iterator, `is_async` is True but `is_awaited` is False.
+        self.is_awaited = found.is_async
+        self.is_async = found.is_async or (
+            self.result_items is not None and self.result_items.is_async
+        )
+        self.is_property = found.is_property
+        self.is_setter = name.endswith(SETTER_MARK)
+        is_marked = any(hasattr(layer, QUERY) for layer in layers_of(function))
+        self.is_query = is_marked or (self.is_property and not self.is_setter)
+        self.is_oneway = hasattr(function, ONEWAY)
+        self.is_idempotent = hasattr(function, IDEMPOTENT)
+        self.roles = _roles(cls, function)
+        self._check(where)
+
+        sent = [
+            type(None)
+            if place in self.argument_items
+            else replace_references(each.annotation, _as_number)
+            for place, each in enumerate(parameters, 1)
+        ]
+        defaults = {
+            each.name: each.default for each in parameters if each.default is not each.empty
+        }
+        self.arguments = ArgumentsCodec(where, [each.name for each in parameters], sent, defaults)
+        self.result = ResultCodec(
+            where, None if self.result_items else replace_references(result, _as_number)
+        )
+        self.declared = _declared(
+            cls, name, function, [*self.arguments.classes, *self.result.classes]
+        )
+        # Whether an argument, or the result, may be a large buffer that is sent without a copy; see
+        # `wire.buffers`.
+        self.has_buffers = any(map(may_be_large, sent))
+        self.returns_buffers = may_be_large(result)
+        self.implementation_in: Callable[[object], Any] = (
+            self._accessor if self.is_property else operator.attrgetter(name)
+        )
+        """Returns the function that executes this method on an object."""
+
+    def _accessor(self, instance: object) -> Callable[..., Any]:
+        access: Any = setattr if self.is_setter else getattr
+        return functools.partial(access, instance, self.name.removesuffix(SETTER_MARK))
+
+    def _check(self, where: str) -> None:
+        """Raise `InterfaceError` if the method combines features that exclude each other."""
+        function, result = self.function, self.signature.return_annotation
+        is_generator = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
+        if is_generator and self.result_items is None:
+            raise InterfaceError(f"{where} is a generator: annotate its result as an iterator")
+        for items in filter(None, (*self.argument_items.values(), self.result_items)):
+            if items.is_async != self.is_async:
+                how, wanted = (
+                    ("is awaited", "AsyncIterator") if self.is_async else ("blocks", "Iterator")
+                )
+                raise InterfaceError(f"{items.where}: this method {how}: annotate it {wanted}[...]")
+        if self.has_streams and self.has_references:
+            raise InterfaceError(f"{where} has both a stream and a reference: use two methods")
+        if self.is_oneway and (self.has_streams or self.has_references or result is not type(None)):
+            raise InterfaceError(
+                f"{where} is one-way: it must return None, not {annotation_text(where, result)},"
+                " and take no stream or reference"
+            )
+
+    def describe(self, describer: TypeDescriber) -> MethodDescription:
+        """Return the description of the method, and add its classes to `describer`."""
+        outline = _outline(describer, self._where, self.name, self._found)
+        raised = [
+            ExceptionDescription(
+                codec.name,
+                doc_of(codec.cls),
+                {name: describer.annotation(name, hint) for name, hint in codec.fields.items()},
+            )
+            for codec in self.declared
+        ]
+        return msgspec.structs.replace(
+            outline,
+            signature=self.text,
+            raises=raised,
+            is_idempotent=self.is_idempotent,
+            is_query=self.is_query,
+            is_property=self.is_property,
+        )
 
     def flatten(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[Any, ...]:
         """Return the values of all parameters in order, including defaults.
@@ -251,7 +303,13 @@ class Interface:
 
         Raises `InterfaceError` with the location of the error.
         """
-        return reflect(declaring)
+        declaring = without_aliases(declaring)
+        origin = typing.get_origin(declaring)
+        if isinstance(origin, type):
+            return _reflect(origin, typing.get_args(declaring))
+        if not isinstance(declaring, type):
+            raise InterfaceError(f"{declaring!r} is not a class: pass a class as the interface")
+        return _reflect(declaring, ())
 
     @staticmethod
     def of_target(target: ReferenceTarget) -> "Interface":
@@ -267,6 +325,11 @@ class Interface:
         """Raise `InterfaceError` unless `implementation` has all methods, with these parameters."""
         for method in self.methods.values():
             where = f"{type(implementation).__name__}.{method.name}"
+            if method.is_property:
+                # Do not evaluate the property.
+                if method.name.removesuffix(SETTER_MARK) not in dir(implementation):
+                    raise InterfaceError(f"{where} is missing: {self.name} has such a property")
+                continue
             found = getattr(implementation, method.name, None)
             if not callable(found):
                 raise InterfaceError(f"{where} is missing: {self.name} declares {method.text}")
@@ -287,243 +350,15 @@ class Interface:
             self._checked[method.name] = function
 
 
-RecordType = (
-    msgspec.inspect.StructType
-    | msgspec.inspect.DataclassType
-    | msgspec.inspect.TypedDictType
-    | msgspec.inspect.NamedTupleType
-)
-
-PLAIN_NAMES: dict[type[msgspec.inspect.Type], str] = {
-    msgspec.inspect.AnyType: "Any",
-    msgspec.inspect.NoneType: "None",
-    msgspec.inspect.BoolType: "bool",
-    msgspec.inspect.IntType: "int",
-    msgspec.inspect.FloatType: "float",
-    msgspec.inspect.StrType: "str",
-    msgspec.inspect.BytesType: "bytes",
-    msgspec.inspect.ByteArrayType: "bytearray",
-    msgspec.inspect.MemoryViewType: "memoryview",
-    msgspec.inspect.DateTimeType: "datetime",
-    msgspec.inspect.TimeType: "time",
-    msgspec.inspect.DateType: "date",
-    msgspec.inspect.TimeDeltaType: "timedelta",
-    msgspec.inspect.UUIDType: "UUID",
-    msgspec.inspect.DecimalType: "Decimal",
-    msgspec.inspect.RawType: "Raw",
-    msgspec.inspect.ExtType: "Ext",
-    msgspec.inspect.CollectionType: "Collection",
-    msgspec.inspect.ListType: "list",
-    msgspec.inspect.SetType: "set",
-    msgspec.inspect.FrozenSetType: "frozenset",
-}
-CONSTRAINTS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
-
-
-class TypeWriter:
-    """Writes the types of one signature as text, and collects the classes in them.
-
-    `write_target` writes the type of a reference: the methods of an interface, or the parameters
-    and result of a function.
-    """
-
-    def __init__(self, write_target: "Callable[[TypeWriter, ReferenceTarget], str]") -> None:
-        self._write_target = write_target
-        self._public = PublicTypes()
-        self._names: dict[Any, str] = {}
-        self._definitions: dict[str, str] = {}
-
-    def write(self, annotation: object) -> str:
-        """Return `annotation` as text; raises `UnsupportedType` if it cannot be sent."""
-        try:
-            annotation = self._public.of(annotation)
-            known = msgspec.inspect.type_info(annotation)
-            # Build a decoder only to validate the annotation. It finds errors that `type_info`
-            # misses, such as a constraint on a type that does not support it.
-            msgspec.msgpack.Decoder(annotation)
-        except (TypeError, ValueError, NameError, RecursionError) as error:
-            raise UnsupportedType(str(error)) from error
-        return self._text(known)
-
-    def definitions(self) -> str:
-        """Return the signature's ` where ...` clause, which defines its classes; "" if none."""
-        if not self._definitions:
-            return ""
-        parts = [f"{name} = {body}" for name, body in sorted(self._definitions.items())]
-        return " where " + ", ".join(parts)
-
-    def _text(self, known: msgspec.inspect.Type) -> str:
-        if isinstance(known, msgspec.inspect.Metadata):
-            return self._text(known.type)
-        if isinstance(known, msgspec.inspect.CustomType) and issubclass(known.cls, Marker):
-            return self._reference(known.cls.target)
-        if isinstance(known, msgspec.inspect.CustomType) and is_array_type(known.cls):
-            return ARRAY_NAME
-        for kind, write in _WRITERS:
-            if isinstance(known, kind):
-                return write(self, known) + _constraints(known)
-        raise UnsupportedType(f"{known} cannot be sent")
-
-    def _reference(self, target: ReferenceTarget) -> str:
-        if target.is_function:
-            return self._write_target(self, target)
-        cls = target.interface_class
-        try:
-            return f"Ref[{self._named(cls, lambda: self._write_target(self, target))}]"
-        except InterfaceError as error:
-            reason = str(error).partition("\n")[0]
-            text = f"{unsupported_text(cls)}. It cannot be passed by reference either: {reason}"
-            raise UnsupportedType(text) from error
-
-    def _plain(self, known: Any) -> str:
-        name = PLAIN_NAMES[type(known)]
-        if not isinstance(known, msgspec.inspect.CollectionType):
-            return name
-        return f"{name}[{self._text(known.item_type)}]"
-
-    def _tuple(self, known: Any) -> str:
-        items = ", ".join(self._text(item) for item in known.item_types)
-        return f"tuple[{items or '()'}]"
-
-    def _any_tuple(self, known: Any) -> str:
-        return f"tuple[{self._text(known.item_type)}, ...]"
-
-    def _dict(self, known: Any) -> str:
-        return f"dict[{self._text(known.key_type)}, {self._text(known.value_type)}]"
-
-    def _union(self, known: Any) -> str:
-        # Sorted, so that `int | None` and `None | int` have the same text.
-        return " | ".join(sorted(self._text(member) for member in known.types))
-
-    def _literal(self, known: Any) -> str:
-        return f"Literal[{', '.join(sorted(map(repr, known.values)))}]"
-
-    def _enum(self, known: Any) -> str:
-        members: list[enum.Enum] = list(known.cls)
-        values = ", ".join(f"{member.name}={member.value!r}" for member in members)
-        return self._named(known.cls, lambda: f"{{{values}}}")
-
-    def _record(self, known: Any) -> str:
-        return self._named(known.cls, lambda: self._fields(known))
-
-    def _fields(self, known: Any) -> str:
-        fields = [
-            f"{field.encode_name}: {self._text(field.type)}" + ("" if field.required else " = ...")
-            for field in known.fields
-        ]
-        if getattr(known, "tag", None) is not None:
-            fields.insert(0, f"{known.tag_field}: {known.tag!r}")
-        if isinstance(known, msgspec.inspect.NamedTupleType) or getattr(known, "array_like", False):
-            return f"({', '.join(fields)})"
-        return f"{{{', '.join(fields)}}}"
-
-    def _named(self, cls: Any, write_body: Callable[[], str]) -> str:
-        if cls in self._names:
-            return self._names[cls]
-        name = class_name(cls)
-        taken = sum(1 for other in self._names.values() if other.partition("~")[0] == name)
-        if taken:
-            name = f"{name}~{taken + 1}"
-        # Store the name before writing the fields, because a field may refer to its own class.
-        self._names[cls] = name
-        self._definitions[name] = write_body()
-        return name
-
-
-def _constraints(known: msgspec.inspect.Type) -> str:
-    found = [
-        f"{name}={value!r}"
-        for name in CONSTRAINTS
-        if (value := getattr(known, name, None)) is not None
-    ]
-    return f"({', '.join(found)})" if found else ""
-
-
-_WRITERS: tuple[tuple[Any, Callable[[TypeWriter, Any], str]], ...] = (
-    (RecordType, TypeWriter._record),  # noqa: SLF001 - the class's own table
-    (msgspec.inspect.EnumType, TypeWriter._enum),  # noqa: SLF001
-    (msgspec.inspect.UnionType, TypeWriter._union),  # noqa: SLF001
-    (msgspec.inspect.LiteralType, TypeWriter._literal),  # noqa: SLF001
-    (msgspec.inspect.TupleType, TypeWriter._tuple),  # noqa: SLF001
-    (msgspec.inspect.VarTupleType, TypeWriter._any_tuple),  # noqa: SLF001
-    (msgspec.inspect.DictType, TypeWriter._dict),  # noqa: SLF001
-    (tuple(PLAIN_NAMES), TypeWriter._plain),  # noqa: SLF001
-)
-
-
-def reflect(declaring: Any) -> Interface:
-    """Return the interface that a class, or a generic class with arguments, declares."""
-    origin = typing.get_origin(declaring)
-    if isinstance(origin, type):
-        return _reflect(origin, typing.get_args(declaring))
-    if not isinstance(declaring, type):
-        raise InterfaceError(f"{declaring!r} is not a class: pass a class as the interface")
-    return _reflect(declaring, ())
-
-
 @functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
 def _reflect(cls: type, arguments: tuple[Any, ...]) -> Interface:
     methods = {
-        name: reflect_method(cls, name, found) for name, found in methods_of(cls, arguments).items()
+        name: MethodSignature(cls, name, found)
+        for name, found in methods_of(cls, arguments).items()
     }
     if not methods:
         raise InterfaceError(f"{cls.__name__} has no public methods: an interface needs one")
     return Interface(cls.__name__, cls, methods)
-
-
-def reflect_method(cls: type, name: str, found: Method) -> MethodSignature:
-    """Return the signature and the codecs of one method; raises `InterfaceError`."""
-    where, function = f"{cls.__name__}.{name}", found.function
-    hints = found.hints
-    parameters = _parameters(where, function, hints)
-    if "return" not in hints:
-        raise InterfaceError(f"{where}: the return type is not annotated")
-    # Build the signature text before the codecs. Both steps reject unsupported types, but only this
-    # step names the parameter in its error.
-    writer = TypeWriter(_write_target)
-    text = _method_text(where, name, parameters, hints["return"], writer) + writer.definitions()
-    result_items, argument_items = _streams(where, parameters, hints["return"])
-    result_walk, argument_walks = _references(parameters, hints["return"])
-    is_async = found.is_async
-    _check_streams(where, function, result_items, argument_items, is_async=is_async)
-    if (result_items or argument_items) and (result_walk or argument_walks):
-        raise InterfaceError(f"{where} has both a stream and a reference: use two methods")
-    is_oneway = hasattr(function, ONEWAY)
-    if is_oneway and (argument_items or argument_walks or hints["return"] is not type(None)):
-        result = _write(f"{where} -> return", TypeWriter(_write_target), hints["return"])
-        raise InterfaceError(
-            f"{where} is one-way: it must return None, not {result}, and take no stream or"
-            " reference"
-        )
-    hints_sent = [
-        type(None) if place in argument_items else replace_references(hint, _as_number)
-        for place, (_, hint) in enumerate(parameters, 1)
-    ]
-    arguments = ArgumentsCodec(where, [p.name for p, _ in parameters], hints_sent)
-    returned = ResultCodec(
-        where, None if result_items else replace_references(hints["return"], _as_number)
-    )
-    return MethodSignature(
-        name=name,
-        text=f"oneway {text}" if is_oneway else text,
-        signature=inspect.Signature(
-            [parameter.replace(annotation=hint) for parameter, hint in parameters],
-            return_annotation=hints["return"],
-        ),
-        arguments=arguments,
-        result=returned,
-        is_async=is_async or (result_items is not None and result_items.is_async),
-        is_awaited=is_async,
-        function=function,
-        declared=_declared(cls, where, function, [*arguments.classes, *returned.classes]),
-        result_items=result_items,
-        argument_items=argument_items,
-        result_walk=result_walk,
-        argument_walks=argument_walks,
-        roles=_roles(cls, function),
-        has_buffers=any(map(may_be_large, hints_sent)),
-        returns_buffers=may_be_large(hints["return"]),
-    )
 
 
 def _roles(cls: type, function: Callable[..., Any]) -> frozenset[str]:
@@ -540,94 +375,44 @@ def _as_number(_: ReferenceTarget) -> Any:
     return int
 
 
-def _as_marker(target: ReferenceTarget) -> Any:
-    return target.marker
+def describe(name: str, interface: Interface) -> Description:
+    """Return the description of the object that is served under `name`."""
+
+    def describe_target(
+        describer: TypeDescriber, target: ReferenceTarget
+    ) -> list[MethodDescription]:
+        return [each.describe(describer) for each in Interface.of_target(target).methods.values()]
+
+    describer = TypeDescriber(describe_target)
+    methods = [each.describe(describer) for each in interface.methods.values()]
+    return Description(name, interface.name, doc_of(interface.cls), methods, describer.classes)
 
 
-def _references(
-    parameters: Sequence[tuple[inspect.Parameter, Any]], result: Any
-) -> tuple[Walk | None, dict[int, Walk]]:
-    """Return functions that find the references in the result and in the parameters."""
-    argument_walks = {
-        place: walk
-        for place, (_, hint) in enumerate(parameters, 1)
-        if (walk := walk_of(hint)) is not None
-    }
-    return walk_of(result), argument_walks
+def annotation_text(where: str, hint: Any) -> str:
+    """Return an annotation as it appears in a signature; raises `InterfaceError`."""
+    describer = TypeDescriber(_outlines)
+    return type_text(describer.annotation(where, hint)) + describer.definitions()
 
 
-def _write_target(writer: TypeWriter, target: ReferenceTarget) -> str:
-    """Return the methods of a referenced interface, or the signature of a function, as text."""
-    texts = []
-    for name, found in methods_of(target.interface_class).items():
-        where, function = f"{target.name}.{name}", found.function
-        hints = found.hints
-        parameters = _parameters(where, function, hints)
-        if "return" not in hints:
-            raise InterfaceError(f"{where}: the return type is not annotated")
-        text = _method_text(where, name, parameters, hints["return"], writer)
-        texts.append(f"oneway {text}" if hasattr(function, ONEWAY) else text)
-    if target.is_function:
-        return f"Callable{texts[0].removeprefix('call')}"
-    return f"{{{'; '.join(texts)}}}"
+def _outlines(describer: TypeDescriber, target: ReferenceTarget) -> list[MethodDescription]:
+    # Do not reflect the target's interface here: it may be the one that is being reflected.
+    methods = methods_of(target.interface_class).items()
+    return [_outline(describer, f"{target.name}.{name}", name, found) for name, found in methods]
 
 
-def _method_text(
-    where: str,
-    name: str,
-    parameters: Sequence[tuple[inspect.Parameter, Any]],
-    result: Any,
-    writer: TypeWriter,
-) -> str:
-    written = []
-    for parameter, hint in parameters:
-        location, default = f"{where}({parameter.name})", parameter.default
-        annotation = _Text(_write(location, writer, hint))
-        if default is not parameter.empty:
-            default = _Text(_default_text(location, public_value(default, hint)))
-        written.append(parameter.replace(annotation=annotation, default=default))
-    return f"{name}{inspect.Signature(written)} -> {_write(f'{where} -> return', writer, result)}"
+def _outline(describer: TypeDescriber, where: str, name: str, found: Method) -> MethodDescription:
+    """Describe the parts of a method that are in its signature; raises `InterfaceError`."""
+    parameters = [describer.parameter(where, each) for each in _parameters(where, found)]
+    if "return" not in found.hints:
+        raise InterfaceError(f"{where}: the return type is not annotated")
+    result = describer.annotation(f"{where} -> return", found.hints["return"])
+    doc, is_oneway = doc_of(found.function), hasattr(found.function, ONEWAY)
+    return MethodDescription(name, doc, "", parameters, result, [], found.is_async, is_oneway)
 
 
-def _streams(
-    where: str, parameters: Sequence[tuple[inspect.Parameter, Any]], result: Any
-) -> tuple[ItemCodec | None, dict[int, ItemCodec]]:
-    """Return the codecs of the result and of the parameters that are streams."""
-    returned = StreamType.of(result)
-    argument_items = {
-        place: ItemCodec(where, parameter.name, stream)
-        for place, (parameter, hint) in enumerate(parameters, 1)
-        if (stream := StreamType.of(hint)) is not None
-    }
-    return returned and ItemCodec(where, None, returned), argument_items
-
-
-def _check_streams(
-    where: str,
-    function: Callable[..., Any],
-    result_items: ItemCodec | None,
-    argument_items: Mapping[int, ItemCodec],
-    *,
-    is_async: bool,
-) -> None:
-    """Raise `InterfaceError` if a method mixes blocking and async iterators."""
-    is_generator = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
-    if is_generator and result_items is None:
-        raise InterfaceError(f"{where} is a generator: annotate its result as an iterator")
-    is_nonblocking = is_async or (result_items is not None and result_items.is_async)
-    for items in (*argument_items.values(), *((result_items,) if result_items else ())):
-        if items.is_async != is_nonblocking:
-            how, wanted = (
-                ("is awaited", "AsyncIterator") if is_nonblocking else ("blocks", "Iterator")
-            )
-            raise InterfaceError(f"{items.where}: this method {how}: annotate it {wanted}[...]")
-
-
-def _parameters(
-    where: str, function: Callable[..., Any], hints: Mapping[str, Any]
-) -> list[tuple[inspect.Parameter, Any]]:
+def _parameters(where: str, method: Method) -> list[inspect.Parameter]:
     """Return the parameters without `self`, each with its resolved annotation."""
-    found = list(inspect.signature(function).parameters.values())
+    found, hints = list(inspect.signature(method.function).parameters.values()), method.hints
     if not found or found[0].kind in (found[0].VAR_KEYWORD, found[0].KEYWORD_ONLY):
         raise InterfaceError(f"{where} has no self parameter")
     if found[0].kind is found[0].VAR_POSITIONAL:
@@ -644,54 +429,17 @@ def _parameters(
             )
         if parameter.name not in hints:
             raise InterfaceError(f"{where}({parameter.name}): the parameter is not annotated")
-    return [(parameter, hints[parameter.name]) for parameter in found[1:]]
-
-
-def _write(where: str, writer: TypeWriter, hint: Any) -> str:
-    if isinstance(hint, TypeVar) or getattr(hint, "__parameters__", None):
-        raise InterfaceError(
-            f"{where}: {hint} has an unbound type variable: give the interface its type arguments,"
-            " as in Store[int]"
-        )
-    stream = StreamType.of(hint)
-    try:
-        if stream is not None:
-            return f"Iterator[{writer.write(stream.item)}]"
-        return writer.write(replace_references(hint, _as_marker))
-    except (UnsupportedType, TypeError) as error:
-        raise InterfaceError(f"{where}: {error}") from error
-
-
-class _Text:
-    """Text that `inspect.Signature` prints without quotes."""
-
-    def __init__(self, text: str) -> None:
-        self._text = text
-
-    def __repr__(self) -> str:
-        return self._text
-
-
-def _default_text(where: str, default: object) -> str:
-    """Return a default value as text.
-
-    Avoids the repr of objects, which may contain a memory address.
-    """
-    if type(default) in (type(None), bool, int, float, str, bytes):
-        return repr(default)
-    try:
-        return msgspec.json.encode(default, order="deterministic").decode()
-    except (TypeError, ValueError, OverflowError) as error:
-        raise InterfaceError(f"{where}: the default cannot be sent: {error}") from error
+    return [parameter.replace(annotation=hints[parameter.name]) for parameter in found[1:]]
 
 
 def _declared(
-    cls: type, where: str, function: Callable[..., Any], known: Sequence[type]
-) -> list[ExceptionCodec]:
-    """Return codecs for the exceptions declared on the method, its class or a base class."""
+    cls: type, name: str, function: Callable[..., Any], known: Sequence[type]
+) -> tuple[ExceptionCodec, ...]:
+    """Return codecs for the exceptions of the method or its class, including inherited ones."""
+    where = f"{cls.__name__}.{name}"
     found: list[type[BaseException]] = list(vars(function).get(RAISES, ()))
     for owner in cls.__mro__:
-        found += vars(owner).get(RAISES, ())
+        found += (*getattr(vars(owner).get(name), RAISES, ()), *vars(owner).get(RAISES, ()))
     codecs: dict[str, ExceptionCodec] = {}
     for exception in dict.fromkeys(found):
         if exception.__name__ in codecs:
@@ -699,7 +447,7 @@ def _declared(
         fields = _exception_fields(where, exception)
         classes = [*known, *_constructor_classes(exception)]
         codecs[exception.__name__] = ExceptionCodec(exception, fields, classes)
-    return list(codecs.values())
+    return tuple(codecs.values())
 
 
 def _constructor_classes(exception: type[BaseException]) -> list[type]:
@@ -712,7 +460,7 @@ def _constructor_classes(exception: type[BaseException]) -> list[type]:
         # Ignore annotations that cannot be resolved or sent. If an attribute later has such a
         # value, the client gets a substitute value, and a note on the exception explains that.
         with contextlib.suppress(NameError, TypeError):
-            for hint in typing.get_type_hints(vars(owner).get("__init__")).values():
+            for hint in hints_of(vars(owner).get("__init__"), owner=owner).values():
                 with contextlib.suppress(UnsupportedType):
                     found += ValueCodec(hint).classes
     return found
@@ -730,8 +478,8 @@ def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
             names = {**vars(owner), **getattr(inspect.getmodule(owner), "__dict__", {})}
             # The annotation may use a name that is imported only under `TYPE_CHECKING`. In that
             # case, treat the attribute as unannotated.
-            with contextlib.suppress(NameError, AttributeError, TypeError):
-                hints |= typing.get_type_hints(single, names, include_extras=True)
+            with contextlib.suppress(NameError, TypeError):
+                hints |= hints_of(single, names)
     fields = {
         name: hint
         for name, hint in hints.items()
@@ -743,5 +491,5 @@ def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
                 f"{where} raises {exception.__name__}.{name}: an exception cannot contain a"
                 " reference"
             )
-        _write(f"{where} raises {exception.__name__}.{name}", TypeWriter(_write_target), hint)
+        annotation_text(f"{where} raises {exception.__name__}.{name}", hint)
     return fields

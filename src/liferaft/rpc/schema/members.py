@@ -1,7 +1,8 @@
 """Finds the methods of an interface class, and refuses public members that cannot be served.
 
 A method need not be a plain function. A method may be decorated, cached, compiled, or made by
-`functools.partial`. `methods_of` returns the same kind of `Method` for all of them.
+`functools.partial`. `methods_of` returns the same kind of `Method` for all of them. A property is
+one method, or two if it has a setter.
 """
 
 import contextlib
@@ -14,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from liferaft.errors import InterfaceError
-from liferaft.rpc.wire.generics import Bindings, bindings_by_class, substitute
+from liferaft.rpc.wire.generics import Bindings, bindings_by_class, hints_of, is_alias, substitute
 
 SPECIAL_METHODS: Final = frozenset(
     f"__{name}__"
@@ -36,6 +37,10 @@ UPGRADE_METHOD: Final = "liferaft_upgrade"
 """The name of the method that a node calls when a replicated class is upgraded to a higher version.
 Clients cannot call this method."""
 
+SETTER_MARK: Final = "="
+"""The setter of the property `size` is the method "size=" on the wire."""
+
+SELF: Final = inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)
 AWAITABLES: Final = (abc.Awaitable, abc.Coroutine)
 
 _LEAVE_OUT: Final = "or use a Protocol without it as the interface"
@@ -62,6 +67,7 @@ _REFUSED_NAMES: Final = {
     "__await__": f"cannot be served: write an `async def` method, {_LEAVE_OUT}",
 }
 _NOT_INTERFACES: Final = (object, typing.Protocol, typing.Generic)
+_OWNER: Final = "__liferaft_owner__"
 _PARTIALS: Final = (functools.partial, functools.partialmethod)
 
 
@@ -74,6 +80,7 @@ class Method(NamedTuple):
     hints: dict[str, Any]
     """The resolved annotations. For an awaitable result, "return" is the awaited type."""
     is_async: bool
+    is_property: bool = False
 
 
 def _public_members(cls: type) -> dict[str, type]:
@@ -91,10 +98,14 @@ def has_methods(cls: type) -> bool:
     """Return whether a class has a public method with an annotated result."""
     members = (vars(owner)[name] for name, owner in _public_members(cls).items())
     return any(
-        "return" in getattr(layers_of(member)[-1], "__annotations__", ())
+        _has_result(member.fget if isinstance(member, property) else member)
         for member in members
         if not isinstance(member, staticmethod | classmethod)
     )
+
+
+def _has_result(function: object) -> bool:
+    return "return" in getattr(layers_of(function)[-1], "__annotations__", ())
 
 
 def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
@@ -107,11 +118,13 @@ def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
         where, member = f"{cls.__name__}.{name}", vars(owner)[name]
         if _is_data(member) or name == UPGRADE_METHOD:
             continue
-        if (reason := _REFUSED_NAMES.get(name) or refusal_of(member)) is not None:
+        if isinstance(member, property):
+            methods |= _read_property(where, name, member, owner, bindings.get(owner, {}))
+        elif (reason := _REFUSED_NAMES.get(name) or refusal_of(member)) is not None:
             refusals.append(f"{where} {reason}")
         elif not refusals:
             member = _first_overload(owner, name, member)
-            methods[name] = _read_method(where, member, bindings.get(owner, {}))
+            methods[name] = _read_method(where, member, owner, bindings.get(owner, {}))
     if refusals:
         raise InterfaceError("\n".join(refusals))
     return methods
@@ -123,15 +136,39 @@ def method_of(cls: type, name: str) -> Method:
     owner = next((each for each in cls.__mro__ if name in vars(each)), None)
     if owner is None or not callable(vars(owner)[name]):
         raise InterfaceError(f"there is no method {where}")
-    return _read_method(where, vars(owner)[name], bindings_by_class(cls, ()).get(owner, {}))
+    return _read_method(where, vars(owner)[name], owner, bindings_by_class(cls, ()).get(owner, {}))
+
+
+def declared_method(
+    parameters: Sequence[inspect.Parameter], result: Any, *, is_async: bool
+) -> Callable[..., Any]:
+    """Return a method that has only a signature; raises `ValueError` for invalid parameters."""
+
+    def blocking(self: object, /, *_args: object, **_kwargs: object) -> Any:
+        name = type(self).__name__
+        raise NotImplementedError(
+            f"{name} is an interface: connect to a server to call its methods"
+        )
+
+    async def awaited(self: object, /, *_args: object, **_kwargs: object) -> Any:
+        blocking(self)
+
+    function = awaited if is_async else blocking
+    vars(function)["__signature__"] = inspect.Signature(
+        [SELF, *parameters], return_annotation=result
+    )
+    function.__annotations__ = {each.name: each.annotation for each in parameters} | {
+        "return": result
+    }
+    return function
 
 
 def _is_data(member: object) -> bool:
     """Return whether a member is a constant, a nested class, a type alias or a slot."""
     if isinstance(member, type | types.MemberDescriptorType | typing.NewType):
         return True
-    is_alias = typing.get_origin(member) is not None
-    return is_alias or not (callable(member) or hasattr(type(member), "__get__"))
+    is_type = is_alias(member) or typing.get_origin(member) is not None
+    return is_type or not (callable(member) or hasattr(type(member), "__get__"))
 
 
 def _refuse_protocol_attributes(cls: type) -> None:
@@ -143,8 +180,8 @@ def _refuse_protocol_attributes(cls: type) -> None:
         for name in getattr(owner, "__annotations__", ()):
             if not name.startswith("_"):
                 raise InterfaceError(
-                    f"{cls.__name__}.{name} is an attribute, and a stub has only methods: declare a"
-                    " method that returns the value"
+                    f"{cls.__name__}.{name} is an attribute, which a stub cannot have: declare it"
+                    " as a property"
                 )
 
 
@@ -153,8 +190,8 @@ def refusal_of(member: object) -> str | None:
     is_callable = callable(member) or isinstance(member, functools.partialmethod)
     if not is_callable or isinstance(member, staticmethod):
         return (
-            f"is a {type(member).__name__}, and a stub has only instance methods: write a plain"
-            f" method, {_LEAVE_OUT}"
+            f"is a {type(member).__name__}, and a stub has only instance methods and"
+            f" properties: write a plain method, {_LEAVE_OUT}"
         )
     for layer in layers_of(member):
         # Detect `@contextmanager` and `@asynccontextmanager`. They keep the generator's `Iterator`
@@ -184,17 +221,47 @@ def _first_overload(owner: type, name: str, member: Any) -> Any:
     named: Any = types.SimpleNamespace(
         __module__=owner.__module__, __qualname__=f"{owner.__qualname__}.{name}"
     )
-    return (*typing.get_overloads(named), member)[0]
+    overloads = typing.get_overloads(named)
+    # `typing` also returns the overloads of earlier classes of this name. Recognize them by their
+    # file (each cell of a notebook is a file), or because they were found for another class.
+    last: Any = overloads[-1] if overloads and member.__module__ == "typing" else member
+    own = [
+        each
+        for each in overloads
+        if _file_of(each) == _file_of(last) and vars(each).setdefault(_OWNER, owner) is owner
+    ]
+    return own[0] if own else last
 
 
-def _read_method(where: str, member: Any, bindings: Bindings) -> Method:
+def _file_of(function: object) -> str:
+    return getattr(getattr(layers_of(function)[-1], "__code__", None), "co_filename", "")
+
+
+def _read_property(
+    where: str, name: str, member: property, owner: type, bindings: Bindings
+) -> dict[str, Method]:
+    if not _has_result(member.fget):
+        raise InterfaceError(
+            f"{where} is a property without a result type: annotate it, {_LEAVE_OUT}"
+        )
+    getter = _read_method(where, member.fget, owner, bindings)._replace(is_property=True)
+    if member.fset is None:
+        return {name: getter}
+    setter = _read_method(where, member.fset, owner, bindings)
+    # A setter needs no annotations, because it takes what the getter returns.
+    hints = dict.fromkeys(inspect.signature(setter.function).parameters, getter.hints["return"])
+    hints |= setter.hints | {"return": type(None)}
+    return {name: getter, name + SETTER_MARK: setter._replace(hints=hints, is_property=True)}
+
+
+def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Method:
     layers = layers_of(member)
     if not hasattr(layers[-1], "__name__"):
         layers += layers_of(type(layers[-1]).__call__)
     annotated = next((e for e in layers if _has_annotations(e)), layers[-1])
     try:
-        hints = typing.get_type_hints(annotated, include_extras=True)
-    except (NameError, AttributeError, TypeError, SyntaxError) as error:
+        hints = hints_of(annotated, owner=owner)
+    except (NameError, TypeError) as error:
         raise InterfaceError(f"{where}: an annotation cannot be resolved: {error}") from error
     hints = {name: substitute(hint, bindings) for name, hint in hints.items()}
     is_async = any(map(inspect.iscoroutinefunction, layers))
@@ -238,8 +305,7 @@ def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[
         vars(function).update({n: mark for n, mark in marks if n.startswith("__liferaft_")})
     if "self" in signature.parameters:
         raise InterfaceError(f"{where} does not receive `self`: use functools.partialmethod")
-    first = inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY)
-    parameters = [first, *signature.parameters.values()]
+    parameters = [SELF, *signature.parameters.values()]
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
     function.__doc__ = annotated.__doc__
     return function

@@ -7,14 +7,13 @@ in a value.
 
 import enum
 import functools
-import inspect
 import types
 import typing
 from collections import abc
 from collections.abc import Callable
 from typing import Any, Final
 
-from liferaft.rpc.schema.members import AWAITABLES, has_methods
+from liferaft.rpc.schema.members import AWAITABLES, SELF, declared_method, has_methods
 from liferaft.rpc.wire.converters import Opaque
 from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.records import is_record
@@ -48,7 +47,7 @@ class ReferenceTarget:
         self.interface_class = interface_class
         self.is_function = is_function
         # A placeholder class that replaces this reference type in annotations, so that
-        # `interface.TypeWriter` can recognize the reference.
+        # `description.TypeDescriber` can recognize the reference.
         self.marker = type(name, (Marker,), {"target": self})
 
     @staticmethod
@@ -84,25 +83,11 @@ def _function_target_of(parameters: tuple[Any, ...], result: Any) -> ReferenceTa
     is_async = typing.get_origin(result) in AWAITABLES
     if is_async:
         result = typing.get_args(result)[-1]
-
-    async def awaited(self: object, /, *_args: object) -> Any:
-        raise NotImplementedError
-
-    def blocking(self: object, /, *_args: object) -> Any:
-        raise NotImplementedError
-
-    call: Any = awaited if is_async else blocking
-    names = [f"value{number}" for number in range(1, len(parameters) + 1)]
-    kind = inspect.Parameter.POSITIONAL_ONLY
-    listed = [inspect.Parameter("self", kind)]
-    listed += [
-        inspect.Parameter(name, kind, annotation=hint)
-        for name, hint in zip(names, parameters, strict=True)
+    listed = [
+        SELF.replace(name=f"value{n}", annotation=hint) for n, hint in enumerate(parameters, 1)
     ]
+    call = declared_method(listed, result, is_async=is_async)
     call.__name__, call.__qualname__ = "call", "Callable.call"
-    call.__annotations__ = dict(zip(names, parameters, strict=True)) | {"return": result}
-    signature = inspect.Signature(listed, return_annotation=result)
-    call.__signature__ = signature
     return ReferenceTarget("Callable", type("Callable", (), {"call": call}), is_function=True)
 
 

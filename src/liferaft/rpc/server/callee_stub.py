@@ -43,8 +43,8 @@ class CalleeStub:
     def __init__(
         self,
         implementation: object,
-        interface: TypeForm[object],
-        address: str,
+        interface: TypeForm[object] | str,
+        address: str = "",
         *,
         network: Network | None = None,
         name: str | None = None,
@@ -61,6 +61,9 @@ class CalleeStub:
         For TLS, pass `network=SystemNetwork(tls=...)`. Raises `InterfaceError` if the
         implementation lacks a method, and `AddressError` for an invalid address.
         """
+        declared: object = interface
+        if isinstance(interface, str) and not address:
+            declared, address = None, interface
         self._tokens = tokens
         self._lock = threading.Lock()
         self._stopped = threading.Event()
@@ -76,7 +79,7 @@ class CalleeStub:
         self._runner: LoopRunner | None = None
         self.host(
             implementation,
-            interface,
+            declared,
             name=name,
             threads=threads,
             is_serial=is_serial,
@@ -106,7 +109,7 @@ class CalleeStub:
     def host(
         self,
         implementation: object,
-        interface: TypeForm[object] | Interface,
+        interface: object = None,
         *,
         name: str | None = None,
         threads: int = 8,
@@ -116,13 +119,14 @@ class CalleeStub:
     ) -> None:
         """Serve one more object at this address, at once if the server is running.
 
+        The interface is by default the object's class.
         Clients select the object by `name`, which is the interface's name by default. If there is
         only one object clients may omit the name. `threads`, `is_serial` and the interceptors are
         as in `liferaft.serve`. Raises `InterfaceError`, and `ConfigurationError` if the name is in
         use.
         """
         if not isinstance(interface, Interface):
-            interface = Interface.of(interface)
+            interface = Interface.of(interface or implementation.__class__)
         name = name or interface.name
         if name in self._makers:
             raise ConfigurationError(

@@ -10,8 +10,8 @@ import msgspec
 
 from liferaft.errors import ProtocolError
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
-from liferaft.rpc.schema.description import Description, describe
-from liferaft.rpc.schema.interface import Interface, idempotent
+from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.interface import Interface, describe, idempotent
 from liferaft.rpc.server.server import Server
 
 DIRECTORY_OBJECT: Final = "_directory"

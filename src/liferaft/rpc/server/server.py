@@ -21,6 +21,7 @@ import msgspec
 
 from liferaft.errors import (
     ConfigurationError,
+    InterfaceMismatch,
     LiferaftError,
     NoSuchObject,
     Overloaded,
@@ -30,20 +31,26 @@ from liferaft.errors import (
     Unauthenticated,
 )
 from liferaft.rpc.context.reads import READ_MODE_MARK
-from liferaft.rpc.protocol.core import RpcProtocol, Side
-from liferaft.rpc.protocol.dispatch import (
-    Dispatcher,
-    Redirected,
-    Roles,
-    SessionDispatcher,
-)
+from liferaft.rpc.protocol.core import RpcProtocol, Side, has_sessions
+from liferaft.rpc.protocol.dispatch import Dispatcher, Redirected, Roles, SessionDispatcher
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.server.access import Tokens
+from liferaft.rpc.server.direct_calls import DirectServing, call_in
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import encode
 from liferaft.transport import descriptors
 from liferaft.transport.address import Address
-from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.base import (
+    FRAME_BYTES_CEILING,
+    FRAME_BYTES_MAX,
+    Listener,
+    Network,
+    Transport,
+)
+from liferaft.transport.loan import STREAK, WAIT, SocketLoan
+from liferaft.transport.stream import StreamTransport
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -61,7 +68,11 @@ A client gives up on a silent connection after three seconds.
 """
 SWEEP_INTERVAL: Final = 5.0
 """Seconds between checks for clients that are gone without closing their connection."""
-
+END_SESSION_AFTER: Final = (3.0, 1.0)
+"""Seconds after which a session without a connection loses its streams and references. A server
+that was blocked during the first wait reads the waiting connections during the second."""
+RECEIVED_BYTES_MIN: Final = 1024 * 1024
+"""Frames up to this size are always received: handshakes and chunks of streams need that."""
 
 TOO_MANY: Final = "it has too many connections"
 REJECT_WITHIN: Final = 0.1
@@ -79,15 +90,22 @@ class Limits(msgspec.Struct, frozen=True):
 
     `connections_max` is the maximum number of client connections. The server allows fewer if the
     process's limit on open files is too low. `in_flight_max` applies to each connection; a
-    cancelled call counts towards that limit until its method has ended. `frame_bytes_max` can set a
-    lower frame size limit than the network's own.
+    cancelled call counts towards that limit until its method has ended. `frame_bytes_max` limits
+    the size of one call or result, up to 2 GiB. Clients learn it when they connect.
     """
 
     connections_max: int = 1_000
     in_flight_max: int = 4_096
     handshake_timeout: float = 5.0
     silence_max: float = 60.0
-    frame_bytes_max: int | None = None
+    frame_bytes_max: int = FRAME_BYTES_MAX
+
+    def __post_init__(self) -> None:
+        if not 0 < self.frame_bytes_max <= FRAME_BYTES_CEILING:
+            raise ConfigurationError(
+                f"frame_bytes_max is {self.frame_bytes_max}: it must be between 1 and"
+                f" {FRAME_BYTES_CEILING}"
+            )
 
 
 class Server:
@@ -111,8 +129,7 @@ class Server:
         self.redirect_reason = redirect_reason
         self.tokens = tokens
         self.limits = limits or Limits()
-        limit = self.limits.frame_bytes_max
-        self.frame_bytes_max = network.frame_bytes_max if limit is None else limit
+        self.frame_bytes_max = self.limits.frame_bytes_max
         self.incarnation = random.randbytes(INCARNATION_BYTES)
         self.dispatchers: dict[str, Dispatcher] = {}
         self._asked_address = address
@@ -135,6 +152,11 @@ class Server:
         self.is_draining = False
         self._connection_ended = asyncio.Event()
         self._sweeper: asyncio.TimerHandle | None = None
+        # The connection that bound each session last, and the timers of sessions without one.
+        self._sessions: dict[bytes, ServedConnection] = {}
+        self._ending: dict[bytes, asyncio.TimerHandle] = {}
+        self.loan: SocketLoan | None = None
+        self.last_sender: ServedConnection | None = None
 
     @property
     def address(self) -> Address:
@@ -232,7 +254,11 @@ class Server:
             return
         listener, self._listener = self._listener, None
         assert self._sweeper is not None
+        self.end_loan()
         self._sweeper.cancel()
+        for timer in self._ending.values():
+            timer.cancel()
+        self._ending.clear()
         self._log_omitted_warnings()
         await listener.close()
         tasks = list(self._tasks)
@@ -245,6 +271,11 @@ class Server:
             served.end("the server stops", is_final=False)
         for transport in transports:
             await transport.wait_closed()
+
+    def end_loan(self) -> None:
+        """Take back a lent socket. The loop must do this before it uses a dispatcher."""
+        if self.loan is not None:
+            self.loan.end()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine in a task that is cancelled when the server stops."""
@@ -266,7 +297,7 @@ class Server:
                 candidates = [each for each in public if each == bind.interface] or [
                     each
                     for each in public
-                    if find_difference(bind.signatures, self.dispatchers[each]) is None
+                    if bind.signatures.keys() <= self.dispatchers[each].interface.signatures.keys()
                 ]
             if len(candidates) == 1:
                 name = candidates[0] + name
@@ -287,6 +318,34 @@ class Server:
         self._clients.pop(served, None)
         self._dropped.pop(served, None)
         self._connection_ended.set()
+        if self.last_sender is served:
+            self.last_sender = None
+        session = served.session
+        if session is not None and self._sessions.get(session) is served:
+            del self._sessions[session]
+            if self.is_running:
+                self._end_session_later(session, END_SESSION_AFTER)
+
+    def _end_session_later(self, session: bytes, waits: tuple[float, ...]) -> None:
+        if waits:
+            timer = self.loop.call_later(waits[0], self._end_session_later, session, waits[1:])
+            self._ending[session] = timer
+        else:
+            self.end_session(session, is_final=False)
+
+    def end_session(self, session: bytes, *, is_final: bool) -> None:
+        """Release the streams and references of a client that is gone; see `SessionDispatcher`."""
+        self.end_loan()
+        self._sessions.pop(session, None)
+        self._keep_session(session)
+        for dispatcher in self.dispatchers.values():
+            if has_sessions(dispatcher):
+                dispatcher.end_session(session, is_final=is_final)
+
+    def _keep_session(self, session: bytes) -> None:
+        timer = self._ending.pop(session, None)
+        if timer is not None:
+            timer.cancel()
 
     def count_client(self, served: "ServedConnection", name: str) -> None:
         """Count the connection towards the client limit, unless the object `name` is reserved.
@@ -312,9 +371,16 @@ class Server:
             )
         self._clients[served] = None
 
-    def bound(self, served: "ServedConnection") -> None:
-        """Record that a connection has bound an object, so `_make_room` will not close it."""
-        self._greeting.pop(served, None)
+    def bound(self, served: "ServedConnection", session: bytes, dispatcher: Dispatcher) -> int:
+        """Record that a connection has bound an object; return the epoch of its session."""
+        self._greeting.pop(served, None)  # `_make_room` will not close it
+        if not has_sessions(dispatcher):
+            return 0
+        self._keep_session(session)
+        self._sessions[session] = served
+        if served not in self._transports:
+            self.remove(served)  # It was closed during the handshake.
+        return dispatcher.epoch_of(session)
 
     def not_bound(self, served: "ServedConnection") -> None:
         """Record that binding failed. A connection without an object does not count as a client."""
@@ -341,6 +407,7 @@ class Server:
             self.warn(transport.peer, "there are too many connections")
             self._reject(transport)
             return
+        transport.limit_frames(max(self.frame_bytes_max, RECEIVED_BYTES_MIN))
         served = ServedConnection(self, transport)
         self._transports[served] = self._greeting[served] = None
         transport.start(served)
@@ -372,6 +439,7 @@ class Server:
         self.loop.call_later(REJECT_WITHIN, transport.abort)
 
     def _sweep(self) -> None:
+        self.end_loan()
         self._log_omitted_warnings()
         if len(self._clients) < self._clients_max:
             self._refused_clients = 0
@@ -391,8 +459,9 @@ async def _wait_at_most(event: asyncio.Event, seconds: float) -> None:
 NAME_CHARACTERS_MAX: Final = 255
 """Maximum length of the object name in a `Bind`. The server echoes the name in its answer, so the
 length must be limited."""
-TEXT_SHOWN_MAX: Final = 1_000
-"""Maximum number of characters of a client's signature in an error message."""
+
+LEND_AGAIN_AFTER: Final = 100
+"""The number of calls after which a connection tries again to lend its socket."""
 
 _NOTHING: Final[Roles] = frozenset()
 
@@ -420,8 +489,15 @@ class ServedConnection:
         self._server = server
         self._binding: set[str] = set()
         self._is_ended = False
+        # The number of socket reads in quick succession, without a frame of another connection.
+        self._streak = 0
         timeout = server.limits.handshake_timeout
         self._handshake_timer = loop.call_later(timeout, self._handshake_late)
+
+    @property
+    def session(self) -> bytes | None:
+        """The client's session; None before its `Hello`."""
+        return self._protocol.session
 
     # Events of the connection.
 
@@ -429,12 +505,42 @@ class ServedConnection:
         """See `Receiver`."""
         if self._is_ended:
             return
-        self.received_at = now = self._server.loop.time()
+        server = self._server
+        if server.last_sender is not self:
+            server.end_loan()
+            server.last_sender, self._streak = self, 0
+        elif len(frames) == 1 and server.loop.time() - self.received_at < WAIT:
+            self._streak += 1
+            if self._streak >= STREAK:
+                self._lend_socket(frames[0])
+        else:
+            self._streak = 0
+        self.received_at = now = server.loop.time()
         try:
             self._protocol.receive(frames, now)
         except ProtocolError as error:
-            self._server.warn(self.transport.peer, str(error))
+            server.warn(self.transport.peer, str(error))
             self.end("the client sent an invalid frame", is_final=False)
+
+    def _lend_socket(self, frame: bytes) -> None:
+        """Let the worker that executes this call also read the next ones, if that is possible."""
+        protocol, transport, call = self._protocol, self.transport, call_in(frame)
+        dispatcher = call and protocol.bound.get(call.object)
+        if not (
+            call and isinstance(dispatcher, ObjectDispatcher) and dispatcher.plain_method(call)
+        ):
+            self._streak = -LEND_AGAIN_AFTER  # Do not decode each of the next frames twice.
+            return
+        self._streak, workers = 0, dispatcher.workers
+
+        def ended() -> None:
+            self._server.loan = workers.exchange = None
+            self.received_at = self._server.loop.time()
+
+        is_idle = workers.has_idle_threads and not protocol.in_flight
+        if is_idle and isinstance(transport, StreamTransport) and (socket := transport.lend(ended)):
+            self._server.loan = socket
+            workers.exchange = DirectServing(socket, protocol, dispatcher).exchange
 
     def connection_closed(self, reason: LiferaftError | None) -> None:
         """See `Receiver`."""
@@ -507,34 +613,32 @@ class ServedConnection:
         self._server.spawn(self._admit(frame))
 
     async def _admit(self, frame: wire.Bind) -> None:
-        assert self._protocol.session is not None
-        asked = frame.object
+        session, asked = self.session, frame.object
+        assert session is not None
         try:
             if not self._is_admitted:
                 text = "the server requires a token, and does not accept this one"
                 raise Unauthenticated(text)
             name, dispatcher = self._server.find(asked, frame)
-            difference = find_difference(frame.signatures, dispatcher)
-            if self._server.refuses(self._protocol.session, dispatcher):
+            description = _description_for(frame, dispatcher)
+            if self._server.refuses(session, dispatcher):
                 self.end("the server stops", is_final=False)
                 return
-            if difference is None:
-                self._server.count_client(self, name)
-                # Treat a duplicate `Bind` as a resumption, so that it cannot reopen a session that
-                # has expired meanwhile.
-                is_resumed = frame.is_resumed or asked in self._protocol.bound
-                await dispatcher.admit(
-                    self._protocol.session, is_resumed=is_resumed, send=self.send
-                )
-                self._protocol.bind(asked, dispatcher)
-                self._protocol.bind(name, dispatcher)
-                self._handshake_timer.cancel()
-                self._server.bound(self)
-                if dispatcher.is_durable:
-                    self.transport.use_large_batches()
-                answer: wire.Frame = wire.Bound(asked, name, dispatcher.is_durable)
-            else:
-                answer = wire.Unbound(asked, "mismatch", difference)
+            self._server.count_client(self, name)
+            # Treat a duplicate `Bind` as a resumption, so that it cannot reopen a session that has
+            # expired meanwhile.
+            is_resumed = frame.is_resumed or asked in self._protocol.bound
+            self._server.end_loan()
+            await dispatcher.admit(session, is_resumed=is_resumed, send=self.send)
+            self._protocol.bind(asked, dispatcher)
+            self._protocol.bind(name, dispatcher)
+            self._handshake_timer.cancel()
+            epoch = self._server.bound(self, session, dispatcher)
+            if dispatcher.is_durable:
+                self.transport.use_large_batches()
+            answer: wire.Frame = wire.Bound(asked, name, dispatcher.is_durable, epoch, description)
+        except InterfaceMismatch as error:
+            answer = wire.Unbound(asked, "mismatch", str(error))
         except Redirected as elsewhere:
             answer = self._protocol.redirect(0, elsewhere.address)
         except SessionExpired as error:
@@ -557,9 +661,8 @@ class ServedConnection:
             dispatcher.answered(self._protocol.session, frame)
 
     def _goodbye(self, frame: wire.Goodbye) -> None:
-        if frame.is_final and self._protocol.session is not None:
-            for dispatcher in self._protocol.session_dispatchers:
-                dispatcher.leave(self._protocol.session)
+        if frame.is_final and self.session is not None and self._protocol.session_dispatchers:
+            self._server.end_session(self.session, is_final=True)
         self._is_ended = True
         self._handshake_timer.cancel()
         self.transport.close()
@@ -569,18 +672,18 @@ class ServedConnection:
         self.end("the handshake took too long", is_final=False)
 
 
-def find_difference(asked: dict[str, str], dispatcher: Dispatcher) -> str | None:
-    """Return a text about the first method that differs between client and server, or None."""
-    interface = dispatcher.interface
-    for method, text in asked.items():
-        ours = interface.signatures.get(method)
-        if ours is None:
-            expected = f"the client expects {text[:TEXT_SHOWN_MAX]}"
-            return f"{interface.name} has no method {method[:TEXT_SHOWN_MAX]}: {expected}"
-        if ours != text:
-            theirs = text[:TEXT_SHOWN_MAX]
-            return (
-                f"{interface.name}.{method} differs: the client has `{theirs}`,"
-                f" the server has `{ours}`"
-            )
-    return None
+def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
+    """Return the object's description if the client has other signatures, otherwise `b""`.
+
+    Raises `InterfaceMismatch` if the client has none of the object's methods.
+    """
+    interface, asked = dispatcher.interface, frame.signatures
+    if asked.items() <= interface.signatures.items():
+        return b""
+    if asked.keys().isdisjoint(interface.signatures):
+        theirs = ", ".join(asked)[:NAME_CHARACTERS_MAX]
+        raise InterfaceMismatch(
+            f"{interface.name} has no method {theirs}: it has {', '.join(interface.methods)}. Check"
+            " the address and the name of the object"
+        )
+    return encoded_description(interface)

@@ -5,6 +5,7 @@ unpickled, evaluated or imported by a name from the network: an exception become
 interface declares, a built-in exception, a class of liferaft.errors, or a `RemoteError`.
 """
 
+import functools
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
@@ -12,7 +13,13 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from liferaft import errors
-from liferaft.errors import InvalidArgument, LiferaftError, ProtocolError, RemoteError
+from liferaft.errors import (
+    InterfaceMismatch,
+    InvalidArgument,
+    LiferaftError,
+    ProtocolError,
+    RemoteError,
+)
 from liferaft.rpc.wire import converters
 from liferaft.rpc.wire.exceptions import (
     ExceptionCodec,
@@ -29,6 +36,9 @@ RETRY_AFTER_MAX: Final = 3600.0
 """A client ignores a server's `retry_after` of this many seconds or more."""
 
 _decoder: Final[msgspec.msgpack.Decoder[Frame]] = msgspec.msgpack.Decoder(Frame)
+_decode_by_name: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+_MAP_BYTES: Final = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
+"""The first bytes of a map in MessagePack."""
 _PATH: Final = re.compile(r"(.*) - at `\$\[(\d+)\]([^`]*)`", re.DOTALL)
 """Matches the position of the invalid value, which msgspec appends to its error messages.
 
@@ -67,11 +77,26 @@ def decode_frame(data: bytes) -> Frame:
         raise ProtocolError(f"received an invalid frame: {error}") from error
 
 
-class ArgumentsCodec:
-    """The codec for a method's arguments, which are sent as an array in parameter order."""
+def is_by_name(arguments: msgspec.Raw | bytes) -> bool:
+    """Return whether encoded arguments are a map."""
+    return len(arguments) > 0 and memoryview(arguments)[0] in _MAP_BYTES
 
-    def __init__(self, method: str, names: Sequence[str], types: Sequence[Any]) -> None:
+
+class ArgumentsCodec:
+    """The codec for a method's arguments, which are sent as an array in parameter order.
+
+    A client that may have another version of the interface sends a map by name instead.
+    """
+
+    def __init__(
+        self,
+        method: str,
+        names: Sequence[str],
+        types: Sequence[Any],
+        defaults: Mapping[str, Any] | None = None,
+    ) -> None:
         self._method = method
+        self._defaults = defaults or {}
         self._names = tuple(names)
         self._types = tuple(types)
         self.hint: Any = tuple.__class_getitem__(tuple(types))
@@ -115,10 +140,41 @@ class ArgumentsCodec:
             # valid command that other replicas execute, and their states would diverge.
             raise
         except (msgspec.ValidationError, converters.Mismatch) as error:
+            if is_by_name(data):
+                return self.decode(self.in_order(data), check)
             raise InvalidArgument(self._with_parameter_name(str(error))) from error
         except Exception as error:  # the constructor of a user's class may raise anything
             raise InvalidArgument(f"{self._method}: {text_of(error)}") from error
         return arguments
+
+    def in_order(self, data: msgspec.Raw | bytes) -> msgspec.Raw:
+        """Convert arguments by name to the array, with defaults; raises `InvalidArgument`.
+
+        A parameter or field that this interface lacks is refused, because its value would be lost.
+        """
+        try:
+            given = _decode_by_name(data)
+            items = [self._item(place, given) for place in range(len(self._names))]
+            ordered = msgspec.Raw(encode(items))
+            self._strict_decoder.decode(ordered)
+        except ENCODING_ERRORS as error:
+            raise InvalidArgument(self._with_parameter_name(str(error))) from error
+        if given:
+            raise InterfaceMismatch(f"{self._method} has no parameter {min(given)!r:.80}")
+        return ordered
+
+    def _item(self, place: int, given: dict[str, msgspec.Raw]) -> Any:
+        name = self._names[place]
+        if name in given:
+            return given.pop(name)
+        if name not in self._defaults:
+            raise ValueError(f"the argument {name!r} is missing")
+        return self._codec.parts[place].pack(self._defaults[name])
+
+    @functools.cached_property
+    def _strict_decoder(self) -> msgspec.msgpack.Decoder[Any]:
+        compiler = converters.Compiler(is_exact=True, is_strict=True)
+        return converters.make_decoder(compiler.compile(self.hint).wire_type())
 
     def error(self, arguments: tuple[Any, ...], cause: Exception) -> InvalidArgument:
         """Return an error that names the first argument that cannot be encoded."""

@@ -33,7 +33,7 @@ from msgspec.msgpack import Ext
 
 from liferaft.rpc.wire import arrays
 from liferaft.rpc.wire.custom import CODECS, CustomCodec, codec_of
-from liferaft.rpc.wire.generics import class_name, substitute
+from liferaft.rpc.wire.generics import class_name, is_alias, without_aliases
 from liferaft.rpc.wire.records import (
     Layout,
     attributes_of,
@@ -50,7 +50,7 @@ ZONED_TIME_EXTENSION: Final = 3
 """The MessagePack extension for a `datetime` with a named time zone, as text (RFC 9557)."""
 
 STAND_IN: Final = "__liferaft_stand_in__"
-"""The attribute that marks a Struct as the generated wire type of a record."""
+"""The attribute that marks a Struct as the wire type of a record, and has its `Layout`."""
 
 encode: Final = msgspec.msgpack.Encoder(enc_hook=arrays.encode_array).encode
 
@@ -419,9 +419,12 @@ class _Record(Converter):
     def __init__(self, hint: Any, compiler: "Compiler", layout: Layout) -> None:
         super().__init__(hint, compiler)
         self.name, self._layout = class_name(hint), layout
-        self.is_native, self.needs_trial = layout.is_native, layout.runs_user_code
+        self.is_native = layout.is_native and not compiler.is_strict
+        self.needs_trial = layout.runs_user_code
         self._names = frozenset(field.name for field in layout.fields)
-        options = dict(layout.options)
+        options = dict(layout.options) | (
+            {"forbid_unknown_fields": True} if compiler.is_strict else {}
+        )
         self.outline = msgspec.defstruct(self.name, [], **options)
         # Replace field names that a Struct cannot have: a TypedDict key can be any string.
         self._slots = [
@@ -433,7 +436,7 @@ class _Record(Converter):
         self._struct = _make_struct(
             self.name,
             [(slot, Any) if field.is_required else (slot, Any, UNSET) for slot, field in slots],
-            {STAND_IN: True, "__doc__": (typing.get_origin(hint) or hint).__doc__},
+            {STAND_IN: layout, "__doc__": (typing.get_origin(hint) or hint).__doc__},
             **options,
         )
         self._struct = compiler.adapt(self._struct, layout)
@@ -793,8 +796,9 @@ class Untyped(Converter):
 
     def _class_named(self, name: str) -> type | None:
         """Return the class with this name, None if it is unknown, or `object` if ambiguous."""
-        found = {cls for cls in (*self._known, *CODECS) if cls.__name__ == name}
-        return object if len(found) > 1 else next(iter(found), None)
+        # A class that was defined again replaces its earlier definition.
+        found = {str(cls): cls for cls in (*CODECS, *self._known) if cls.__name__ == name}
+        return object if len(found) > 1 else next(iter(found.values()), None)
 
     def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
         if cls not in self._compiled:
@@ -816,17 +820,20 @@ class Compiler:
     `is_exact` selects the exact wire types (MessagePack) or the public ones (JSON and signatures).
     Instances of the `known` classes may be sent where the annotation is `Any`.
 
-    `adapt` may replace the wire type of each record by a subclass.
+    With `is_strict`, the wire types refuse unknown fields. `adapt` may replace the wire type of
+    each record by a subclass.
     """
 
     def __init__(
         self,
         *,
         is_exact: bool,
+        is_strict: bool = False,
         known: Iterable[type] = (),
         adapt: Callable[[Any, Layout], Any] = lambda struct, _: struct,
     ) -> None:
         self.adapt = adapt
+        self.is_strict = is_strict
         self.is_exact = is_exact
         self.known = tuple(known)
         self.records: dict[Any, Converter] = {}
@@ -846,10 +853,9 @@ class Compiler:
             return self.compile(hint.__bound__ or Any, constraints)
         if isinstance(hint, typing.NewType):
             return self.compile(hint.__supertype__, constraints)
-        if type(origin).__name__ == "TypeAliasType" and hint not in self._aliases:
-            bindings = dict(zip(origin.__type_params__, arguments, strict=False))
-            self._aliases.append(hint)
-            converter = self.compile(substitute(origin.__value__, bindings), constraints)
+        if is_alias(hint) and origin not in self._aliases:
+            self._aliases.append(origin)
+            converter = self.compile(without_aliases(hint), constraints)
             self._aliases.pop()
             return converter
         hint = _NONE if hint is None else hint
@@ -928,6 +934,8 @@ class Compiler:
 def unsupported_text(cls: Any) -> str:
     """Return the message for a class that cannot be sent by value."""
     name = getattr(cls, "__name__", str(cls))
+    if is_alias(cls):
+        return f"the type alias {name} contains itself: use a dataclass that does, or `Any`"
     if cls is object:
         return "the type object cannot be sent: use `Any`, or name the type of the values"
     if getattr(cls, "__module__", "") == "contextlib":

@@ -1,11 +1,11 @@
 """The codecs that users register for their own types with `liferaft.codec`."""
 
 import builtins
-import typing
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
 from liferaft.errors import ConfigurationError
+from liferaft.rpc.wire.generics import hints_of
 
 ValueT = TypeVar("ValueT")
 
@@ -24,7 +24,7 @@ class CustomCodec(NamedTuple):
         if self.encode in _BUILT_IN:
             return self.encode
         try:
-            return typing.get_type_hints(self.encode, include_extras=True).get("return", Any)
+            return hints_of(self.encode).get("return", Any)
         except (NameError, TypeError):
             # The annotation cannot be resolved, for example because it uses a name that is imported
             # only under `TYPE_CHECKING`.

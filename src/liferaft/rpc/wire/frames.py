@@ -64,16 +64,20 @@ class Bind(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The server has the object, and the signatures match.
+    """The server has the object.
 
     `asked` repeats the name in the `Bind`, and `object` is the object's full name. With
     `is_durable`, the session is part of the replicated state, so unanswered calls may be sent again
-    to any server that has the object.
+    to any server that has the object. `epoch` counts how often the server has released the streams
+    and references of this session. If a signature of the `Bind` differs from the server's,
+    `description` is the encoded `Description` of the object, to which the client adapts its calls.
     """
 
     asked: str
     object: str
     is_durable: bool
+    epoch: int = 0
+    description: bytes = b""
 
 
 EXPIRED: Final = "expired"
@@ -97,8 +101,8 @@ class Call(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
     Numbers start at 1 and increase by 1 in each session. The client has received the replies to all
     calls below `acked_below` and will never repeat them. `time_left` is in seconds, None without a
-    deadline. `arguments` is the array of all parameters in the order of the signature. `metadata`
-    is for interceptors.
+    deadline. `arguments` is the array of all parameters in the order of the server's signature, or
+    a map by their names. `metadata` is for interceptors.
     """
 
     number: int

@@ -1,11 +1,69 @@
-"""Type variables of generic classes, and the names of annotations."""
+"""Resolves annotations: strings, type aliases and the type variables of generic classes."""
 
+import types
 import typing
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 Bindings = Mapping[Any, Any]
 """The values of a class's type variables."""
+
+
+def hints_of(
+    annotated: Any, names: dict[str, Any] | None = None, *, owner: type = object
+) -> dict[str, Any]:
+    """Return the annotations of a class or function, without strings and type aliases.
+
+    `names` replaces the global variables. `owner` is the class that defines a method. Raises
+    `NameError` with advice for an unknown name, and `TypeError` for other invalid annotations.
+    """
+    # Always pass local names for a function. Without them, `typing` returns the class that it once
+    # found for a quoted name, even if the program has defined that class again.
+    local = None
+    if not isinstance(annotated, type):
+        variables = [
+            *getattr(owner, "__type_params__", ()),
+            *getattr(annotated, "__type_params__", ()),
+        ]
+        local = {
+            name: each
+            for name, each in vars(owner).items()
+            if isinstance(each, type) or is_alias(each)
+        }
+        local |= {each.__name__: each for each in (owner, *variables)}
+    try:
+        hints = typing.get_type_hints(annotated, names, local, include_extras=True)
+        return {name: without_aliases(hint) for name, hint in hints.items()}
+    except NameError as error:
+        raise NameError(
+            f"{error}. liferaft reads annotations at run time: import the name outside of `if"
+            " TYPE_CHECKING:`, or define it at the top level of the module"
+        ) from error
+    except (AttributeError, SyntaxError) as error:
+        raise TypeError(str(error)) from error
+
+
+def is_alias(hint: Any) -> bool:
+    """Return whether `hint` is a `TypeAliasType`, which a `type` statement makes."""
+    return type(typing.get_origin(hint) or hint).__name__ == "TypeAliasType"
+
+
+def without_aliases(hint: Any, enclosing: tuple[Any, ...] = ()) -> Any:
+    """Replace the type aliases in an annotation by their values. An alias inside itself stays."""
+    origin, given = typing.get_origin(hint) or hint, getattr(hint, "__args__", ())
+    if origin is hint and not is_alias(hint):
+        return hint
+    parts = tuple(without_aliases(each, enclosing) for each in given)
+    if is_alias(hint) and origin not in enclosing:
+        value = substitute(origin.__value__, dict(zip(origin.__type_params__, parts, strict=False)))
+        return type(None) if value is None else without_aliases(value, (*enclosing, origin))
+    if parts == given:
+        return hint
+    if origin is types.UnionType:
+        return typing.Union[parts]  # noqa: UP007 - of any length
+    if hasattr(hint, "copy_with"):
+        return hint.copy_with(parts)
+    return origin[list(parts[:-1]), parts[-1]] if origin is Callable else origin[parts]
 
 
 def bindings_by_class(cls: Any, arguments: tuple[Any, ...]) -> dict[type, Bindings]:
@@ -15,7 +73,7 @@ def bindings_by_class(cls: Any, arguments: tuple[Any, ...]) -> dict[type, Bindin
     for base in getattr(cls, "__orig_bases__", cls.__bases__):
         origin = typing.get_origin(base) or base
         if isinstance(origin, type):
-            given = tuple(substitute(each, own) for each in typing.get_args(base))
+            given = tuple(substitute(without_aliases(each), own) for each in typing.get_args(base))
             found |= bindings_by_class(origin, given)
     return found
 

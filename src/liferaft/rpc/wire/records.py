@@ -17,7 +17,7 @@ import typing_extensions
 from msgspec import UNSET
 
 from liferaft.rpc.wire.custom import CustomCodec
-from liferaft.rpc.wire.generics import bindings_by_class, substitute
+from liferaft.rpc.wire.generics import bindings_by_class, hints_of, substitute
 
 _UNSET_FIELDS: Final = "_unset"
 _EXTRA_FIELDS: Final = "model_extra"
@@ -32,6 +32,8 @@ class Field(NamedTuple):
     is_required: bool
     factory: object = None
     """The function that makes the default value, if there is one."""
+    default: Any = UNSET
+    """The default value if the field is optional and has no factory."""
 
 
 class Layout(NamedTuple):
@@ -107,7 +109,7 @@ def layout_of(hint: Any, *, is_exact: bool) -> Layout | None:
 def _field_hints(cls: type, hint: Any) -> dict[str, Any]:
     """Return the annotations of a class, with the values of its type variables."""
     bindings = bindings_by_class(cls, typing.get_args(hint))
-    hints = typing.get_type_hints(cls, include_extras=True)
+    hints = hints_of(cls)
     owners = {
         name: owner
         for owner in reversed(cls.__mro__)
@@ -125,7 +127,7 @@ def _struct_layout(cls: Any, hint: Any) -> Layout:
     copied = ("tag", "tag_field", "array_like", "forbid_unknown_fields")
     return Layout(
         cls,
-        [Field(f.name, f.type, f.required, _factory_of(f)) for f in fields],
+        [Field(f.name, f.type, f.required, _factory_of(f), f.default) for f in fields],
         lambda values: cls(**values),
         options={
             "rename": {field.name: field.encode_name for field in fields},
@@ -160,6 +162,7 @@ def _dataclass_layout(cls: Any, hint: Any) -> Layout:
                 hints[f.name],
                 f.default is missing and f.default_factory is missing,
                 _factory_of(f),
+                f.default,
             )
             for f in fields
         ],
@@ -198,6 +201,7 @@ def _attrs_layout(cls: Any, hint: Any) -> Layout:
                 hints.get(f.name, f.type or Any),
                 f.default is attr.NOTHING,
                 f.default.factory if isinstance(f.default, attr.Factory) else None,
+                f.default,
             )
             for f in fields
         ],
@@ -231,7 +235,10 @@ def _named_tuple_layout(cls: Any, hint: Any) -> Layout:
     hints, defaults = _field_hints(cls, hint), cls._field_defaults
     return Layout(
         cls,
-        [Field(name, hints.get(name, Any), name not in defaults) for name in cls._fields],
+        [
+            Field(name, hints.get(name, Any), name not in defaults, None, defaults.get(name))
+            for name in cls._fields
+        ],
         lambda values: cls._make((defaults | values)[name] for name in cls._fields),
         options={"array_like": True},
     )
@@ -265,6 +272,7 @@ def _model_layout(cls: Any, *, is_exact: bool) -> Layout:
             f.annotation | None if f.default is None else f.annotation,
             f.is_required(),
             _factory_of(f),
+            f.default,
         )
         for name, f in declared.items()
     ]

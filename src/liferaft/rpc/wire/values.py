@@ -59,6 +59,8 @@ class ValueCodec:
         self.classes: Final = [each.hint for each in converters if isinstance(each.hint, type)]
         """The classes in the annotation, and in the fields of these classes."""
         self.pack: Callable[[Any], Any] = self._converter.pack
+        self.parts: Final = self._converter.parts
+        """The converters of the items or fields."""
         self.plain = self._converter.plain
         """Values of exactly these classes need no `pack`."""
         if any(each.needs_trial for each in converters):
@@ -174,10 +176,10 @@ def _parts_of(value: Any) -> dict[str, Any] | None:
 
 
 class JsonCodec:
-    """The JSON codec of an annotation."""
+    """The JSON codec of an annotation. With `is_strict`, `decode` refuses unknown fields."""
 
-    def __init__(self, hint: Any) -> None:
-        self._converter = Compiler(is_exact=False).compile(hint)
+    def __init__(self, hint: Any, *, is_strict: bool = False) -> None:
+        self._converter = Compiler(is_exact=False, is_strict=is_strict).compile(hint)
         self._wire_type = self._converter.wire_type()
 
     def encode(self, value: Any) -> bytes:

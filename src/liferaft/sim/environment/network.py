@@ -28,7 +28,6 @@ from liferaft.sim.environment.fault_log import note
 from liferaft.sim.environment.loop import SimulatedMachine, running_loop
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
-    FRAME_BYTES_MAX,
     HIGH_WATER_BYTES,
     Listener,
     Network,
@@ -260,7 +259,6 @@ class _Host:
         self._network = network
         self._name = name
         self._machine = machine
-        self.frame_bytes_max = FRAME_BYTES_MAX
 
     async def connect(self, address: Address) -> Transport:
         network, target = self._network, address.host
@@ -350,6 +348,9 @@ class _SimulatedTransport:
         self._outbox.append(frame if type(frame) is bytes else joined(frame))
         if len(self._outbox) == 1:
             self._loop.call_soon(self._write, context=self.context)
+
+    def limit_frames(self, bytes_max: int) -> None:
+        """Do nothing, because the frames are in memory already."""
 
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""

@@ -16,7 +16,8 @@ from liferaft.errors import (
     StubClosed,
     Unreachable,
 )
-from liferaft.rpc.client.balancing import Balance
+from liferaft.rpc.client.router import Balance
+from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.rpc.server.callee_stub import CalleeStub
@@ -308,7 +309,7 @@ async def test_a_stream_waits_for_a_server_until_its_timeout() -> None:
         count = connection.interface.methods["count"]
 
         with pytest.raises(Unreachable):
-            await anext(connection.start_streaming(count, (4,), time_left=2.0).reader())
+            await anext(connection.start_streaming(CallRequest(count, (4,), 2.0)).reader())
         assert 2 <= asyncio.get_running_loop().time() - began_at < 3
         await liferaft.aclose(stub)
 
@@ -328,11 +329,11 @@ async def test_calls_are_balanced_despite_lost_and_duplicated_frames() -> None:
 
 async def test_an_interface_mismatch_of_one_server_is_reported_when_connecting() -> None:
     class Other(Protocol):
-        async def name(self) -> int: ...
+        async def other(self) -> int: ...
 
     network = MemoryNetwork()
     async with await liferaft.aserve(WorkerObject("a"), Worker, "memory:a", network=network):
-        with pytest.raises(InterfaceMismatch, match="name differs"):
+        with pytest.raises(InterfaceMismatch, match="has no method other"):
             await liferaft.aconnect(Other, "memory:a", balance="round-robin", network=network)
 
 

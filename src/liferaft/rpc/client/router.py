@@ -1,0 +1,235 @@
+"""`Router`: decides which connection takes each call of a stub.
+
+With "failover", one connection takes all calls, and tries the addresses in turn. If its server
+announces that it stops, a new connection takes the new calls, while the old one receives its last
+replies. With the other modes, the stub has one connection to each server.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Any, Literal
+
+from typing_extensions import override
+
+from liferaft.errors import OutcomeUnknown, Refused, Unreachable
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.client.thread_calls import ThreadCall
+from liferaft.rpc.context import call_chain
+from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.protocol.outgoing import Reassignable
+from liferaft.rpc.protocol.session import PendingCall
+from liferaft.rpc.runtime.bridge import LoopRunner
+from liferaft.rpc.runtime.connection import CallRequest, Connection
+from liferaft.rpc.runtime.driver import Moved
+from liferaft.rpc.runtime.streams import Follow, StartedStream, Tasks, start_deferred
+from liferaft.transport.address import Address
+
+Balance = Literal["failover", "round-robin", "least-pending"]
+"""How a stub uses several addresses: "failover" uses one at a time, the other modes use all."""
+
+
+class Router(Connection):
+    """The connections of one stub; implements `connection.Owner`.
+
+    `make` creates a connection from a list of addresses, which are tried in order. Unless `balance`
+    is "failover", it must create them with `is_balanced`: if a server goes away, its unsent calls
+    and its idempotent calls then go to another server. All other calls wait for their server.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[Address],
+        make: Callable[[Sequence[Address]], ClientConnection],
+        balance: Balance = "failover",
+    ) -> None:
+        self._is_balanced = balance != "failover"
+        groups = [[each] for each in addresses] if self._is_balanced else [addresses]
+        self.connections = [make(group) for group in groups]
+        """The connections that take new calls."""
+        self.interface = self.connections[0].interface
+        self.timeout = self.connections[0].timeout
+        self._make = make
+        self._balance = balance
+        self._turn = 0
+        self._draining: dict[ClientConnection, None] = {}
+        # The tasks of streaming calls that were started while no server was connected.
+        self._tasks: Tasks = {}
+
+    def _pick(self) -> ClientConnection:
+        """Return the connection for the next call, preferably one whose handshake is done."""
+        if not self._is_balanced:
+            return self.connections[0]
+        self._turn = turn = (self._turn + 1) % len(self.connections)
+        in_turn = self.connections[turn:] + self.connections[:turn]
+        usable = [connection for connection in in_turn if connection.is_bound] or in_turn
+        if self._balance == "least-pending":
+            return min(usable, key=lambda connection: connection.pending_count)
+        return usable[0]
+
+    async def _pick_bound(self, request: CallRequest) -> ClientConnection:
+        """Wait for a connected server, and take the time from `request`; see `wait_bound`."""
+        clock = asyncio.get_running_loop().time
+        while not (connection := self._pick()).is_bound and not self.is_closed:
+            began, left = clock(), request.time_left
+            with contextlib.nullcontext() if left is None else ambient.deadline(left):
+                await self.wait_bound()
+            request.time_left = None if left is None else left - (clock() - began)
+        return connection
+
+    # Calls.
+
+    @override
+    async def call(self, request: CallRequest) -> Any:
+        if self._is_balanced:
+            return await self._call_balanced(request)
+        try:
+            return await self._pick().call(request)
+        except Moved:
+            return await self.call(request)
+
+    async def _call_balanced(self, request: CallRequest) -> Any:
+        if request.method.has_streams:  # Such a call never moves to another server.
+            return await (await self._pick_bound(request)).call(request)
+        clock, left = asyncio.get_running_loop().time, request.time_left
+        if left is None and (left := ambient.time_left()) is None:
+            left = self.timeout
+        until = None if left is None else clock() + left
+        given_back: Reassignable | None = None
+        try:
+            while True:
+                request.time_left = None if until is None else until - clock()
+                connection = await self._pick_bound(request)
+                try:
+                    return await connection.call(request)
+                except Reassignable as error:
+                    given_back = error
+                except Unreachable:
+                    if until is not None and clock() >= until:
+                        raise
+        except (Refused, Unreachable) as error:
+            if given_back is None:
+                raise
+            # The last server did not execute the call, but an earlier server may have executed it.
+            raise OutcomeUnknown(f"{given_back}; the next server failed too: {error}") from error
+
+    @override
+    def call_blocking(self, request: CallRequest, runner: LoopRunner) -> Any:
+        """Make the call without a task if possible: see `thread_calls`."""
+        if self._is_balanced or request.method.has_references or request.method.has_streams:
+            return super().call_blocking(request, runner)
+        runner.check()
+        if request.time_left is None:
+            request.time_left = self.timeout
+        call, connection = ThreadCall(request), self._pick()
+        # Only the loop adds the call chain, and reports a deadline that has passed.
+        is_plain = not call_chain.current.get() and (
+            request.time_left is None or request.time_left > 0
+        )
+        direct = connection.direct if is_plain else None
+        try:
+            if direct is None or not direct.try_call(call):
+                runner.call_soon(self._begin, call)
+                call.wait()
+        except BaseException:  # The thread was interrupted, so the result is not needed.
+            runner.call_soon(call.give_up)
+            raise
+        return connection.read(request, call.pending, call.outcome)
+
+    def _begin(self, call: ThreadCall) -> None:
+        call.end_loan()
+        if call.driver is None:
+            self._pick().begin(call)
+
+    @override
+    def start_streaming(self, request: CallRequest) -> StartedStream:
+        """Start a call with streams as soon as a server is available. It stays on that server."""
+        connection = self._pick()
+        if not self._is_balanced or connection.is_bound or self.is_closed:
+            return connection.start_streaming(request)
+
+        async def begin(follow: Follow) -> None:
+            connection = await self._pick_bound(request)
+            await follow(lambda: connection.start_streaming(request))
+
+        return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
+
+    @override
+    def notify(self, request: CallRequest) -> None:
+        self._pick().notify(request)
+
+    # The state of the connections.
+
+    @property
+    @override
+    def address_text(self) -> str:
+        return ",".join(connection.address_text for connection in self.connections)
+
+    @property
+    @override
+    def is_closed(self) -> bool:
+        return self.connections[0].is_closed
+
+    @property
+    @override
+    def is_in_use(self) -> bool:
+        is_busy = any(each.is_in_use for each in self.connections)
+        return is_busy or bool(self._tasks) or bool(self._draining)
+
+    @override
+    def open(self) -> None:
+        for connection in self.connections:
+            connection.open(None if self._is_balanced else self)
+
+    @override
+    async def wait_bound(self) -> None:
+        """Wait until the handshake with any server is done; see `ClientConnection.wait_bound`."""
+        if not self._is_balanced:
+            connection = self._pick()
+            await connection.wait_bound()
+            if connection.is_draining:
+                await self.wait_bound()
+            return
+        waits = [asyncio.ensure_future(each.wait_bound()) for each in self.connections]
+        left = list(waits)
+        try:
+            while left:
+                done, _ = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
+                left = [each for each in left if each not in done]
+                errors = [each.exception() for each in done]
+                if None in errors:
+                    return
+                lasting = [each for each in errors if not isinstance(each, Unreachable)]
+                if lasting or not left:
+                    raise (lasting or errors)[0]  # type: ignore[misc] # none of them is None here
+        finally:
+            for each in waits:
+                each.cancel()
+            await asyncio.gather(*waits, return_exceptions=True)
+
+    @override
+    def close(self) -> None:
+        for connection in (*self.connections, *self._draining):
+            connection.close()
+
+    @override
+    async def aclose(self) -> None:
+        tasks = list(self._tasks)
+        await asyncio.gather(*(each.aclose() for each in (*self.connections, *self._draining)))
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # A server that stops.
+
+    def replace(self, leaving: ClientConnection, addresses: Sequence[Address]) -> None:
+        """See `Owner`."""
+        self._draining[leaving] = None
+        self.connections = [self._make(addresses)]
+        self.open()
+
+    def take_over(self, calls: Sequence[PendingCall[Any]]) -> None:
+        """See `Owner`."""
+        self._pick().take_over(calls)
+
+    def drained(self, connection: ClientConnection) -> None:
+        """See `Owner`."""
+        self._draining.pop(connection, None)

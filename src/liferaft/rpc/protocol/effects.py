@@ -1,0 +1,63 @@
+"""The effects that `outgoing.OutgoingCalls` returns. Its driver carries them out in their order."""
+
+from typing import Any
+
+import msgspec
+
+from liferaft.errors import LiferaftError
+from liferaft.rpc.protocol.session import PendingCall
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.buffers import CallFrame
+
+Outcome = wire.Reply | wire.Failure | LiferaftError
+
+
+class Answered(msgspec.Struct, frozen=True):
+    """A call has ended, with the server's answer or with a local error."""
+
+    call: PendingCall[Any]
+    outcome: Outcome
+
+
+class Progressed(msgspec.Struct, frozen=True):
+    """A call with streams was sent, or one of its streams has received a frame."""
+
+    call: PendingCall[Any]
+
+
+class ReferencesLost(msgspec.Struct, frozen=True):
+    """The server no longer has the references of this session.
+
+    `kept` has the numbers of the references in the arguments of unanswered calls.
+    """
+
+    kept: list[int]
+
+
+class Connected(msgspec.Struct, frozen=True):
+    """The handshake is complete."""
+
+
+class ServerLeaving(msgspec.Struct, frozen=True):
+    """The server is about to stop. It answers its running calls; new calls must go elsewhere."""
+
+
+class Disconnect(msgspec.Struct, frozen=True):
+    """Close the connection and connect again.
+
+    `address` is the address to use, None for the next known one. `reason` is the error for calls
+    that were never sent, if their deadline passes first. `is_permanent` means that reconnecting
+    would fail in the same way, so unsent calls fail at once. `is_graceful` means that the driver
+    must flush a queued `Goodbye` before it closes the socket. `stays` means that the same server
+    must be tried again, because only that server can answer the calls that it got.
+    """
+
+    reason: LiferaftError
+    address: str | None = None
+    is_permanent: bool = False
+    is_graceful: bool = False
+    stays: bool = False
+
+
+Effect = CallFrame | Answered | Progressed | ReferencesLost | Connected | ServerLeaving | Disconnect
+"""A `CallFrame` is a frame to send."""

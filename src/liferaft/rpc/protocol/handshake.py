@@ -1,0 +1,103 @@
+"""The client's side of the handshake: `Hello` and `Welcome`, then `Bind` and `Bound`."""
+
+from typing import Final
+
+from liferaft.errors import InterfaceMismatch, NoSuchObject, ProtocolError, Refused, Unauthenticated
+from liferaft.rpc.protocol.effects import Disconnect
+from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
+from liferaft.rpc.schema.compatibility import Adapters, adapters_for
+from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.codec import encode, error_by_name
+
+
+class Handshake:
+    """Makes the frames of the handshake, and remembers what the servers have answered.
+
+    `asked` is the name of the object. `token` authenticates the client.
+    """
+
+    def __init__(self, interface: Interface, asked: str, token: str = "") -> None:
+        self.asked: Final = asked
+        self.object_name = asked
+        """The full name of the object, once a server has answered."""
+        self.is_durable: bool | None = None
+        """Whether the session is valid on every node of a cluster; None before the first answer."""
+        self.adapters = Adapters(interface)
+        """The conversions for the methods that differ on the present server."""
+        self.due = 0.0
+        """When the last frame must be sent again."""
+        self._interface = interface
+        self._token = token
+        self._interval = 0.0
+        self._incarnation = b""
+        # The server's incarnation, and the epoch of its references, when the session was last
+        # bound. None if the session is new.
+        self._bound: tuple[bytes, int] | None = None
+
+    @property
+    def was_bound(self) -> bool:
+        """Whether a server has bound the present session."""
+        return self._bound is not None
+
+    def hello(self, session_id: bytes) -> wire.Hello:
+        """Return the first frame of a connection."""
+        return wire.Hello(wire.PROTOCOL_NAME, wire.PROTOCOL_VERSION, session_id, self._token)
+
+    def bind(self, *, is_resumed: bool) -> wire.Bind:
+        """Return the frame that selects the object."""
+        return wire.Bind(self.asked, self._interface.signatures, is_resumed, self._interface.name)
+
+    def begin_step(self, interval: float) -> None:
+        """Repeat the next frame after `interval` seconds at first, and then less and less often."""
+        self._interval = interval
+
+    def next_frame(self, session_id: bytes, now: float, *, is_greeted: bool) -> bytes:
+        """Return the frame to send now, and set `due`."""
+        self.due = now + self._interval
+        self._interval = min(2 * self._interval, BACKOFF_MAX)
+        return encode(
+            self.bind(is_resumed=self.was_bound) if is_greeted else self.hello(session_id)
+        )
+
+    def welcomed(self, frame: wire.Welcome) -> bool:
+        """Process a `Welcome`; return whether the session was bound to a server that is gone."""
+        self._incarnation = frame.incarnation
+        if self.is_durable or self._bound is None or self._bound[0] == frame.incarnation:
+            return False
+        self._bound = None
+        return True
+
+    def bound(self, frame: wire.Bound) -> bool:
+        """Process a `Bound`; return whether the server has released the references meanwhile.
+
+        Raises `ProtocolError` if the frame has an invalid description.
+        """
+        self.adapters = adapters_for(self._interface, frame.description)
+        self.object_name, self.is_durable = frame.object, frame.is_durable
+        before, self._bound = self._bound, (self._incarnation, frame.epoch)
+        return before is not None and before[1] != frame.epoch
+
+    def reset(self) -> None:
+        """Record that the client has begun a new session."""
+        self._bound = None
+
+
+def check_version(frame: wire.Welcome) -> Disconnect | None:
+    """Return the effect for a server that speaks another version of the protocol."""
+    if frame.version == wire.PROTOCOL_VERSION:
+        return None
+    return Disconnect(
+        ProtocolError(f"the server speaks version {frame.version}"), is_permanent=True
+    )
+
+
+def refusal_of(frame: wire.Unbound) -> Disconnect:
+    """Return the effect for a server that refuses to bind the object."""
+    if frame.code == "mismatch":
+        return Disconnect(InterfaceMismatch(frame.message), is_permanent=True)
+    if frame.code == "missing":
+        return Disconnect(NoSuchObject(frame.message), is_permanent=True)
+    error = error_by_name(frame.code, frame.message)
+    refusal = error if isinstance(error, Refused) else Refused(frame.message)
+    return Disconnect(refusal, is_permanent=isinstance(error, Unauthenticated))

@@ -1,0 +1,92 @@
+"""Decides when a client pings its server, and when the server has been silent for too long."""
+
+import math
+from typing import Final
+
+import msgspec
+
+LARGE_REPLY_GAP_MAX: Final = 1.0
+"""No call is resent for this many seconds after a part of a large reply has arrived."""
+
+
+class Timing(msgspec.Struct, frozen=True):
+    """Seconds of silence after which the client pings a server or considers it gone.
+
+    Idle connections are pinged rarely. While a call is unanswered, a dead server must be detected
+    quickly. With 30 % loss in both directions, half of the pings are answered, and the chance that
+    six pings in a row go unanswered is about 1 in 60.
+    """
+
+    ping_busy: float = 0.5
+    silence_busy_max: float = 3.0
+    ping_idle: float = 5.0
+    silence_idle_max: float = 15.0
+
+
+class Liveness:
+    """Tracks how long a server has left calls or pings unanswered. Times are the event loop's."""
+
+    def __init__(self, timing: Timing) -> None:
+        # Three times: when the current connection was opened (`begun_at`), when it last received
+        # data (`received_at`), and when any connection last received data (`any_received_at`).
+        self.begun_at = self.received_at = self.any_received_at = 0.0
+        self._timing = timing
+        self._pinged_at = 0.0
+        # When the first call or ping after an idle period was sent.
+        self._asked_at = 0.0
+        # When a part of a large frame last arrived.
+        self._bytes_at = -math.inf
+        # Whether the transport has paused sending because its write buffer is full.
+        self._is_sending_paused = False
+
+    def begin(self, now: float) -> None:
+        """Reset the ping and silence timers for a new connection."""
+        self.begun_at = self.received_at = self._pinged_at = now
+        self._is_sending_paused = False
+
+    def frame_received(self, now: float) -> None:
+        """Record that a frame was received."""
+        self.received_at = self.any_received_at = now
+
+    def bytes_received(self, now: float) -> None:
+        """Record that a part of a large frame was received."""
+        self.received_at = self.any_received_at = self._bytes_at = now
+
+    def set_sending_paused(self, now: float, *, is_paused: bool) -> None:
+        """Record whether the transport's write buffer is full, and restart the silence timer."""
+        self._is_sending_paused = is_paused
+        self._asked_at = self._pinged_at = now
+
+    def is_congested(self, now: float) -> bool:
+        """Whether to delay resends: the write buffer is full, or a large reply is arriving."""
+        return self._is_sending_paused or now - self._bytes_at < LARGE_REPLY_GAP_MAX
+
+    def ask(self, now: float) -> None:
+        """Start the silence timer for a request, unless an earlier request has started it."""
+        if self._asked_at <= self.received_at:
+            self._asked_at = now
+
+    def ping(self, now: float, *, is_busy: bool) -> None:
+        """Record that a ping was sent."""
+        self._pinged_at = now
+        if not is_busy:
+            self.ask(now)
+
+    def deadlines(self, *, is_busy: bool, arrives_at: float) -> tuple[float, float]:
+        """Return when to send the next ping, and when to consider the server gone.
+
+        `arrives_at` is the time by which large calls must have reached the server. No reply is
+        expected before that time.
+        """
+        if self._is_sending_paused:
+            return math.inf, math.inf
+        timing, since = self._timing, max(self.received_at, self._pinged_at)
+        if is_busy:
+            # Do not count silence from before the request was sent: an idle server has no reason to
+            # send anything.
+            silent_since = max(self.received_at, self._asked_at, arrives_at)
+            return since + timing.ping_busy, silent_since + timing.silence_busy_max
+        # If the last ping is unanswered, it may have been lost, so ping again at the shorter
+        # interval.
+        pause = timing.ping_busy if self._pinged_at > self.received_at else timing.ping_idle
+        return since + pause, self.received_at + timing.silence_idle_max

@@ -1,0 +1,172 @@
+"""The client's half of a session: its numbered calls that have no reply yet."""
+
+import heapq
+import math
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+import msgspec
+
+from liferaft.rpc.protocol.retransmission import SLOW_FRAME_BYTES
+from liferaft.rpc.protocol.stream_delivery import CallStreams
+from liferaft.rpc.schema.compatibility import Adapter
+from liferaft.rpc.schema.interface import MethodSignature
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.transport.base import BYTES_PER_SECOND_MIN
+
+WaiterT = TypeVar("WaiterT")
+
+
+class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
+    """A call without a reply yet. `waiter` belongs to the driver and is not used here."""
+
+    number: int
+    method: MethodSignature
+    frame: CallFrame
+    deadline: float | None
+    waiter: WaiterT
+    sent_count: int = 0
+    # True if the client has cancelled the call but still needs the reply to update its reference
+    # counts. The call is then resent with `time_left=0`, so the server does not start them.
+    is_given_up: bool = False
+    # When the call was first sent over the current connection.
+    begun_at: float = -math.inf
+    # Whether the server has confirmed with a `Working` frame that it received the call.
+    has_arrived: bool = False
+    sent_at: float = 0.0
+    interval: float = 0.0
+    resend_at: float = 0.0
+    made_at: float = 0.0
+    # The flow control state of the call's streams, if it has any.
+    streams: "CallStreams | None" = None
+    # The driver sets this function, and calls it at each `Progressed` effect of the call.
+    on_progress: Callable[[], None] | None = None
+    # A call with streams fails if the server sends nothing for this many seconds. Silence before
+    # `made_at` is not counted.
+    silence_max: float | None = None
+    # The references in the arguments, if the method has any; the driver releases them if the call
+    # is not delivered.
+    exported: list[int] | None = None
+    # The name of the called object if it was passed by reference; None for the main object.
+    object_name: str | None = None
+    # Whether a server has reported the call as a waiting query. Queries are safe to repeat.
+    has_waited: bool = False
+    # Whether the server has refused a copy of the call.
+    was_refused: bool = False
+    # Converts arguments and result if the server that got the call has another signature. `frame`
+    # always has the client's own form.
+    adapter: Adapter | None = None
+
+    def end(self, received_at: float) -> float:
+        """Return when the call times out, assuming that nothing arrives after `received_at`."""
+        end = math.inf if self.deadline is None else self.deadline
+        if self.silence_max is not None:
+            end = min(end, max(self.made_at, received_at) + self.silence_max)
+        return end
+
+    def due(self, received_at: float, *, is_sending: bool) -> float | None:
+        """Return when the call must be sent again or given up, whichever is first."""
+        if self.streams is not None:
+            return self._due_with(self.streams, received_at, is_sending=is_sending)
+        if not is_sending:
+            return self.deadline
+        if self.deadline is None or self.resend_at < self.deadline:
+            return self.resend_at
+        return self.deadline
+
+    def _due_with(
+        self, streams: "CallStreams", received_at: float, *, is_sending: bool
+    ) -> float | None:
+        due = self.end(received_at)
+        if is_sending:
+            of_streams = streams.due()
+            due = min(due, self.resend_at, math.inf if of_streams is None else of_streams)
+        return None if due == math.inf else due
+
+    @property
+    def arrives_at(self) -> float:
+        """The latest time at which the call's large frames should reach the server.
+
+        The client does not count the server as silent before this time.
+        """
+        at = 0.0 if self.streams is None else self.streams.arrives_at(self.begun_at)
+        size_bytes = len(self.frame)
+        if size_bytes <= SLOW_FRAME_BYTES or self.has_arrived or not self.sent_count:
+            return at
+        return max(at, self.begun_at + size_bytes / BYTES_PER_SECOND_MIN)
+
+    @property
+    def may_run_twice(self) -> bool:
+        """Whether the call may be repeated in a new session.
+
+        A repeatable call must be idempotent and use neither streams nor references.
+        """
+        is_idempotent = self.method.is_idempotent or self.has_waited
+        return is_idempotent and self.streams is None and not self.has_references
+
+    @property
+    def has_references(self) -> bool:
+        """Whether an argument or the called object itself was passed by reference."""
+        return self.object_name is not None or bool(self.exported)
+
+    @property
+    def uses_peer_reference(self) -> bool:
+        """Whether the call uses a reference that the server handed out."""
+        has_peer_argument = any(number < 0 for number in self.exported or ())
+        return self.object_name is not None or has_peer_argument
+
+
+class OutgoingSession(Generic[WaiterT]):
+    """The client's half of a session: calls without a reply, in the order of their numbers."""
+
+    def __init__(self, session_id: bytes) -> None:
+        self.session_id = session_id
+        self.next_number = 1
+        self.pending: dict[int, PendingCall[WaiterT]] = {}
+        # A heap of the numbers of refused calls, for which a server stores no reply.
+        self._refused: list[int] = []
+
+    @property
+    def acked_below(self) -> int:
+        """The lowest number without a reply. Calls with lower numbers are never resent."""
+        # Calls are inserted in ascending order, so the first key is the lowest call number.
+        for number in self.pending:
+            return number
+        return self.next_number
+
+    @property
+    def has_sent_calls(self) -> bool:
+        """Whether a server may be executing one of the calls."""
+        return any(call.sent_count for call in self.pending.values())
+
+    def count_unacknowledged(self) -> int:
+        """Return the number of calls from `acked_below` on for which a server may store a reply."""
+        first = next(iter(self.pending), self.next_number)
+        while self._refused and self._refused[0] < first:
+            heapq.heappop(self._refused)
+        return self.next_number - first - len(self._refused)
+
+    def note_refused(self, number: int) -> None:
+        """Record that a call has ended with a refusal."""
+        heapq.heappush(self._refused, number)
+        self.count_unacknowledged()  # This removes the old numbers.
+
+    def add(
+        self, method: MethodSignature, frame: CallFrame, deadline: float | None, waiter: WaiterT
+    ) -> PendingCall[WaiterT]:
+        """Store a call under the next number until it is answered."""
+        number = self.next_number
+        self.next_number = number + 1
+        call = PendingCall(number, method, frame, deadline, waiter)
+        self.pending[number] = call
+        return call
+
+    def take_over(self, call: PendingCall[WaiterT]) -> None:
+        """Move a call from a different session into this one, and give it the next number."""
+        call.number, call.begun_at = self.next_number, -math.inf
+        self.next_number += 1
+        self.pending[call.number] = call
+
+    def settle(self, number: int) -> PendingCall[WaiterT] | None:
+        """Remove and return the answered call; None if the call is no longer pending."""
+        return self.pending.pop(number, None)

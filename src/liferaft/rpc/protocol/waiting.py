@@ -1,0 +1,59 @@
+"""The client's list of its queries that wait on a server for a change of the state."""
+
+import heapq
+import math
+from typing import Final, Generic
+
+from liferaft.rpc.protocol.session import PendingCall, WaiterT
+
+LIST_INTERVAL: Final = 1.0
+"""Seconds between two pings that list the waiting queries of a connection."""
+
+
+class WaitingCalls(Generic[WaiterT]):
+    """The queries that wait on the current server, by their numbers.
+
+    Waiting queries are kept out of `OutgoingSession.pending`. A query in `pending` would keep
+    `acked_below` from advancing, so the server would accumulate stored replies and eventually
+    refuse commands. Instead of resending each waiting query, the client lists them all in one ping.
+    The server answers with the numbers of the queries that it does not have. A query that must be
+    sent again returns to the session with a new number.
+    """
+
+    def __init__(self) -> None:
+        self.calls: Final[dict[int, PendingCall[WaiterT]]] = {}
+        # The time of the last ping that listed the waiting queries. Before that ping, the time at
+        # which the first query began to wait.
+        self.listed_at = 0.0
+        # A heap of (deadline, number). It may contain queries that no longer wait.
+        self._deadlines: list[tuple[float, int]] = []
+
+    def add(self, call: PendingCall[WaiterT], now: float) -> None:
+        """Track a waiting query that was removed from `OutgoingSession.pending`."""
+        if not self.calls:
+            self.listed_at = now
+        call.has_waited = True
+        self.calls[call.number] = call
+        if call.deadline is not None:
+            heapq.heappush(self._deadlines, (call.deadline, call.number))
+        if len(self._deadlines) > 2 * len(self.calls):
+            self._deadlines = sorted(each for each in self._deadlines if each[1] in self.calls)
+
+    def take_all(self) -> list[PendingCall[WaiterT]]:
+        """Remove and return all queries."""
+        calls = list(self.calls.values())
+        self.calls.clear()
+        self._deadlines.clear()
+        return calls
+
+    def due(self) -> float:
+        """Return the time of the next ping or the next deadline, whichever is first."""
+        deadline = self._deadlines[0][0] if self._deadlines else math.inf
+        return min(deadline, self.listed_at + LIST_INTERVAL)
+
+    def overdue(self, now: float) -> list[PendingCall[WaiterT]]:
+        """Return the queries whose deadline has passed since the last call of this method."""
+        numbers = []
+        while self._deadlines and self._deadlines[0][0] <= now:
+            numbers.append(heapq.heappop(self._deadlines)[1])
+        return [self.calls[number] for number in numbers if number in self.calls]

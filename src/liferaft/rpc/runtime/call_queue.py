@@ -1,0 +1,85 @@
+"""Holds back the async calls of a burst that a cluster would refuse."""
+
+import asyncio
+import contextlib
+from collections import OrderedDict
+from typing import Any, Final
+
+from liferaft.errors import Overloaded
+from liferaft.rpc.protocol.outgoing import OutgoingCalls, unsent_error
+from liferaft.rpc.wire.codec import mark_as_call_error
+
+SENT_TO_CLUSTER_MAX: Final = 2_048
+"""Async calls to a cluster wait in a `CallQueue` while this many calls are unacknowledged.
+
+A cluster stores 4,096 unacknowledged replies per client, and only later calls acknowledge them. So
+it would refuse the rest of a larger burst. Calls to a plain server are queued only until the
+handshake, because a running method may wait for a later call.
+"""
+
+
+class CallQueue:
+    """Tasks that wait, in order of arrival, until a connection has room for their calls."""
+
+    def __init__(self, calls: OutgoingCalls[Any]) -> None:
+        self.count = 0
+        """The number of waiting tasks, including those that were woken and have not run yet."""
+        self._calls = calls
+        self._sleeping: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether a new call must wait."""
+        calls = self._calls
+        return calls.handshake.is_durable is not False and (
+            self.count > 0 or calls.session.count_unacknowledged() >= SENT_TO_CLUSTER_MAX
+        )
+
+    async def wait_for_room(self, name: str, time_left: float | None) -> float | None:
+        """Wait until a call of the method `name` may be sent; return the seconds that it has left.
+
+        The task must send the call before it awaits anything else.
+        """
+        if time_left is None:
+            await self._wait()
+            return None
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + time_left
+        # Keep half of the time for the cluster. Otherwise, under lasting overload, each call would
+        # be sent just before its deadline, and would end with an unknown outcome.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(time_left / 2):
+                await self._wait()
+            # The process may have been paused after this task was woken.
+            if (remaining := deadline - clock()) > 0:
+                return remaining
+        if not self._calls.state.is_bound:
+            raise unsent_error(self._calls.failure)
+        text = (
+            f"{name} was not sent: it waited behind other calls of this stub for half of its"
+            " timeout. Make fewer calls at once, or use a longer timeout"
+        )
+        raise mark_as_call_error(Overloaded(text))
+
+    async def _wait(self) -> None:
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        self._sleeping[woken] = None
+        self.count += 1
+        try:
+            await woken
+        finally:
+            self._sleeping.pop(woken, None)
+            self.count -= 1
+            # If this task fails before it sends its call, the next task must get the room.
+            loop.call_soon(self.wake)
+
+    def wake(self) -> None:
+        """Wake as many tasks as there is room for."""
+        room = self.count
+        if self._calls.handshake.is_durable is not False:
+            room = SENT_TO_CLUSTER_MAX - self._calls.session.count_unacknowledged()
+        while self._sleeping and self.count - len(self._sleeping) < room:
+            woken, _ = self._sleeping.popitem(last=False)
+            if not woken.cancelled():
+                woken.set_result(None)

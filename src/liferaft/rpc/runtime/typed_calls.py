@@ -1,0 +1,51 @@
+"""`acall`: an awaited call that type checkers understand, whatever the interface declares."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Any, ParamSpec, TypeVar, overload
+
+from liferaft.rpc.runtime.stub import call_from_any_loop, core_of, is_stub, method_of_stub
+from liferaft.rpc.runtime.threads import CallThread, ThreadIterator
+from liferaft.rpc.runtime.workers import awaited
+from liferaft.rpc.schema.members import SETTER_MARK
+
+ResultT = TypeVar("ResultT")
+Params = ParamSpec("Params")
+
+
+@overload
+async def acall(
+    method: Callable[Params, Awaitable[ResultT]], /, *args: Params.args, **kwargs: Params.kwargs
+) -> ResultT: ...
+@overload
+async def acall(
+    method: Callable[Params, Iterator[ResultT]], /, *args: Params.args, **kwargs: Params.kwargs
+) -> AsyncIterator[ResultT]: ...
+@overload
+async def acall(
+    method: Callable[Params, ResultT], /, *args: Params.args, **kwargs: Params.kwargs
+) -> ResultT: ...
+async def acall(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call a method of a stub, and await its result.
+
+    `await acall(counter.add, 5)` is the same as `await counter.add(5)` with a stub from `aconnect`.
+    Type checkers reject the second form if the interface declares `add` with `def`; in the first,
+    they check the arguments and the result. `acall` also takes a stub from `connect`, and does not
+    block the event loop then. A stream becomes an async iterator. For a property, use
+    `acall(getattr, stub, name)` or `acall(setattr, stub, name, value)`.
+
+    Raises the exceptions of the call.
+    """
+    if method in (getattr, setattr) and is_stub(args[0]):
+        name = args[1] + (SETTER_MARK if method is setattr else "")
+        method, args = method_of_stub(args[0], name), args[2:]
+    stub = getattr(method, "__self__", None)
+    if not is_stub(stub) or not hasattr(method, "is_blocking"):
+        return await awaited(method(*args, **kwargs))  # an async stub, a mock, or no stub
+    signature = core_of(stub).connection.interface.methods[method.__name__]
+    if not (signature.has_streams or signature.is_oneway):
+        return await call_from_any_loop(stub, signature, signature.flatten(args, kwargs))
+    result = await asyncio.to_thread(method, *args, **kwargs)
+    if signature.result_items is None:
+        return result
+    return ThreadIterator(result, CallThread.new("liferaft-stream"))

@@ -1,0 +1,343 @@
+"""Converts calls between two versions of an interface.
+
+Arguments normally travel as an array, in the order of the parameters. If a signature of the client
+differs from the server's, the server sends its description in the handshake, and the client makes
+an `Adapter` for each method that differs. So equal interfaces cost nothing, and a server knows only
+its own version. A node uses the same adapters for the log entries of the active class.
+
+Parameters, fields and enum members match by name. A caller's value is dropped only if it is the
+default; the fields of a result that the caller does not know are always dropped. The conversions
+work on encoded values, and leave the check of each single value to the receiver's decoder.
+docs/guides/changing-interfaces.md has the table of allowed changes.
+"""
+
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec import UNSET, Raw
+from msgspec.msgpack import decode
+
+from liferaft.errors import InterfaceMismatch, ProtocolError
+from liferaft.rpc.schema import description as described
+from liferaft.rpc.schema.description import FieldsDescription, MethodDescription, Type
+from liferaft.rpc.schema.interface import Interface, describe
+from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+from liferaft.rpc.wire.codec import encode, mark_as_call_error
+from liferaft.rpc.wire.values import ENCODING_ERRORS
+
+_Classes = Mapping[str, Any]
+"""The `classes` of a description."""
+
+_Methods = list[MethodDescription]
+_Convert = Callable[[Any], Any]
+_Link = Callable[[Any, Any], None]
+"""Reports a reference, with its type in the sender's and in the receiver's description."""
+
+_ANY: Final = described.Plain("Any")
+_NONE: Final = described.Plain("None")
+_MISSING: Final = MethodDescription("", "", "no such method", [], _NONE, [])
+_decode_outermost: Final = msgspec.msgpack.Decoder(list[Raw] | dict[Any, Raw] | int | str).decode
+
+
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+class _Translator:
+    """Makes the conversions of values from a sender's types to a receiver's types.
+
+    Its methods raise `InterfaceMismatch` if no value can be converted. A conversion raises it for a
+    single value that cannot be converted.
+    """
+
+    def __init__(self, sent: _Classes, received: _Classes, link: _Link, *, may_drop: bool) -> None:
+        self.is_by_name = True
+        """Whether the types differ only in names that one side lacks. Converted values are then
+        valid for both sides."""
+        self._sent, self._received = sent, received
+        self._link = link
+        self._may_drop = may_drop
+        self._records: dict[tuple[str, str], _Convert] = {}
+
+    def of(self, source: Type, target: Type, where: str) -> _Convert:
+        """Return the conversion of an encoded value; for a stream, of each of its items."""
+        if isinstance(source, described.Stream) and isinstance(target, described.Stream):
+            source, target = source.item, target.item
+        if _ANY in (source, target):
+            self.is_by_name &= source == target
+            return _unchanged
+        targets = {_kind(each, self._received): each for each in _members(target)}
+        pairs = [(each, targets.get(_kind(each, self._sent))) for each in _members(source)]
+        if all(other is None or each == _NONE != source for each, other in pairs):
+            raise InterfaceMismatch(f"{where} has another type")
+        self.is_by_name &= all(other is not None for _, other in pairs)
+        changes = [
+            (self._sent[each.key] if isinstance(each, described.Named) else each, change)
+            for each, other in pairs
+            if other is not None and (change := self._member(each, other, where)) is not _unchanged
+        ]
+
+        def convert(data: Raw) -> Raw:
+            try:
+                value = _decode_outermost(data)
+            except msgspec.ValidationError:
+                return data  # another member of a union, such as None
+            change = next((change for each, change in changes if _is_a(value, each)), _unchanged)
+            return Raw(encode(change(value)))
+
+        return convert if changes else _unchanged
+
+    def _member(self, source: Any, target: Any, where: str) -> _Convert:
+        """Return the conversion for two types of one kind; it gets the decoded outermost level."""
+        self.is_by_name &= getattr(source, "constraints", {}) == getattr(target, "constraints", {})
+        match source:
+            case described.Named():
+                sent, received = self._sent[source.key], self._received[target.key]
+                if not isinstance(sent, FieldsDescription):
+                    return self._enum(sent.members, received.members, where)
+                keys = source.key, target.key
+                if keys not in self._records:
+                    # A record can contain itself, so its fields may need this entry already.
+                    self._records[keys] = lambda value: self._records[keys](value)  # noqa: PLW0108
+                    self._records[keys] = self.record(sent, received, f"{where}.{{}}".format)
+                return self._records[keys]
+            case described.Items():
+                item = self.of(source.item, target.item, where)
+                return item if item is _unchanged else lambda items: list(map(item, items))
+            case described.Row():
+                parts = [
+                    self.of(each, target.items[n], where) for n, each in enumerate(source.items)
+                ]
+                return lambda items: [part(each) for part, each in zip(parts, items, strict=True)]
+            case described.Mapped():
+                key = self.of(source.key, target.key, where)
+                item = self.of(source.value, target.value, where)
+                if key is item is _unchanged:
+                    return _unchanged
+                return lambda items: {_key(key, each): item(items[each]) for each in items}
+            case described.Reference() | described.Function():
+                self._link(source, target)
+            case _:
+                self.is_by_name &= source == target
+        return _unchanged
+
+    def _enum(self, sent: Mapping[str, Any], received: Mapping[str, Any], where: str) -> _Convert:
+        if sent.items() <= received.items():
+            return _unchanged
+        names = {value: name for name, value in sent.items()}
+        self.is_by_name &= all(received.get(name, value) == value for name, value in sent.items())
+
+        def convert(value: Any) -> Any:
+            if names[value] not in received:
+                raise InterfaceMismatch(f"{where} is {names[value]}, which the receiver lacks")
+            return received[names[value]]
+
+        return convert
+
+    def record(
+        self, source: FieldsDescription, target: FieldsDescription, where: Callable[[str], str]
+    ) -> _Convert:
+        """Return the conversion of a record, or of arguments. `where` names a field in errors."""
+        sent = {each.encode_name: each for each in source.fields}
+        received = {each.encode_name: each for each in target.fields}
+        changes: dict[str, _Convert] = {}
+        defaults: dict[str, Raw] = {}
+        for name, field in received.items():
+            if name in sent:
+                changes[name] = self.of(sent[name].type, field.type, where(name))
+                # A value that the sender left out means the sender's default.
+                if sent[name].default not in (UNSET, field.default):
+                    defaults[name] = Raw(encode(sent[name].default))
+            elif field.is_required:
+                raise InterfaceMismatch(f"{where(name)} has no default, and the sender lacks it")
+        if source.is_array and target.is_array:
+            self.is_by_name &= all(one == other for one, other in zip(sent, received, strict=False))
+        tags: Any = {} if source.tag is None else {source.tag_field: Raw(encode(source.tag))}
+
+        def convert(value: Any) -> Any:
+            given = dict(zip([*tags, *sent], value, strict=False)) if type(value) is list else value
+            fields: dict[Any, Any] = dict(tags)
+            for name, data in (defaults | given).items():
+                if name in received or name not in sent:
+                    fields[name] = changes.get(name, _unchanged)(data)
+                elif not self._may_drop and decode(data) != sent[name].default:
+                    raise InterfaceMismatch(f"{where(name)} is set, but the receiver lacks it")
+            if not target.is_array:
+                return fields
+            items = [fields.get(name, each.default) for name, each in received.items()]
+            while items and items[-1] is UNSET:
+                items.pop()  # The receiver calls the default factories of the last fields.
+            return [*tags.values(), *items]
+
+        return convert
+
+
+def _members(kind: Type) -> list[Type]:
+    return kind.members if isinstance(kind, described.Union) else [kind]
+
+
+def _kind(kind: Type, classes: _Classes) -> object:
+    """Return a value that is equal for two types if one can be converted to the other."""
+    match kind:
+        case described.Plain(name=name) | described.Items(name=name):
+            return "int" if name == "float" else name
+        case described.Literal():
+            return "str" if any(isinstance(each, str) for each in kind.values) else "int"
+        case described.Named():
+            return type(classes[kind.key]), getattr(classes[kind.key], "tag", None)
+        case described.Row():
+            return len(kind.items)
+        case _:
+            return type(kind)
+
+
+def _is_a(value: Any, kind: Any) -> bool:
+    """Return whether a value belongs to this member of a union. The encodings never overlap."""
+    if isinstance(kind, described.EnumDescription):
+        return value in kind.members.values()
+    is_array = getattr(kind, "is_array", not isinstance(kind, described.Mapped))
+    if type(value) is not (list if is_array else dict):
+        return False
+    tag = getattr(kind, "tag", None)
+    return tag is None or decode(value[0 if is_array else kind.tag_field]) == tag
+
+
+def _key(convert: _Convert, key: Any) -> Any:
+    converted = decode(convert(Raw(encode(key))))
+    return tuple(converted) if isinstance(converted, list) else converted
+
+
+class _Side(NamedTuple):
+    """One version of a method, and the classes of its description."""
+
+    method: MethodDescription
+    classes: _Classes
+
+
+class Adapter:
+    """Converts the calls of one method from the caller's version to the callee's, and the results.
+
+    The conversions raise `InterfaceMismatch`.
+    """
+
+    def __init__(self, name: str, caller: _Side, callee: _Side, link: _Link) -> None:
+        self._name, self._problem = name, ""
+        self._signatures = (
+            f"  caller: {caller.method.signature}\n  callee: {callee.method.signature}"
+        )
+        arguments = _Translator(caller.classes, callee.classes, link, may_drop=False)
+        results = _Translator(callee.classes, caller.classes, _swapped(link), may_drop=True)
+        try:
+            self._prepare(caller.method, callee.method, arguments, results)
+        except InterfaceMismatch as error:
+            self._problem = str(error)
+        self.are_arguments_by_name: Final = arguments.is_by_name
+        """Whether converted arguments mean the same to both versions."""
+        self.is_result_by_name: Final = results.is_by_name
+        """Whether `convert_result` also accepts a result of the caller's version."""
+
+    def _prepare(
+        self,
+        caller: MethodDescription,
+        callee: MethodDescription,
+        arguments: _Translator,
+        results: _Translator,
+    ) -> None:
+        name, streams, their_streams = self._name, _streams(caller), _streams(callee)
+        if _MISSING in (caller, callee):
+            raise InterfaceMismatch(f"the other side has no method {name}")
+        if streams.keys() != their_streams.keys() or caller.is_oneway != callee.is_oneway:
+            raise InterfaceMismatch(f"{name} has other streams, or is one-way on one side")
+        sent, received = _as_record(caller, is_array=True), _as_record(callee, is_array=False)
+        self._arguments = arguments.record(sent, received, f"{name}({{}})".format)
+        self.convert_result = results.of(callee.result, caller.result, f"the result of {name}")
+        """Converts the result, or an item of the result's stream."""
+        self.convert_item = {
+            key[0]: arguments.of(streams[key], their_streams[key], name) for key in streams
+        }
+        """The conversions for the items of the parameters that are streams, by position from 1."""
+
+    def convert_arguments(self, data: Raw) -> Raw:
+        """Return the arguments as a map by name."""
+        reason = self._problem
+        if not reason:
+            try:
+                return Raw(encode(self._arguments(_decode_outermost(data))))
+            except (*ENCODING_ERRORS, LookupError) as error:
+                reason = str(error)
+        text = f"{reason}. Nothing was executed. The versions differ:\n{self._signatures}"
+        raise mark_as_call_error(InterfaceMismatch(text))
+
+
+def _streams(method: MethodDescription) -> dict[tuple[int, str], Type]:
+    """Return the streams by position and name. On the wire, the position identifies a stream."""
+    numbered = enumerate(method.parameters, 1)
+    return {
+        (n, each.name): each.type for n, each in numbered if type(each.type) is described.Stream
+    }
+
+
+def _as_record(method: MethodDescription, *, is_array: bool) -> FieldsDescription:
+    fields = [
+        described.FieldDescription(p.name, p.name, p.type, p.default is UNSET, p.default)
+        for p in method.parameters
+    ]
+    return FieldsDescription(method.name, "", "", fields, is_array)
+
+
+def _swapped(link: _Link) -> _Link:
+    return lambda one, other: link(other, one)
+
+
+class Adapters:
+    """The adapters between this side's version of an interface and the peer's.
+
+    `calls` is for the calls that this side makes, and `callbacks` for those that it serves. Their
+    keys are `MethodSignature.key`, and equal methods have no entry. The interfaces of references
+    are included. `peer` is the peer's encoded description, or `b""` if no signature differs. Raises
+    `ProtocolError` if it is invalid.
+    """
+
+    def __init__(self, interface: Interface, peer: bytes = b"") -> None:
+        self.calls: Final[dict[str, Adapter]] = {}
+        self.callbacks: Final[dict[str, Adapter]] = {}
+        self._seen: set[str] = set()
+        if not peer:
+            return
+        try:
+            self._own = decode(encoded_description(interface), type=described.Description)
+            self._peer = decode(peer, type=described.Description)
+            self._add(interface.name, self._own.methods, self._peer.methods)
+        except (ValueError, AttributeError, LookupError, RecursionError) as error:
+            raise ProtocolError(f"received an invalid description: {error!r}") from error
+
+    def _add(self, interface: str, ours: _Methods, theirs: _Methods) -> None:
+        others = {each.name: each for each in theirs}
+        for method in ours:
+            own = _Side(method, self._own.classes)
+            peer = _Side(others.get(method.name, _MISSING), self._peer.classes)
+            name, key = f"{interface}.{method.name}", f"{interface} {method.signature}"
+            if key not in self._seen and method.signature != peer.method.signature:
+                self._seen.add(key)
+                self.calls[key] = Adapter(name, own, peer, self._link)
+                self.callbacks[key] = Adapter(name, peer, own, _swapped(self._link))
+
+    def _link(self, own: Any, peer: Any) -> None:
+        if isinstance(own, described.Function):
+            self._add("Callable", [own.as_method()], [peer.as_method()])
+        else:
+            ours: Any = self._own.classes[own.key]
+            theirs: Any = self._peer.classes[peer.key]
+            self._add(ours.name, ours.methods, theirs.methods)
+
+
+adapters_for: Final = functools.lru_cache(maxsize=CACHED_CLASSES_MAX)(Adapters)
+"""Like `Adapters`, but cached: each reconnect to the same version gets the same adapters."""
+
+
+@functools.lru_cache(maxsize=CACHED_CLASSES_MAX)
+def encoded_description(interface: Interface) -> bytes:
+    """Return the description of an interface in the form that `Adapters` takes."""
+    return encode(describe("", interface))

@@ -1,0 +1,144 @@
+"""While a signature changes, all nodes read each entry in the same way, also in a replay."""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.errors import InterfaceMismatch, InvalidArgument, NoSuchObject
+from liferaft.rpc.runtime.connection import CallRequest
+from liferaft.rpc.runtime.stub import core_of
+from liferaft.testing.simulated import SimulatedCluster
+from tests.cluster.upgrades.test_coordinator import administer
+from tests.replicated.tills import deploy
+
+
+class Till:
+    def __init__(self) -> None:
+        self.sales: list[tuple[int, int, int]] = []
+
+    def sell(self, price: int, count: int = 1) -> int:
+        self.sales.append((price, count, 0))
+        return len(self.sales)
+
+    def narrow(self, price: int) -> None:
+        self.sales.append((price, 0, 0))
+
+    @liferaft.query
+    def sold(self, first: int = 0) -> list[tuple[int, int, int]]:
+        return self.sales[first:]
+
+
+class Newer:
+    liferaft_version = 2
+
+    def __init__(self) -> None:
+        self.sales: list[tuple[int, int, int]] = []
+
+    def sell(self, count: int = 5, price: int = 0, rebate: int = 0) -> int:
+        self.sales.append((price, count, rebate))
+        return len(self.sales)
+
+    def narrow(self, price: int | None) -> None:
+        self.sales.append((price or 0, 0, 0))
+
+    @liferaft.query
+    def sold(self, last: int = 99, first: int = 0) -> list[tuple[int, int, int]]:
+        return self.sales[first:last]
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster(Till) as simulated:
+        simulated.run(simulated.stub(Till).sell(100, 2))
+        yield simulated
+
+
+def by_name(stub: Any, **arguments: int) -> Any:
+    """Call `sell` as the JavaScript client does."""
+    connection = core_of(stub).connection
+    encoded = msgspec.Raw(msgspec.msgpack.encode(arguments))
+    return connection.call(CallRequest(connection.interface.methods["sell"], encoded))
+
+
+def states(cluster: SimulatedCluster) -> list[Any]:
+    cluster.sleep(2.0)
+    return [
+        cluster.run(cluster.stub(Till, reads="stale", nodes=[each]).sold())
+        for each in cluster.nodes
+    ]
+
+
+def upgrade_two(cluster: SimulatedCluster, *, is_leader_new: bool) -> str:
+    """Give two nodes the new class, choose the leader, and return the third node."""
+    cluster.run(deploy(cluster, Newer, "n1", "n2"))
+    target = "n1" if is_leader_new else "n3"
+    if cluster.run(cluster.wait_leader) != target:
+        administer(cluster, lambda admin: admin.transfer(target))
+    assert target == cluster.leader
+    return "n3"
+
+
+@pytest.mark.parametrize("is_leader_new", [True, False])
+def test_old_and_new_clients_are_served_during_an_upgrade(
+    cluster: SimulatedCluster, *, is_leader_new: bool
+) -> None:
+    last = upgrade_two(cluster, is_leader_new=is_leader_new)
+    old, new = cluster.stub(Till, timeout=30), cluster.stub(Newer, timeout=30)
+    cluster.run(old.sell(200))
+    cluster.run(new.sell(price=300, count=3))
+    cluster.run(by_name(new if is_leader_new else old, price=400))
+    with pytest.raises((InterfaceMismatch, NoSuchObject), match=r"sell\(rebate\) is set"):
+        cluster.run(new.sell(rebate=1))
+    with pytest.raises((InvalidArgument, NoSuchObject)):
+        cluster.run(new.narrow(None))
+    expected = [(100, 2, 0), (200, 1, 0), (300, 3, 0), (400, 5 if is_leader_new else 1, 0)]
+    assert 3 * [expected] == states(cluster)
+
+    cluster.run(deploy(cluster, Newer, last))
+    cluster.sleep(3.0)
+    cluster.run(new.sell(rebate=1))
+    cluster.run(old.sell(500))
+
+    assert 3 * [[*expected, (0, 5, 1), (500, 1, 0)]] == states(cluster)
+
+
+def test_the_new_class_replays_the_entries_of_the_old_one(cluster: SimulatedCluster) -> None:
+    cluster.run(by_name(cluster.stub(Till), price=200))
+    cluster.run(cluster.wait_equal)
+    cluster.world._objects = lambda: {"Till": Newer()}
+    for node_id in cluster.nodes:
+        cluster.crash(node_id)  # without a snapshot
+    for node_id in cluster.nodes:
+        cluster.run(cluster.restart(node_id))
+    cluster.run(cluster.stub(Till, timeout=30).sell(300))
+
+    assert 3 * [[(100, 2, 0), (200, 1, 0), (300, 1, 0)]] == states(cluster)
+
+
+def test_a_batch_of_calls_by_name_is_checked_before_it_enters_the_log(
+    cluster: SimulatedCluster,
+) -> None:
+    till = cluster.stub(Till)
+    cluster.run(till.sold())
+    leader = cluster.world.nodes[cluster.run(cluster.wait_leader)]
+    before = leader.driver.applied_index
+
+    async def burst() -> list[Any]:
+        calls = [by_name(till, price=1, rebate=1) for _ in range(5)]
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    assert 5 * [InterfaceMismatch] == list(map(type, cluster.run(burst)))
+    assert before == leader.driver.applied_index
+
+
+def test_a_watch_of_an_old_client_gets_its_arguments_by_name() -> None:
+    with SimulatedCluster({"Till": Newer}) as cluster:
+        till = cluster.stub(Till)
+        for price in (1, 2):
+            cluster.run(till.sell(price))
+
+        assert [(2, 1, 0)] == cluster.run(anext(liferaft.watch(till.sold, 1)))

@@ -1,0 +1,313 @@
+"""A client and a server with different versions of an interface, with either side newer."""
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from typing import Any
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.errors import InterfaceMismatch, InvalidArgument, ProtocolError
+from liferaft.rpc.schema.compatibility import Adapters
+from liferaft.rpc.schema.interface import Interface
+from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.transport.memory import MemoryNetwork
+from tests.rpc.modules import module_of
+from tests.rpc.objects import connection_of
+
+Connect = Callable[..., Any]
+
+
+@pytest.fixture
+def connect() -> Iterator[Connect]:
+    """Return a function that connects the `Shop` of one module to that of another, with faults."""
+    with ExitStack() as stack:
+
+        def connected(client: Any, server: Any) -> Any:
+            network = MemoryNetwork()
+            leaky = LeakyNetwork(network, seed=1, outgoing=Leak(duplicate=0.5))
+            stack.enter_context(liferaft.serve(server.Shop(), "memory:shop", network=network))
+            stub: Any = liferaft.connect(client.Shop, "memory:shop", network=leaky)
+            return stack.enter_context(stub)
+
+        yield connected
+
+
+def with_parameters(parameters: str) -> Any:
+    return module_of(f"""
+        seen = []
+        class Shop:
+            def buy(self, {parameters}) -> int:
+                seen.append({{k: v for k, v in locals().items() if k != "self"}})
+                return len(seen)
+            def ping(self) -> int:
+                return 1
+    """)
+
+
+def with_type(definitions: str, hint: str = "Item") -> Any:
+    """Return a module whose shop stores a value in `seen`, and returns the module's `answer`."""
+    return module_of(f"""{definitions}
+seen = []
+class Shop:
+    def put(self, item: {hint}) -> None:
+        seen.append(item)
+    def get(self) -> {hint}:
+        return answer
+""")
+
+
+def test_equal_interfaces_need_no_adapter(connect: Connect) -> None:
+    shop = connect(with_parameters("name: str"), with_parameters("name: str"))
+
+    assert {} == connection_of(shop)._calls.handshake.adapters.calls
+
+
+@pytest.mark.parametrize(
+    ("client", "server", "expected"),
+    [
+        ("a: int, b: int", "b: int, a: int", {"a": 1, "b": 2}),
+        ("a: int, b: int", "a: int, c: int = 7, *, b: int", {"a": 1, "b": 2, "c": 7}),
+        ("a: int, b: int, c: int = 7", "a: int, b: int", {"a": 1, "b": 2}),
+        ("a: int, b: int, c: int = 7", "a: int, b: int, c: int = 8", {"a": 1, "b": 2, "c": 7}),
+        ("a: int, b: int, c: list[int] = []", "a: int, b: int", {"a": 1, "b": 2}),
+        ("a: int, b: int", "a: float, b: int | None", {"a": 1.0, "b": 2}),
+    ],
+)
+def test_parameters_match_by_name(
+    connect: Connect, client: str, server: str, expected: object
+) -> None:
+    served = with_parameters(server)
+
+    assert 1 == connect(with_parameters(client), served).buy(1, 2)
+    assert [expected] == served.seen
+
+
+@pytest.mark.parametrize(
+    ("client", "server", "text"),
+    [
+        ("a: int, b: int = 7", "a: int", r"Shop\.buy\(b\) is set, but the receiver lacks it"),
+        ("a: int, b: int", "a: int", r"Shop\.buy\(b\) is set"),
+        ("a: int, b: int", "a: int, b: int, c: int", r"Shop\.buy\(c\) has no default"),
+        ("a: int, b: int", "a: int, b: str", r"Shop\.buy\(b\) has another type"),
+        ("a: int, b: int | None", "a: int, b: str | None", r"Shop\.buy\(b\) has another type"),
+    ],
+)
+def test_only_the_call_that_does_not_fit_fails(
+    connect: Connect, client: str, server: str, text: str
+) -> None:
+    served = with_parameters(server)
+    shop = connect(with_parameters(client), served)
+
+    with pytest.raises(InterfaceMismatch, match=text):
+        shop.buy(1, 2)
+
+    assert (1, []) == (shop.ping(), served.seen)
+
+
+def test_a_method_that_the_server_lacks_fails_alone(connect: Connect) -> None:
+    client = module_of("class Shop:\n def ping(self) -> int: ...\n def prune(self) -> None: ...")
+    shop = connect(client, with_parameters(""))
+
+    with pytest.raises(InterfaceMismatch, match=r"has no method Shop\.prune"):
+        shop.prune()
+    assert 1 == shop.ping()
+
+
+RECORDS = [
+    "@dataclass\nclass Item:",
+    "class Item(msgspec.Struct):",
+    "class Item(msgspec.Struct, array_like=True, tag=True):",
+    "class Item(msgspec.Struct, forbid_unknown_fields=True, rename='upper'):",
+    "class Item(NamedTuple):",
+    "class Item(pydantic.BaseModel):",
+    "class Item(pydantic.BaseModel, extra='forbid'):",
+    "import attrs\n@attrs.define\nclass Item:",
+]
+
+
+@pytest.mark.parametrize("head", RECORDS)
+@pytest.mark.parametrize("hint", ["Item", "dict[str, list[tuple[int, Item | None]]]"])
+def test_a_field_can_be_added_and_fields_can_be_reordered(
+    connect: Connect, head: str, hint: str
+) -> None:
+    old = with_type(f"{head}\n a: int\n b: int = 0", hint)
+    new = with_type(f"{head}\n b: int\n c: int = 7\n a: int = 0", hint)
+    to_new, to_old = connect(old, new), connect(new, old)
+
+    def value(module: Any, **more: int) -> Any:
+        item = module.Item(a=1, b=2, **more)
+        return item if hint == "Item" else {"k": [(1, item), (2, None)]}
+
+    to_new.put(value(old))
+    to_old.put(value(new))
+    with pytest.raises(InterfaceMismatch, match=r"(?i)Shop\.put\(item\)\.c is set"):
+        to_old.put(value(new, c=8))
+    old.answer, new.answer = value(old), value(new, c=8)
+
+    assert ([value(new)], [value(old)]) == (new.seen, old.seen)
+    assert (value(old), value(new)) == (to_new.get(), to_old.get())
+
+
+def test_a_record_that_contains_itself_is_converted_at_every_level(connect: Connect) -> None:
+    item = "@dataclass\nclass Item:\n inner: 'Item | None'"
+    old, new = with_type(item), with_type(f"{item}\n tags: set[int] = field(default_factory=set)")
+    shop = connect(new, old)
+
+    shop.put(new.Item(new.Item(None)))
+    with pytest.raises(InterfaceMismatch, match="tags is set"):
+        shop.put(new.Item(new.Item(new.Item(None, {1}))))
+
+    assert [old.Item(old.Item(None))] == old.seen
+
+
+def test_a_field_that_a_struct_omits_has_the_senders_default(connect: Connect) -> None:
+    head = "class Item(msgspec.Struct, omit_defaults=True):"
+    old, new = with_type(f"{head}\n a: int = 1"), with_type(f"{head}\n a: int = 2\n b: int = 0")
+
+    connect(old, new).put(old.Item())
+
+    assert [new.Item(a=1)] == new.seen
+
+
+def test_a_result_without_a_required_field_is_refused_before_the_call(connect: Connect) -> None:
+    old, new = (with_type(f"@dataclass\nclass Item:\n a: int\n {more}") for more in ("", "b: int"))
+
+    with pytest.raises(InterfaceMismatch, match=r"the result of Shop\.get\.b has no default"):
+        connect(new, old).get()
+
+
+@pytest.mark.parametrize("hint", ["Item", "dict[Item, Item | None]"])
+def test_enum_members_match_by_name_if_a_new_one_changes_the_numbers(
+    connect: Connect, hint: str
+) -> None:
+    old = with_type("Item = enum.Enum('Item', 'RED BLUE')", hint)
+    new = with_type("Item = enum.Enum('Item', 'RED GREEN BLUE')", hint)
+    to_new, to_old = connect(old, new), connect(new, old)
+
+    def value(member: Any) -> Any:
+        return member if hint == "Item" else {member: member}
+
+    to_new.put(value(old.Item.BLUE))
+    to_old.put(value(new.Item.BLUE))
+    with pytest.raises(InterfaceMismatch, match="is GREEN, which the receiver lacks"):
+        to_old.put(value(new.Item.GREEN))
+    new.answer = value(new.Item.GREEN)
+    with pytest.raises(ProtocolError, match=r"was executed, but .* is GREEN"):
+        to_new.get()
+
+    assert ([value(new.Item.BLUE)], [value(old.Item.BLUE)]) == (new.seen, old.seen)
+
+
+def test_each_member_of_a_union_is_converted_as_its_own_type(connect: Connect) -> None:
+    others = "@dataclass\nclass Other:\n c: int\n@dataclass\nclass Item:\n a: int"
+    old, new = (
+        with_type(others, "Item | Other"),
+        with_type(f"{others}\n c: int = 0", "Item | Other | str"),
+    )
+    shop = connect(new, old)
+
+    shop.put(new.Other(5))
+    shop.put(new.Item(1))
+    for unfit in (new.Item(1, 5), "text"):
+        with pytest.raises(InvalidArgument):
+            shop.put(unfit)
+
+    assert [old.Other(5), old.Item(1)] == old.seen
+
+
+def test_a_record_as_a_key_is_refused_and_not_sent_unconverted(connect: Connect) -> None:
+    head = "@dataclass(frozen=True)\nclass Item:\n a: int"
+    old, new = (with_type(head + more, "dict[Item, int]") for more in ("", "\n b: int = 0"))
+
+    with pytest.raises(InvalidArgument):
+        connect(new, old).put({new.Item(1, 2): 3})
+    assert [] == old.seen
+
+
+FEATURES = """
+class Item(NamedTuple):
+    {fields}
+
+class Basket:
+    def echo(self, {parameters}) -> Item:
+        return Item(a=a, b=b)
+
+class Shop:
+    def basket(self) -> Basket:
+        return Basket()
+    def ask(self, basket: Basket, function: Callable[[Item], Item]) -> Item:
+        return function(basket.echo(a=1, b=2))
+    def relay(self, items: Iterator[Item]) -> Iterator[Item]:
+        return (Item(a=each.a, b=each.b) for each in items)
+    @liferaft.oneway
+    def tell(self, {parameters}) -> None:
+        told.put((a, b))
+
+import queue
+told = queue.Queue()
+"""
+
+
+@pytest.mark.parametrize("is_client_newer", [True, False])
+def test_references_callbacks_streams_and_one_way_calls_are_converted(
+    connect: Connect, *, is_client_newer: bool
+) -> None:
+    old = module_of(FEATURES.format(fields="a: int; b: int", parameters="a: int, b: int"))
+    new = module_of(
+        FEATURES.format(fields="b: int; a: int; c: int = 0", parameters="b: int, a: int")
+    )
+    client, server = (new, old) if is_client_newer else (old, new)
+    shop, item = connect(client, server), client.Item(a=1, b=2)
+
+    assert item == shop.basket().echo(a=1, b=2)
+    assert client.Item(a=11, b=2) == shop.ask(client.Basket(), lambda it: it._replace(a=it.a + 10))
+    assert [item, item] == list(shop.relay(iter([item, item])))
+    shop.tell(a=1, b=2)
+    assert (1, 2) == server.told.get(timeout=30)
+
+
+def test_a_stream_cannot_change_its_position(connect: Connect) -> None:
+    old, new = (
+        with_parameters("a: Iterator[int], b: int"),
+        with_parameters("b: int, a: Iterator[int]"),
+    )
+
+    with pytest.raises(InterfaceMismatch, match="has other streams"):
+        connect(old, new).buy(iter([1]), 2)
+
+
+def test_a_connected_client_follows_a_server_through_its_versions() -> None:
+    network, client = MemoryNetwork(), with_parameters("a: int, b: int")
+    with liferaft.serve(client.Shop(), "memory:shop", network=network):
+        shop = liferaft.connect(client.Shop, "memory:shop", network=network)
+    for parameters in ("b: int, a: int", "a: int, b: int"):
+        served = with_parameters(parameters)
+        with liferaft.serve(served.Shop(), "memory:shop", network=network):
+            shop.buy(1, 2)
+
+        assert [{"a": 1, "b": 2}] == served.seen
+    liferaft.close(shop)
+
+
+@pytest.mark.parametrize(
+    ("given", "text"),
+    [
+        ({"item": {"a": 1}, "more": 1}, "has no parameter 'more'"),
+        ({"item": {"a": 1, "b": 2}}, r"put\(item\): .* unknown field `b`"),
+        ({}, "'item' is missing"),
+    ],
+)
+def test_a_server_refuses_arguments_by_name_that_it_would_drop(given: object, text: str) -> None:
+    codec = (
+        Interface.of(with_type("@dataclass\nclass Item:\n a: int").Shop).methods["put"].arguments
+    )
+
+    with pytest.raises(InvalidArgument, match=text):
+        codec.decode(msgspec.msgpack.encode(given))
+
+
+def test_an_invalid_description_is_a_protocol_error() -> None:
+    with pytest.raises(ProtocolError, match="invalid description"):
+        Adapters(Interface.of(with_parameters("").Shop), b"\x01")

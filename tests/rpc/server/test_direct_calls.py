@@ -1,0 +1,219 @@
+"""A thread that makes one call after another uses the socket itself, and so does its worker."""
+
+import contextvars
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Final
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.errors import (
+    DeadlineExceeded,
+    InvalidArgument,
+    PermissionDenied,
+    Unreachable,
+)
+from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
+from liferaft.rpc.server.callee_stub import CalleeStub
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.codec import encode
+from tests.rpc.objects import connection_of
+
+TOKEN: Final = "user" * 8
+LEFT_OVER = contextvars.ContextVar("left_over", default=0)
+
+
+class Tally:
+    def __init__(self) -> None:
+        self.numbers: list[int] = []
+        self.address = ""
+        self.is_cancelled = threading.Event()
+
+    def add(self, number: int) -> int:
+        self.numbers.append(number)
+        return len(self.numbers)
+
+    def swap(self, number: int) -> int:
+        before = LEFT_OVER.get()
+        LEFT_OVER.set(number)
+        return before
+
+    def zeros(self, count: int) -> bytes:
+        return bytes(count)
+
+    @liferaft.raises(KeyError)
+    def fail(self) -> None:
+        raise KeyError("no")
+
+    def until_cancelled(self) -> None:
+        while not liferaft.cancelled():
+            self.is_cancelled.wait(0.01)
+        self.is_cancelled.set()
+
+    def nested(self) -> int:
+        stub: Any = liferaft.connect(Tally, self.address, token=TOKEN)
+        with stub:
+            return int(stub.add(0))
+
+    @liferaft.role("admin")
+    def erase(self) -> None:
+        self.numbers.clear()
+
+
+class Scene:
+    def __init__(self, server: CalleeStub, tally: Tally) -> None:
+        self.server, self.tally, self.reused = server, tally, 0
+        self.stub: Any = liferaft.connect(Tally, server.address, token=TOKEN, timeout=60)
+
+    def lend(self) -> None:
+        """Make calls until both ends have just made one without their event loops."""
+        while True:
+            before = self.reused
+            self.stub.zeros(0)
+            if self.reused > before and connection_of(self.stub).direct is not None:
+                return
+
+
+@pytest.fixture
+def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+    tally, reuse = Tally(), ObjectDispatcher.reuse
+
+    def counted(*arguments: Any) -> bool:
+        is_reused = reuse(*arguments)
+        made.reused += is_reused
+        return is_reused
+
+    monkeypatch.setattr(ObjectDispatcher, "reuse", counted)
+    # On a slow machine, no call would count as quick.
+    for module in ("client.connection", "server.server"):
+        monkeypatch.setattr(f"liferaft.rpc.{module}.WAIT", 1.0)
+    monkeypatch.setattr("liferaft.transport.loan.SocketLoan.wait.__defaults__", (0.05,))
+    monkeypatch.setattr("liferaft.transport.loan.IDLE_MAX", 0.1)
+    limits, tokens = liferaft.Limits(frame_bytes_max=100_000), liferaft.Tokens({TOKEN: ["user"]})
+    with liferaft.serve(tally, "127.0.0.1:0", threads=1, limits=limits, tokens=tokens) as server:
+        tally.address, made = server.address, Scene(server, tally)
+        with made.stub:
+            made.lend()
+            yield made
+
+
+def test_each_call_is_executed_and_counted_once(scene: Scene) -> None:
+    before = scene.server.calls_served
+
+    assert list(range(1, 201)) == [scene.stub.add(number) for number in range(200)]
+    assert 200 == scene.server.calls_served - before
+
+
+def test_each_call_has_its_own_context(scene: Scene) -> None:
+    assert [0] * 20 == [scene.stub.swap(1) for _ in range(20)]
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "error"),
+    [
+        ("fail", (), KeyError),
+        ("erase", (), PermissionDenied),
+        ("zeros", (200_000,), liferaft.RemoteError),
+        ("add", ("one",), InvalidArgument),
+    ],
+)
+def test_a_call_fails_as_it_does_on_the_event_loop(
+    scene: Scene, name: str, arguments: Any, error: type[Exception]
+) -> None:
+    with pytest.raises(error):
+        getattr(scene.stub, name)(*arguments)
+
+    assert 1 == scene.stub.add(1)
+
+
+def test_a_reply_that_is_too_large_for_a_thread_arrives(scene: Scene) -> None:
+    assert bytes(90_000) == scene.stub.zeros(90_000)
+
+
+def test_a_slow_call_is_cancelled_at_its_deadline(scene: Scene) -> None:
+    with pytest.raises(DeadlineExceeded), liferaft.deadline(0.3):
+        scene.stub.until_cancelled()
+
+    assert scene.tally.is_cancelled.wait(30)
+
+
+def test_a_method_can_call_its_own_object_with_one_thread(scene: Scene) -> None:
+    assert 1 == scene.stub.nested()
+
+
+def test_a_copy_of_the_last_call_is_not_executed(scene: Scene) -> None:
+    scene.stub.add(1)
+    connection = connection_of(scene.stub)
+    direct = connection.direct
+    number = (connection._calls.session if direct is None else direct).next_number - 1
+    copy = encode(wire.Call(number, number, "Tally", "add", None, msgspec.Raw(b"\x91\x01")))
+    connection._loop.call_soon_threadsafe(connection.send_now, copy)
+
+    assert 2 == scene.stub.add(2)
+
+
+def test_threads_can_share_the_stub_and_other_clients_are_served(scene: Scene) -> None:
+    other: Any = liferaft.connect(Tally, scene.server.address, token=TOKEN, timeout=60)
+    with other, ThreadPoolExecutor(3) as pool:
+        stubs = [scene.stub, scene.stub, other]
+        list(pool.map(lambda n: [stubs[n].add(100 * n + each) for each in range(100)], range(3)))
+
+    assert list(range(300)) == sorted(scene.tally.numbers)
+
+
+def test_a_call_after_the_server_has_stopped_is_known_not_to_be_executed(scene: Scene) -> None:
+    scene.server.stop()
+
+    with pytest.raises(Unreachable), liferaft.deadline(0.3):
+        scene.stub.add(1)
+
+
+INTERRUPTED = """
+import signal, sys, liferaft
+from tests.rpc.server.test_direct_calls import Tally
+
+def interrupt(*_):
+    global is_armed
+    if is_armed:
+        is_armed = False
+        raise KeyboardInterrupt
+
+is_armed, number, interrupts = False, 0, 0
+signal.signal(signal.SIGINT, interrupt)
+tally = liferaft.connect(Tally, sys.argv[1], timeout=60)
+print(flush=True)
+while interrupts < 300:
+    number += 1
+    try:
+        is_armed = True
+        assert bytes(number % 50) == tally.zeros(number % 50)
+        tally.add(number)
+        is_armed = False
+    except KeyboardInterrupt:
+        interrupts += 1
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_ctrl_c_at_any_moment_leaves_the_stub_usable() -> None:
+    tally, pauses = Tally(), random.Random(1)
+    with liferaft.serve(tally, "127.0.0.1:0") as server:
+        command = [sys.executable, "-c", INTERRUPTED, server.address]
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as client:
+            assert client.stdout is not None
+            client.stdout.readline()
+            while client.poll() is None:
+                os.kill(client.pid, signal.SIGINT)
+                threading.Event().wait(pauses.uniform(0.002, 0.01))
+
+    assert client.returncode in (0, -signal.SIGINT)  # a signal may hit the end of the interpreter
+    assert len(set(tally.numbers)) == len(tally.numbers) > 0
