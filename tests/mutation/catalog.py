@@ -1,10 +1,18 @@
 """All mutants, by name."""
 
-from tests.mutation.mutants import clients, disk, elections, membership, replication, snapshots
+from tests.mutation.mutants import (
+    calls,
+    clients,
+    disk,
+    elections,
+    membership,
+    replication,
+    snapshots,
+)
 
 ALL = [
     mutant
-    for module in (elections, replication, membership, snapshots, disk, clients)
+    for module in (elections, replication, membership, snapshots, disk, clients, calls)
     for mutant in module.MUTANTS
 ]
 MUTANTS = {mutant.name: mutant for mutant in ALL}

@@ -3,16 +3,24 @@
 import asyncio
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
 
 import liferaft
-from liferaft.errors import InterfaceMismatch, InvalidArgument, NoSuchObject
+from liferaft.errors import (
+    DeadlineExceeded,
+    InterfaceMismatch,
+    InvalidArgument,
+    NoLeader,
+    NoSuchObject,
+)
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer
+from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import deploy
 
 
@@ -48,6 +56,10 @@ class Newer:
     @liferaft.query
     def sold(self, last: int = 99, first: int = 0) -> list[tuple[int, int, int]]:
         return self.sales[first:last]
+
+
+class Edited(Newer):
+    liferaft_version = 1
 
 
 @pytest.fixture
@@ -104,6 +116,32 @@ def test_old_and_new_clients_are_served_during_an_upgrade(
     cluster.run(old.sell(500))
 
     assert 3 * [[*expected, (0, 5, 1), (500, 1, 0)]] == states(cluster)
+
+
+def test_a_call_that_needs_an_edited_class_waits_until_that_is_active() -> None:
+    with SimulatedCluster(Till) as cluster:
+        cluster.run(cluster.stub(Till).sell(100))
+        cluster.sleep(1.0)  # The members report the active code.
+        leader = cluster.run(cluster.wait_leader)
+        gate = machine_of(cluster, leader).versions
+        with (
+            mock.patch.multiple(
+                gate,
+                is_inactive=True,
+                differs=True,
+                for_log=mock.Mock(side_effect=NoSuchObject("new")),
+            ),
+            pytest.raises((NoLeader, DeadlineExceeded)),
+        ):
+            cluster.run(cluster.stub(Till, timeout=1.0).sell(200))
+
+
+def test_an_edit_without_a_new_version_can_change_signatures(cluster: SimulatedCluster) -> None:
+    cluster.run(deploy(cluster, Edited, *cluster.nodes))
+    cluster.run(cluster.stub(Edited, timeout=30).sell(rebate=1))
+    cluster.run(cluster.stub(Till).sell(200))
+
+    assert 3 * [[(100, 2, 0), (0, 5, 1), (200, 1, 0)]] == states(cluster)
 
 
 def test_the_new_class_replays_the_entries_of_the_old_one(cluster: SimulatedCluster) -> None:

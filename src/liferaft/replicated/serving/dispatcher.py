@@ -322,6 +322,8 @@ class ReplicatedDispatcher(BatchDispatcher):
             if core.role != "leader":
                 # The leader may have another class, or have activated the new version already.
                 request.redirect(self.address_of(core.leader))
+            elif self._versions.is_inactive:
+                request.redirect(None)  # This class was edited, and is about to become active.
             else:
                 request.answer(encode_failure(call.number, error))
             return None

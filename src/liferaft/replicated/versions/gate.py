@@ -352,11 +352,9 @@ class VersionGate:
     def _is_changed(self, name: str, method: str) -> bool:
         """Return whether a command differs between the active class and this node's class."""
         own, active = self.own.get(name), self.active.classes.get(name)
-        return (
-            own is not None
-            and active is not None
-            and own.commands.get(method) != active.commands.get(method)
-        )
+        if own is None or active is None or own.id == active.id:
+            return False
+        return own.commands.get(method) != active.commands.get(method)
 
     def _adapter(self, name: str, method: str, *, is_outward: bool) -> Adapter | None:
         """Return the adapter to the active class or from it; None if that has no description."""
