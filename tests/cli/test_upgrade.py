@@ -9,7 +9,7 @@ import pytest
 import liferaft
 from liferaft.cli.main import run
 from tests.docs.pages import wait_until
-from tests.replicated.tills import Second, Till
+from tests.replicated.tills import Printing, Second, Till
 
 ROOT = Path(__file__).parents[2]
 
@@ -51,6 +51,17 @@ def test_the_first_difference_is_printed(
 ) -> None:
     assert 1 == check(name, data)
     assert text in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "status"), [("Noting", 0), ("NotingEarly", 1)])
+def test_a_new_field_with_its_default_is_no_difference(
+    tmp_path: Path, name: str, status: int
+) -> None:
+    with liferaft.Node({"Till": Printing}, data=tmp_path) as node:
+        node.stub(Printing).receipt(100)
+
+    assert status == check(name, tmp_path)
 
 
 @pytest.mark.slow

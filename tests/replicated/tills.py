@@ -1,5 +1,6 @@
 """Successive versions of one class, and a helper that deploys them in a simulated cluster."""
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import liferaft
@@ -81,6 +82,36 @@ class Impatient(Second):
 
     def sell_later(self, seconds: float, price: int) -> None:
         self.sell(price)
+
+
+@dataclass
+class Receipt:
+    price: int
+
+
+class Printing:
+    def receipt(self, price: int) -> Receipt:
+        return Receipt(price)
+
+
+@dataclass
+class NotedReceipt:
+    note: str = ""
+    price: int = 0
+
+
+class Noting:
+    """Adds a parameter, and a field to the result."""
+
+    liferaft_version = 2
+
+    def receipt(self, price: int, note: str = "") -> NotedReceipt:
+        return NotedReceipt(note, price)
+
+
+class NotingEarly(Noting):
+    def receipt(self, price: int, note: str = "") -> NotedReceipt:
+        return NotedReceipt(note or "early", price)
 
 
 async def deploy(cluster: "SimulatedCluster", cls: type, *node_ids: str) -> None:

@@ -7,7 +7,6 @@ so the node can keep running.
 """
 
 import contextlib
-import hashlib
 import logging
 import shutil
 import subprocess
@@ -34,6 +33,7 @@ from liferaft.replicated.versions.gate import change_in
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
+from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.inspection import inspect, inspect_running, read_entries
 from liferaft.storage.snapshots.file import read_state
@@ -56,16 +56,10 @@ class Report(msgspec.Struct, frozen=True):
     problem: str
 
 
-class _Result(msgspec.Struct, frozen=True, array_like=True):
-    index: int
-    digest: bytes
-    text: str
-
-
 class _Outcome(msgspec.Struct, frozen=True):
-    """The results of all commands, and the digest of each part of the final state."""
+    """The reply to each command by its index, and the digest of each part of the final state."""
 
-    results: list[_Result]
+    results: dict[int, bytes]
     parts: dict[str, str]
 
 
@@ -122,12 +116,11 @@ class _Recording:
         machine.accept_changed_code(until=self.last + 1)
         if self.snapshot is not None:
             machine.prepare(read_state(self._disk, self.snapshot)).install()
-        results: list[_Result] = []
+        results: dict[int, bytes] = {}
         for entry in self.entries_after(self.base):
             reply = _apply(machine, entry)
             if unpack(entry.data).kind == CommandKind.CALL:
-                digest = hashlib.blake2b(reply, digest_size=16).digest()
-                results.append(_Result(entry.index, digest, _reply_text(reply)))
+                results[entry.index] = reply
         parts = b"".join(digested(machine.digest_pieces()))
         return _Outcome(results, msgspec.msgpack.decode(parts, type=dict[str, str]))
 
@@ -144,7 +137,7 @@ def check_upgrade(data: Path, objects: Mapping[str, object], old_code: Path) -> 
         machine = recording.load(_named(objects, recording.active))
         expected = _replay_old_code(copy, old_code)
         try:
-            problem = _difference(recording, expected, recording.replay(machine))
+            problem = _difference(recording, machine, expected, recording.replay(machine))
             problem = problem or _try_upgrade(machine, recording.last + 1)
         except ConfigurationError as error:
             problem = str(error)
@@ -228,15 +221,19 @@ def _apply(machine: ReplicatedMachine, entry: Entry) -> bytes:
             return machine.apply(entry)
 
 
-def _difference(recording: _Recording, old: _Outcome, new: _Outcome) -> str:
-    for before, after in zip(old.results, new.results, strict=True):
-        if before.digest != after.digest:
-            entry = next(recording.entries_after(before.index - 1))
-            call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
+def _difference(
+    recording: _Recording, machine: ReplicatedMachine, old: _Outcome, new: _Outcome
+) -> str:
+    for entry in recording.entries_after(recording.base):
+        before, after = old.results.get(entry.index, b""), new.results.get(entry.index, b"")
+        if before == after:
+            continue
+        call = msgspec.msgpack.decode(unpack(entry.data).frame, type=Call)
+        if not _differ_only_in_form(machine, call, before, after):
             arguments = _value_text(call.arguments).removeprefix("[").removesuffix("]")
             return (
                 f"entry {entry.index}: {call.object}.{call.method}({arguments}) has a different"
-                f" result\n  old class: {before.text}\n  new class: {after.text}"
+                f" result\n  old class: {_reply_text(before)}\n  new class: {_reply_text(after)}"
             )
     # Each key of `parts` contains the name and the type of an attribute. So an attribute whose type
     # has changed has different keys in the two states, and is not compared.
@@ -245,6 +242,23 @@ def _difference(recording: _Recording, old: _Outcome, new: _Outcome) -> str:
     if parts:
         return f"all results are equal, but the final state differs in {', '.join(parts)}"
     return ""
+
+
+def _differ_only_in_form(
+    machine: ReplicatedMachine, call: Call, before: bytes, after: bytes
+) -> bool:
+    """Return whether a client with the new interface gets equal results from both replies."""
+    old, new = decode_frame(before), decode_frame(after)
+    if not isinstance(old, Reply) or not isinstance(new, Reply):
+        return False
+    adapter = machine.versions.adapter(call.object, call.method, is_outward=True)
+    if adapter is None or adapter.problem:
+        return False
+    decode = machine.objects[call.object].interface.methods[call.method].result.decode
+    try:
+        return (decode(adapter.convert_result(old.result)) == decode(new.result)) is True
+    except ENCODING_ERRORS:
+        return False
 
 
 def _try_upgrade(machine: ReplicatedMachine, index: int) -> str:

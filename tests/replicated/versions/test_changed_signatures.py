@@ -103,9 +103,9 @@ def test_old_and_new_clients_are_served_during_an_upgrade(
     cluster.run(old.sell(200))
     cluster.run(new.sell(price=300, count=3))
     cluster.run(by_name(new if is_leader_new else old, price=400))
-    with pytest.raises((InterfaceMismatch, NoSuchObject), match=r"sell\(rebate\) is set"):
+    with pytest.raises(InterfaceMismatch, match=r"sell\(rebate\) is set"):
         cluster.run(new.sell(rebate=1))
-    with pytest.raises((InvalidArgument, NoSuchObject)):
+    with pytest.raises(InvalidArgument):
         cluster.run(new.narrow(None))
     expected = [(100, 2, 0), (200, 1, 0), (300, 3, 0), (400, 5 if is_leader_new else 1, 0)]
     assert 3 * [expected] == states(cluster)

@@ -31,6 +31,7 @@ from liferaft.cluster.upgrades.active_code import (
 )
 from liferaft.errors import (
     InterfaceError,
+    InterfaceMismatch,
     InvalidArgument,
     InvariantViolated,
     NoSuchObject,
@@ -313,7 +314,7 @@ class VersionGate:
                 found or "which is a command in only one of the active class and this node's class",
             )
         try:
-            if (adapter := self._adapter(name, method, is_outward=False)) is not None:
+            if (adapter := self.adapter(name, method, is_outward=False)) is not None:
                 call = replace(call, arguments=adapter.convert_arguments(call.arguments))
             self._objects[name].check_arguments(call)
         except InvalidArgument:
@@ -326,7 +327,7 @@ class VersionGate:
     def for_log(self, call: Call) -> Call:
         """Return a client's command in the form for the log; `call` itself if it has that form.
 
-        Raises `InvalidArgument`, or `NoSuchObject` if the command must wait for the new version.
+        Raises `InvalidArgument`, or `NoSuchObject` for a command that the active class lacks.
         """
         name, method = call.object.partition(READ_MODE_MARK)[0], call.method
         if is_by_name(call.arguments):
@@ -335,15 +336,15 @@ class VersionGate:
         if not self._is_changed(name, method):
             return call
         own, active = self.own[name].id.version, self.active.classes[name]
-        adapter, reason = self._adapter(name, method, is_outward=True), ""
+        adapter, reason = self.adapter(name, method, is_outward=True), ""
         # The version may rise before this entry is applied, so the new class must be able to read
-        # the result, too.
+        # the converted arguments, too.
         if method in active.commands and adapter is not None and adapter.are_arguments_by_name:
             try:
                 return replace(call, arguments=adapter.convert_arguments(call.arguments))
             except InvalidArgument as error:
                 reason = f"\n{error}"
-        raise NoSuchObject(
+        raise (InterfaceMismatch if method in active.commands else NoSuchObject)(
             f"{name}.{method} is new or has a new signature in version {own}, and the cluster still"
             f" runs version {active.id.version}. Nothing was executed. Call it when the new class"
             f" is active; `liferaft upgrade` shows the progress{reason}"
@@ -356,7 +357,7 @@ class VersionGate:
             return False
         return own.commands.get(method) != active.commands.get(method)
 
-    def _adapter(self, name: str, method: str, *, is_outward: bool) -> Adapter | None:
+    def adapter(self, name: str, method: str, *, is_outward: bool) -> Adapter | None:
         """Return the adapter to the active class or from it; None if that has no description."""
         interface = self._objects[name].interface
         adapters = adapters_for(interface, self.active.classes[name].description)

@@ -223,7 +223,9 @@ class Adapter:
     """
 
     def __init__(self, name: str, caller: _Side, callee: _Side, link: _Link) -> None:
-        self._name, self._problem = name, ""
+        self._name = name
+        self.problem = ""
+        """Why no call can be converted; "" if some can."""
         self._signatures = (
             f"  caller: {caller.method.signature}\n  callee: {callee.method.signature}"
         )
@@ -232,7 +234,7 @@ class Adapter:
         try:
             self._prepare(caller.method, callee.method, arguments, results)
         except InterfaceMismatch as error:
-            self._problem = str(error)
+            self.problem = str(error)
         self.are_arguments_by_name: Final = arguments.is_by_name
         """Whether converted arguments mean the same to both versions."""
         self.is_result_by_name: Final = results.is_by_name
@@ -261,7 +263,7 @@ class Adapter:
 
     def convert_arguments(self, data: Raw) -> Raw:
         """Return the arguments as a map by name."""
-        reason = self._problem
+        reason = self.problem
         if not reason:
             try:
                 return Raw(encode(self._arguments(_decode_outermost(data))))
