@@ -151,11 +151,15 @@ class KvLab:
     # Snapshots.
 
     def log_bytes(self, node_id: NodeId) -> int:
-        """Return the size of a node's log after its snapshot."""
+        """Return the size of a node's log after its snapshot.
+
+        The description of the interface is not counted. Only the first sessions' entries have it.
+        """
+        code = self.cluster.world.nodes[node_id]._machine.versions.own["Store"].description
         core, applied = self.cluster.world.cores()[node_id], self.cluster.world.safety.applied
         snapshot = core.state.snapshot
         held = applied[snapshot.index if snapshot else 0 : core.last_index]
-        return sum(len(msgspec.msgpack.encode(entry)) for entry in held)
+        return sum(len(msgspec.msgpack.encode(entry).replace(code, b"")) for entry in held)
 
     def snapshot_bytes(self, node_id: NodeId) -> list[int]:
         """Return the sizes of a node's snapshots, the oldest first.

@@ -42,8 +42,8 @@ def test_a_cluster_of_one_runs_in_another_process_and_leaves_no_files(
         assert ("n1", True) == (node.wait_leader_blocking(), node.is_leader)
         with pytest.raises(liferaft.InterfaceMismatch):
             node.stub(Todo, name="Alarm").items()
-        with pytest.raises(liferaft.UsageError, match="no event loop"):
-            node.stub(Todo)
+        with pytest.raises(liferaft.UsageError, match="needs a running event loop"):
+            node.stub(Todo, is_async=True)
         with pytest.raises(liferaft.UsageError, match="running already"):
             node.start()
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated, Any
 from unittest import mock
 
 import msgspec
@@ -18,10 +18,12 @@ from liferaft.errors import (
 )
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.runtime.stub import core_of
+from liferaft.rpc.wire.frames import Call
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import deploy
+from tests.rpc.modules import module_of
 
 
 class Till:
@@ -56,6 +58,13 @@ class Newer:
     @liferaft.query
     def sold(self, last: int = 99, first: int = 0) -> list[tuple[int, int, int]]:
         return self.sales[first:last]
+
+
+class Stricter(Till):
+    liferaft_version = 2
+
+    def narrow(self, price: Annotated[int, msgspec.Meta(gt=0)]) -> None:
+        super().narrow(price)
 
 
 class Edited(Newer):
@@ -171,6 +180,38 @@ def test_a_batch_of_calls_by_name_is_checked_before_it_enters_the_log(
 
     assert 5 * [InterfaceMismatch] == list(map(type, cluster.run(burst)))
     assert before == leader.driver.applied_index
+
+
+def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() -> None:
+    source = """
+        class Sale(msgspec.Struct, omit_defaults=True):
+            count: int = {0}
+        class Till:
+            liferaft_version = {0}
+            def __init__(self) -> None:
+                self.sum = 0
+            def sell(self, sale: Sale) -> None:
+                self.sum += sale.count
+    """
+    old, new = module_of(source.format(1)), module_of(source.format(2))
+    with SimulatedCluster(old.Till) as cluster:
+        cluster.run(cluster.stub(old.Till).sell(old.Sale()))
+        cluster.run(deploy(cluster, new.Till, "n1", "n2"))
+        cluster.run(cluster.stub(old.Till, timeout=30).sell(old.Sale()))
+        cluster.sleep(2.0)
+
+        hosted = [machine_of(cluster, each).objects["Till"] for each in cluster.nodes]
+        assert [2, 2, 2] == [vars(each.instance)["sum"] for each in hosted]
+
+
+def test_a_node_does_not_execute_an_entry_that_its_class_would_refuse(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.run(deploy(cluster, Stricter, "n1"))
+    gate = machine_of(cluster, "n1").versions
+    call = Call(1, 1, "Till", "narrow", None, msgspec.Raw(msgspec.msgpack.encode([0])))
+
+    assert "do not fit the signature" in gate.for_own_class(call, is_initial=False)[1]
 
 
 def test_a_watch_of_an_old_client_gets_its_arguments_by_name() -> None:

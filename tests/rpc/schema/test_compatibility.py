@@ -9,10 +9,12 @@ import pytest
 
 import liferaft
 from liferaft.errors import InterfaceMismatch, InvalidArgument, ProtocolError
-from liferaft.rpc.schema.compatibility import Adapters
+from liferaft.rpc.schema.compatibility import Adapters, encoded_description
 from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.wire.frames import Bound, Welcome
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
+from tests.rpc.manual_client import ONE, ManualClient, RecordedCalls
 from tests.rpc.modules import module_of
 from tests.rpc.objects import connection_of
 
@@ -71,8 +73,9 @@ def test_equal_interfaces_need_no_adapter(connect: Connect) -> None:
         ("a: int, b: int", "a: int, c: int = 7, *, b: int", {"a": 1, "b": 2, "c": 7}),
         ("a: int, b: int, c: int = 7", "a: int, b: int", {"a": 1, "b": 2}),
         ("a: int, b: int, c: int = 7", "a: int, b: int, c: int = 8", {"a": 1, "b": 2, "c": 7}),
+        ("a: int, b: int, c: float = float('nan')", "a: int, b: int", {"a": 1, "b": 2}),
         ("a: int, b: int, c: list[int] = []", "a: int, b: int", {"a": 1, "b": 2}),
-        ("a: int, b: int", "a: float, b: int | None", {"a": 1.0, "b": 2}),
+        ("a: int, b: int", "a: int, b: int | None", {"a": 1, "b": 2}),
     ],
 )
 def test_parameters_match_by_name(
@@ -162,13 +165,55 @@ def test_a_record_that_contains_itself_is_converted_at_every_level(connect: Conn
     assert [old.Item(old.Item(None))] == old.seen
 
 
-def test_a_field_that_a_struct_omits_has_the_senders_default(connect: Connect) -> None:
-    head = "class Item(msgspec.Struct, omit_defaults=True):"
-    old, new = with_type(f"{head}\n a: int = 1"), with_type(f"{head}\n a: int = 2\n b: int = 0")
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [("a: int = 1", "a: int = 2", "1"), ("a: Kind = Kind(1)", "a: Kind = Kind(1)", "Kind.OLD")],
+)
+def test_a_field_that_a_struct_omits_has_the_senders_default(
+    connect: Connect, before: str, after: str, expected: str
+) -> None:
+    head = "Kind = enum.Enum('Kind', '{}')\nclass Item(msgspec.Struct, omit_defaults=True):\n {}"
+    old, new = with_type(head.format("OLD", before)), with_type(head.format("NEW OLD", after))
 
     connect(old, new).put(old.Item())
 
-    assert [new.Item(a=1)] == new.seen
+    assert [expected] == [str(each.a) for each in new.seen]
+
+
+def test_combined_flags_match_by_name(connect: Connect) -> None:
+    old, new = (with_type(f"Item = enum.Flag('Item', '{n}READ WRITE')") for n in ("", "ADMIN "))
+
+    for flags in (old.Item.READ | old.Item.WRITE, old.Item(0)):
+        connect(old, new).put(flags)
+    with pytest.raises(InterfaceMismatch, match=r"is ADMIN\|READ"):
+        connect(new, old).put(new.Item.ADMIN | new.Item.READ)
+
+    assert [new.Item.READ | new.Item.WRITE, new.Item(0)] == new.seen
+
+
+@pytest.mark.parametrize("is_client_newer", [True, False])
+def test_the_attributes_of_an_exception_match_by_name(
+    connect: Connect, *, is_client_newer: bool
+) -> None:
+    source = """
+        class Full(Exception):
+            {}
+        class Shop:
+            @liferaft.raises(Full)
+            def buy(self) -> None:
+                error = Full()
+                error.a, error.b = 1, 2
+                raise error
+    """
+    old, new = (
+        module_of(source.format(f)) for f in ("a: int; b: int", "c: int = 0; b: int; a: int")
+    )
+    client, server = (new, old) if is_client_newer else (old, new)
+
+    with pytest.raises(client.Full) as caught:
+        connect(client, server).buy()
+
+    assert (1, 2) == (caught.value.a, caught.value.b)
 
 
 def test_a_result_without_a_required_field_is_refused_before_the_call(connect: Connect) -> None:
@@ -306,6 +351,23 @@ def test_a_server_refuses_arguments_by_name_that_it_would_drop(given: object, te
 
     with pytest.raises(InvalidArgument, match=text):
         codec.decode(msgspec.msgpack.encode(given))
+
+
+def test_a_stored_reply_is_not_read_if_the_positions_in_it_may_have_changed() -> None:
+    old, new = (
+        with_type(f"class Item(NamedTuple):\n {f}") for f in ("a: int; b: int", "b: int; a: int")
+    )
+    interface, client = Interface.of(old.Shop), ManualClient()
+    client.protocol = RecordedCalls(interface, lambda: ONE)
+    client.bind(is_durable=True)
+    client.call(interface.methods["get"])
+    client.protocol.connection_lost(liferaft.ConnectionLost("the leader has changed"))
+
+    client.protocol.connection_opened(0.0)
+    description = encoded_description(Interface.of(new.Shop))
+    client.give(Welcome(1, ONE, 1000), Bound("", "Shop", is_durable=True, description=description))
+
+    assert [liferaft.OutcomeUnknown] == list(map(type, client.outcomes()))
 
 
 def test_an_invalid_description_is_a_protocol_error() -> None:

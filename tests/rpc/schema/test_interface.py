@@ -117,13 +117,13 @@ VALUES: list[tuple[Any, Any, str]] = [
     (decimal.Decimal, decimal.Decimal("1.10"), "Decimal"),
     (Any, {"a": [1, None]}, "Any"),
     (Item, Item(1, "a"), "Item where Item = {id: int, text: str}"),
-    (Point, Point(1.0, 2.0), "Point where Point = (x: float, y: float = ...)"),
+    (Point, Point(1.0, 2.0), "Point where Point = (x: float, y: float = 0.0)"),
     (Options, {"depth": 3}, "Options where Options = {depth: int = ...}"),
     (Color, Color.BLUE, "Color where Color = {RED=1, BLUE=2}"),
     (
         Tree,
         Tree(1, [Tree(2)]),
-        "Tree where Tree = {value: int, children: list[Tree] = ...}",
+        "Tree where Tree = {value: int, children: list[Tree] = []}",
     ),
     (Box[int], Box(3), "Box[int] where Box[int] = {content: int}"),
 ]

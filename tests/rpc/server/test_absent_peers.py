@@ -27,7 +27,8 @@ class Archive:
         self.started = 0
         self.closed_at: float | None = None
 
-    async def open(self) -> Handle:
+    async def open(self, seconds: float = 0.0) -> Handle:
+        await asyncio.sleep(seconds)
         return Handle()
 
     async def pages(self) -> AsyncIterator[bytes]:
@@ -91,6 +92,22 @@ async def test_a_client_that_returns_gets_its_reply_but_loses_old_references(awa
         assert (1, 1) == (await call, archive.started)
         (outcome,) = await asyncio.gather(handle.touch(), return_exceptions=True)
         assert isinstance(outcome, NoSuchObject) == (away > 5)
+        await liferaft.aclose(stub)
+
+
+async def test_an_executed_call_whose_reference_was_released_is_not_reported_as_refused() -> None:
+    inside = MemoryNetwork()
+    outside = LeakyNetwork(inside, seed=1)
+    async with await liferaft.aserve(Archive(), "memory:a", network=inside):
+        stub = await liferaft.aconnect(Archive, "memory:a", network=outside, timeout=60)
+        call = asyncio.ensure_future(stub.open(6.0))
+        await asyncio.sleep(0.5)
+        disconnect(outside)
+        await asyncio.sleep(8)
+        outside.heal_all()
+
+        with pytest.raises(OutcomeUnknown, match="was executed"):
+            await call
         await liferaft.aclose(stub)
 
 

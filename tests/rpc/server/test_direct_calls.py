@@ -4,6 +4,7 @@ import contextvars
 import os
 import random
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -24,7 +25,8 @@ from liferaft.errors import (
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.rpc.wire import frames as wire
-from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.transport.frames import FrameSplitter, encode_frame
 from tests.rpc.objects import connection_of
 
 TOKEN: Final = "user" * 8
@@ -158,6 +160,44 @@ def test_a_copy_of_the_last_call_is_not_executed(scene: Scene) -> None:
     connection._loop.call_soon_threadsafe(connection.send_now, copy)
 
     assert 2 == scene.stub.add(2)
+
+
+class PlainClient:
+    """Sends frames as the test chooses, each after the answer to the last one."""
+
+    def __init__(self, connected: socket.socket) -> None:
+        self._socket, self._splitter = connected, FrameSplitter(1000)
+        self.ask(wire.Hello("liferaft", 1, bytes(range(16)), TOKEN))
+
+    def ask(self, frame: wire.Frame) -> Any:
+        self._socket.sendall(encode_frame(encode(frame), 1000))
+        while not (frames := self._splitter.feed(self._socket.recv(1000))):
+            pass
+        return decode_frame(frames[0])
+
+    def add(self, number: int, acked_below: int, name: str = "Tally") -> Any:
+        return self.ask(wire.Call(number, acked_below, name, "add", None, msgspec.Raw(b"\x91\x01")))
+
+
+@pytest.mark.parametrize("is_other_object", [True, False])
+def test_a_worker_leaves_an_unusual_call_to_the_event_loop(
+    scene: Scene, *, is_other_object: bool
+) -> None:
+    other, (host, port) = Tally(), scene.server.address.split(":")
+    scene.server.host(other, name="Other")
+    with socket.create_connection((host, int(port)), timeout=30) as connected:
+        client, number, before = PlainClient(connected), 0, scene.reused
+        for name in ("Tally", "Other"):
+            client.ask(wire.Bind(name, {}, is_resumed=False))
+        while scene.reused == before:
+            number += 1
+            last = client.add(number, number)
+        if is_other_object:
+            client.add(number + 1, number + 1, "Other")
+            assert [1] == other.numbers
+        else:
+            client.add(number + 1, number)  # The last reply is not acknowledged.
+            assert last == client.add(number, number)
 
 
 def test_threads_can_share_the_stub_and_other_clients_are_served(scene: Scene) -> None:

@@ -48,6 +48,24 @@ class Direct:
     assert text_of(module.Direct) == text_of(module.Aliased)
 
 
+@pytest.mark.parametrize(
+    "head", ["@dataclass\nclass Item:", "class Item(msgspec.Struct):", "class Item(NamedTuple):"]
+)
+def test_a_field_can_have_a_type_alias(head: str) -> None:
+    module = module_of(f"{ALIAS}Keys = TypeAliasType('Keys', set[int])\n{head}\n keys: Keys | None")
+    codec, item = ValueCodec(module.Item), module.Item({1})
+
+    assert item == codec.decode(encode(codec.pack(item)))
+
+
+def test_a_served_instance_of_a_generic_class_has_its_type_arguments() -> None:
+    module = module_of(
+        f"{ALIAS}class Store(Generic[T]):\n def use(self, value: T) -> T: return value"
+    )
+    with liferaft.serve(module.Store[int](), "127.0.0.1:0") as server:
+        assert "use(value: int) -> int" == liferaft.describe(server.address).methods[0].signature
+
+
 def test_a_generic_alias_takes_the_type_arguments_of_its_interface() -> None:
     module = module_of(f"""{ALIAS}
 Feed = TypeAliasType("Feed", Iterator[T], type_params=(T,))

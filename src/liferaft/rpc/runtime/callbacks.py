@@ -10,7 +10,7 @@ from typing import Final
 
 from typing_extensions import override
 
-from liferaft.errors import ConnectionLost, NoSuchObject
+from liferaft.errors import ConnectionLost, NoSuchObject, OutcomeUnknown
 from liferaft.rpc.protocol.handshake import Handshake
 from liferaft.rpc.protocol.liveness import Timing
 from liferaft.rpc.protocol.outgoing import OutgoingCalls
@@ -85,10 +85,10 @@ class SessionReferences:
         return table
 
     def known(self, session: bytes) -> ReferenceTable:
-        """Return the table of a session, from any thread; raises `NoSuchObject` if it is gone."""
+        """Return the table of a session, from any thread; raises `OutcomeUnknown` if it is gone."""
         table = self._tables.get(session)
         if table is None:
-            raise NoSuchObject("the client is gone, so its references are no longer valid")
+            raise OutcomeUnknown("the call was executed, but the client was away for too long")
         return table
 
     def target(self, session: bytes, name: str) -> Target:

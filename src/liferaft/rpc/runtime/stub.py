@@ -330,6 +330,8 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
         "__aenter__": _aenter,
         "__aexit__": _aexit,
     }
+    if is_async:
+        namespace["__bool__"] = lambda _: True  # `if stub:` cannot await `__len__`
     for method in interface.methods.values():
         is_awaited = method.is_async if is_async is None else is_async
         function = (

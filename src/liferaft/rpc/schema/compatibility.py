@@ -130,9 +130,12 @@ class _Translator:
         self.is_by_name &= all(received.get(name, value) == value for name, value in sent.items())
 
         def convert(value: Any) -> Any:
-            if names[value] not in received:
-                raise InterfaceMismatch(f"{where} is {names[value]}, which the receiver lacks")
-            return received[names[value]]
+            # The value of a `Flag` can be the sum of several members.
+            parts = [names[value]] if value in names else [n for n in sent if sent[n] & value]
+            is_named = value in names or value == sum(sent[each] for each in parts)
+            if not is_named or not received.keys() >= set(parts):
+                raise InterfaceMismatch(f"{where} is {'|'.join(parts)}, which the receiver lacks")
+            return received[parts[0]] if value in names else sum(received[n] for n in parts)
 
         return convert
 
@@ -148,8 +151,9 @@ class _Translator:
             if name in sent:
                 changes[name] = self.of(sent[name].type, field.type, where(name))
                 # A value that the sender left out means the sender's default.
-                if sent[name].default not in (UNSET, field.default):
-                    defaults[name] = Raw(encode(sent[name].default))
+                default, is_converted = sent[name].default, changes[name] is not _unchanged
+                if default is not UNSET and (is_converted or default != field.default):
+                    defaults[name] = Raw(encode(default))
             elif field.is_required:
                 raise InterfaceMismatch(f"{where(name)} has no default, and the sender lacks it")
         if source.is_array and target.is_array:
@@ -162,7 +166,7 @@ class _Translator:
             for name, data in (defaults | given).items():
                 if name in received or name not in sent:
                     fields[name] = changes.get(name, _unchanged)(data)
-                elif not self._may_drop and decode(data) != sent[name].default:
+                elif not self._may_drop and not _is_default(decode(data), sent[name].default):
                     raise InterfaceMismatch(f"{where(name)} is set, but the receiver lacks it")
             if not target.is_array:
                 return fields
@@ -182,7 +186,7 @@ def _kind(kind: Type, classes: _Classes) -> object:
     """Return a value that is equal for two types if one can be converted to the other."""
     match kind:
         case described.Plain(name=name) | described.Items(name=name):
-            return "int" if name == "float" else name
+            return name
         case described.Literal():
             return "str" if any(isinstance(each, str) for each in kind.values) else "int"
         case described.Named():
@@ -196,12 +200,17 @@ def _kind(kind: Type, classes: _Classes) -> object:
 def _is_a(value: Any, kind: Any) -> bool:
     """Return whether a value belongs to this member of a union. The encodings never overlap."""
     if isinstance(kind, described.EnumDescription):
-        return value in kind.members.values()
+        return type(value) in map(type, kind.members.values())
     is_array = getattr(kind, "is_array", not isinstance(kind, described.Mapped))
     if type(value) is not (list if is_array else dict):
         return False
     tag = getattr(kind, "tag", None)
     return tag is None or decode(value[0 if is_array else kind.tag_field]) == tag
+
+
+def _is_default(value: object, default: object) -> bool:
+    # A description has a `datetime` as text, and NaN is not equal to itself.
+    return value == default or repr(msgspec.to_builtins(value, enc_hook=repr)) == repr(default)
 
 
 def _key(convert: _Convert, key: Any) -> Any:

@@ -432,7 +432,8 @@ def _field_default(field: Field | None) -> Any:
     with contextlib.suppress(*ENCODING_ERRORS):
         if field.factory is None and field.default is not msgspec.UNSET:
             return _plain(field.default, field.hint)
-    return msgspec.UNSET
+    # The factories of a class that was made from a description have their described value.
+    return getattr(field.factory, "described", msgspec.UNSET)
 
 
 def _plain(value: object, hint: Any) -> Any:
@@ -519,6 +520,9 @@ def _class_text(cls: ClassDescription) -> str:
         return f"{{{', '.join(f'{name}={value!r}' for name, value in cls.members.items())}}}"
     fields = [] if cls.tag is None else [f"{cls.tag_field}: {cls.tag!r}"]
     for each in cls.fields:
-        default = "" if each.is_required else " = ..."
-        fields.append(f"{each.encode_name}: {type_text(each.type)}{default}")
+        # The default is part of the signature, because a sender may leave the field out.
+        default = f" = {'...' if each.default is msgspec.UNSET else repr(each.default)}"
+        fields.append(
+            f"{each.encode_name}: {type_text(each.type)}{'' if each.is_required else default}"
+        )
     return f"({', '.join(fields)})" if cls.is_array else f"{{{', '.join(fields)}}}"

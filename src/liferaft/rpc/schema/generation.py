@@ -320,6 +320,7 @@ def _factory(field: FieldDescription, hints: Mapping[str, Any]) -> Callable[[], 
             return msgspec.UNSET
         return default_of(copy.deepcopy(field.default), hints.get(field.name, Any))
 
+    vars(make)["described"] = field.default
     return make
 
 

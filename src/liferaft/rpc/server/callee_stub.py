@@ -126,7 +126,9 @@ class CalleeStub:
         use.
         """
         if not isinstance(interface, Interface):
-            interface = Interface.of(interface or implementation.__class__)
+            # An instance of a generic class has its type arguments in `__orig_class__`.
+            own = getattr(implementation, "__orig_class__", implementation.__class__)
+            interface = Interface.of(interface or own)
         name = name or interface.name
         if name in self._makers:
             raise ConfigurationError(

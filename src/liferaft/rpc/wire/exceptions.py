@@ -46,7 +46,7 @@ class _Details(msgspec.Struct, omit_defaults=True):
     """The contents of `Failure.details`.
 
     In `exceptions` and `groups`, a numeric key is an index into the exception's `args`. Any other
-    key is an attribute name.
+    key is an attribute name. `names` are those of the annotated attributes in `Failure.fields`.
     """
 
     attributes: dict[str, msgspec.Raw] = {}
@@ -55,6 +55,7 @@ class _Details(msgspec.Struct, omit_defaults=True):
     groups: dict[str, list[Failure]] = {}
     built_in: str = ""
     unset: list[str] = []
+    names: list[str] = []
 
 
 class ExceptionCodec:
@@ -152,6 +153,7 @@ class _Writer:
             if name not in codec.fields:
                 details.attributes[name] = self._value(name, value, codec, details)
         details.unset = [name for name in codec.fields if not hasattr(error, name)]
+        details.names = list(codec.fields)
         row: list[Any] = [args]
         for name, field in codec.annotated.items():
             row.append(None if name in details.unset else field.pack(getattr(error, name)))
@@ -290,9 +292,10 @@ def _recreate(
         for name, value in details.attributes.items()
         if _is_state(cls, name)
     }
-    for (name, field), value in zip(codec.annotated.items(), annotated, strict=True):
-        if name not in details.unset:
-            attributes[name] = field.decode(value)
+    # The server may have another version of the class, so the attributes match by name.
+    for name, value in zip(details.names or codec.fields, annotated, strict=True):
+        if name in codec.fields and name not in details.unset:
+            attributes[name] = codec.annotated[name].decode(value)
     error = _create(cls, args, attributes)
     if text_of(error) != failure.message:
         # Make `str(error)` return the server's message. The recreated exception has a different

@@ -102,7 +102,10 @@ def layout_of(hint: Any, *, is_exact: bool) -> Layout | None:
         return _model_layout(cls, is_exact=is_exact)
     for mark, make_layout in _LAYOUTS.items():
         if hasattr(cls, mark):
-            return make_layout(cls, hint)
+            # msgspec does not know every kind of type alias.
+            is_plain = hints_of(cls) == typing.get_type_hints(cls, include_extras=True)
+            layout = make_layout(cls, hint)
+            return layout if is_plain else layout._replace(is_native=False)
     return None
 
 
