@@ -259,9 +259,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._suspended_before = self._suspended()
         due = deadline
         if self.state is _BOUND or (self.state is _LEAVING and object_name is not None):
-            if self.handshake.adapters.calls or size_bytes > min(
-                SLOW_FRAME_BYTES, self.frame_bytes_max
-            ):
+            if self.handshake.adapters.calls or size_bytes > self.frame_bytes_max:
                 self._send_call(call, self.round_trip.interval, now)
             else:
                 # A shortcut for the common case, which does not encode the frame again.
@@ -271,6 +269,8 @@ class OutgoingCalls(Generic[WaiterT]):
                 call.sent_at = call.begun_at = now
                 call.interval = self.round_trip.interval
                 call.resend_at = now + call.interval
+                if size_bytes > SLOW_FRAME_BYTES:
+                    call.resend_at += travel_time(frame)
             if is_first:
                 self._liveness.ask(now)
             if due is None or call.resend_at < due:
