@@ -58,7 +58,7 @@ class SocketLoan:
         self._loop = asyncio.get_running_loop()
         self._timer = self._loop.call_later(IDLE_MAX, self._check_idle)
 
-    # Methods for the thread. All but `wait` need the lock.
+    # Methods for the thread. All but `wait` need the lock, and `wait` must not block with it.
 
     @property
     def is_usable(self) -> bool:

@@ -52,7 +52,7 @@ async def test_a_thread_sends_nothing_to_a_server_that_has_closed_the_socket(len
     lent.there.close()
 
     assert not lent.direct.try_call(lent.call)
-    assert lent.call.sent is None
+    assert lent.call.sent_at is None
 
 
 async def test_the_loop_learns_that_an_interrupted_thread_may_have_sent_half_a_frame(

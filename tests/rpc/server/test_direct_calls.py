@@ -80,7 +80,7 @@ class Scene:
         while True:
             before = self.reused
             self.stub.zeros(0)
-            if self.reused > before and connection_of(self.stub).direct is not None:
+            if self.reused > before and connection_of(self.stub).lender.direct is not None:
                 return
 
 
@@ -95,7 +95,7 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
 
     monkeypatch.setattr(ObjectDispatcher, "reuse", counted)
     # On a slow machine, no call would count as quick.
-    for module in ("client.connection", "server.server"):
+    for module in ("client.thread_calls", "server.server"):
         monkeypatch.setattr(f"liferaft.rpc.{module}.WAIT", 1.0)
     monkeypatch.setattr("liferaft.transport.loan.SocketLoan.wait.__defaults__", (0.05,))
     monkeypatch.setattr("liferaft.transport.loan.IDLE_MAX", 0.1)
@@ -154,7 +154,7 @@ def test_a_method_can_call_its_own_object_with_one_thread(scene: Scene) -> None:
 def test_a_copy_of_the_last_call_is_not_executed(scene: Scene) -> None:
     scene.stub.add(1)
     connection = connection_of(scene.stub)
-    direct = connection.direct
+    direct = connection.lender.direct
     number = (connection._calls.session if direct is None else direct).next_number - 1
     copy = encode(wire.Call(number, number, "Tally", "add", None, msgspec.Raw(b"\x91\x01")))
     connection._loop.call_soon_threadsafe(connection.send_now, copy)

@@ -7,7 +7,7 @@ new attributes stay out of snapshots, so nodes with the old class keep the same 
 
 Invariant: the arguments in an entry are valid for the active class, and have all its parameters. A
 leader converts them to that form (`for_log`), and a node with a newer class converts them to its
-own (`for_own_class`). So all nodes read an entry in the same way, whatever the client's version.
+own (`for_own_class`). So all nodes read an entry in the same way, for every version of a client.
 """
 
 import inspect

@@ -1,7 +1,8 @@
 """The client's connection to a server: connects to one of several addresses, and reconnects.
 
-`ClientConnection` is used on a single event loop. The code that makes the calls is in its base
-class, `runtime.driver.CallDriver`. `router.Router` chooses the connection for each call of a stub.
+`ClientConnection` is used on a single event loop; threads use only `read` and `lender.direct`. The
+code that makes the calls is in its base class, `runtime.driver.CallDriver`. `router.Router` chooses
+the connection for each call of a stub.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ from liferaft.errors import (
 from liferaft.operating_system import after_fork, suspended_seconds
 from liferaft.rpc.client.addresses import AddressBook
 from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, find_server, is_silent
-from liferaft.rpc.client.thread_calls import LOCK_TIMEOUT, DirectCalls, ThreadCall
+from liferaft.rpc.client.thread_calls import SocketLender, ThreadCall
 from liferaft.rpc.context import call_chain
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.protocol.core import RpcProtocol, Side
@@ -54,8 +55,6 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import FRAME_BYTES_MAX, Network, Transport
-from liferaft.transport.loan import STREAK, WAIT
-from liferaft.transport.stream import StreamTransport
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -121,10 +120,7 @@ class ClientConnection(CallDriver):
             suspended=suspended_seconds,
         )
         super().__init__(calls, interface=interface, timeout=timeout, interceptors=interceptors)
-        self.direct: DirectCalls | None = None
-        """Set while threads may use the socket themselves."""
-        # The number of quick calls of threads in a row.
-        self._streak = 0
+        self.lender: Final = SocketLender(calls, self.begin)
         self._network = network
         self._inquiry: asyncio.Task[None] | None = None
         self._transport: Transport | None = None
@@ -224,7 +220,7 @@ class ClientConnection(CallDriver):
         self._end_loan()
         self._set_closed("is closed")
         self._calls.fail_all(StubClosed(f"the {self.interface.name} stub was closed"))
-        self._end_waiting(StubClosed(f"the {self.interface.name} stub was closed"))
+        self._finish_wait_bound(StubClosed(f"the {self.interface.name} stub was closed"))
         if self._transport is not None:
             self._transport.send(encode(wire.Goodbye("closed by the client", is_final=True)))
             self._transport.close()
@@ -333,38 +329,17 @@ class ClientConnection(CallDriver):
         """Start a call for a waiting thread. Errors are passed to the thread as its outcome."""
         call.driver = self
         try:
-            if call.sent is None:
+            if call.sent_at is None:
                 self._check_callable(call.request)
-                # This is the chain of the calling thread: the loop runs `begin` in its context.
-                call.pending = self.start(call.request, call, call_chain.current.get())
-            else:
-                call.pending = self.start(call.request, call, (), sent_at=call.sent[1])
+            # The loop runs `begin` in the context of the calling thread, unless that has sent it.
+            chain = call_chain.current.get() if call.sent_at is None else ()
+            call.pending = self.start(call.request, call, chain, sent_at=call.sent_at)
         except (LiferaftError, *ENCODING_ERRORS) as error:
             call.set_result(error)
 
-    def _lend_socket(self) -> None:
-        transport = self._transport
-        # With references, the server may call back at any time.
-        if self._has_references or not isinstance(transport, StreamTransport):
-            return
-        socket = self._calls.lend() and transport.lend(self._loan_ended, lock_timeout=LOCK_TIMEOUT)
-        if socket:
-            self.direct = DirectCalls(socket, self._calls, self._loop.time)
-
     @override
     def _end_loan(self) -> None:
-        if self.direct is not None:
-            self.direct.socket.end()
-
-    def _loan_ended(self) -> None:
-        direct, self.direct = self.direct, None
-        assert direct is not None
-        call = direct.unanswered
-        if call is None or call.sent is None:
-            self._calls.resume(direct.next_number, self._loop.time())
-        else:
-            self._calls.resume(call.sent[0], self._loop.time())
-            self.begin(call)
+        self.lender.end()
 
     # Effects.
 
@@ -372,12 +347,10 @@ class ClientConnection(CallDriver):
     def _answered(self, call: PendingCall[Waiter], outcome: Outcome) -> None:
         if self._calls.state.is_bound:
             self._book.succeeded()
-        if type(call.waiter) is ThreadCall:
-            is_quick = not self._calls.session.pending and self._loop.time() - call.made_at < WAIT
-            self._streak = self._streak + 1 if is_quick else 0
-            if self._streak >= STREAK and self.direct is None:
-                self._streak = 0
-                self._lend_socket()  # before the thread wakes up and makes its next call
+        # With references, the server may call back at any time, so the loop keeps the socket.
+        # Otherwise lend it now, before the thread wakes up and makes its next call.
+        if type(call.waiter) is ThreadCall and not self._has_references:
+            self.lender.note_answer(call, self._transport, self._loop.time)
         super()._answered(call, outcome)
 
     @override
@@ -388,7 +361,7 @@ class ClientConnection(CallDriver):
             self._connected()
         else:
             if effect.is_permanent:
-                self._end_waiting(copy_error(effect.reason))
+                self._finish_wait_bound(copy_error(effect.reason))
             self._leave(effect)
 
     def _connected(self) -> None:
@@ -402,9 +375,9 @@ class ClientConnection(CallDriver):
         if self._callbacks is not None:
             self._callbacks.adapters = calls.handshake.adapters.callbacks
         if self.is_bound:
-            self._end_waiting(None)
+            self._finish_wait_bound(None)
 
-    def _end_waiting(self, error: LiferaftError | None) -> None:
+    def _finish_wait_bound(self, error: LiferaftError | None) -> None:
         """Let `wait_bound` return, or raise `error`."""
         waiter = self._bound_waiter
         if waiter is None or waiter.done():
@@ -470,7 +443,7 @@ class ClientConnection(CallDriver):
         self.is_draining = True
         self._calls.drain()
         self._owner.replace(self, [*others, here])
-        self._end_waiting(None)
+        self._finish_wait_bound(None)
 
     def _hand_over(self, *, is_refused: bool) -> None:
         """Once a draining server is gone, let the owner resend idempotent calls.
@@ -606,7 +579,7 @@ class ClientConnection(CallDriver):
 
     def after_fork(self) -> None:
         """Mark the connection as closed in a forked child, because the parent still uses it."""
-        self._why_closed, self.direct = FORKED, None
+        self._why_closed, self.lender.direct = FORKED, None
         if self._reconnecting is not None:
             _forked.append(self._reconnecting)
 

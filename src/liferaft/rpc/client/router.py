@@ -126,7 +126,7 @@ class Router(Connection):
         is_plain = not call_chain.current.get() and (
             request.time_left is None or request.time_left > 0
         )
-        direct = connection.direct if is_plain else None
+        direct = connection.lender.direct if is_plain else None
         try:
             if direct is None or not direct.try_call(call):
                 runner.call_soon(self._begin, call)

@@ -25,7 +25,8 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.call_limits import check_nesting
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.nesting import UNCHECKED_BYTES_MAX
-from liferaft.transport.loan import LENT_BYTES_MAX, SocketLoan
+from liferaft.transport.loan import LENT_BYTES_MAX, STREAK, WAIT, SocketLoan
+from liferaft.transport.stream import StreamTransport
 
 LOCK_TIMEOUT: Final = 0.5
 """Seconds that the loop waits for a thread that holds the lock of the socket. The thread may be in
@@ -39,14 +40,15 @@ The next call is on its way for about as long, so the check would prevent little
 class ThreadCall:
     """A call for which a thread waits. It has `done` and `set_result`, like a future."""
 
-    __slots__ = ("_lock", "direct", "driver", "outcome", "pending", "request", "sent")
+    __slots__ = ("_lock", "direct", "driver", "number", "outcome", "pending", "request", "sent_at")
 
     def __init__(self, request: CallRequest) -> None:
         self.request = request
         self.outcome: Any = None
         self.direct: DirectCalls | None = None
-        self.sent: tuple[int, float] | None = None
-        """The number of the call and the time, if the thread may have sent it itself."""
+        self.sent_at: float | None = None
+        """Set if the thread may have sent the call itself, with `number`."""
+        self.number = 0
         self.driver: CallDriver | None = None
         self.pending: PendingCall[Any] | None = None
         self._lock = threading.Lock()
@@ -119,7 +121,7 @@ class DirectCalls:
                 return False
             if may_be_closed and socket.wait(0):
                 return False
-            call.sent = number, self._clock()
+            call.number, call.sent_at = number, self._clock()
             socket.write(frame)
         socket.wait()
         with socket.lock:
@@ -135,3 +137,45 @@ class DirectCalls:
             self._running.clear()
         call.outcome, self._open_until = reply, time.monotonic() + OPEN_FOR
         return True
+
+
+class SocketLender:
+    """Decides when the socket of a connection is lent, and takes it back; used on the event loop.
+
+    The connection must call `end` before it reports any event to `calls`. `adopt` lets the loop
+    continue a call that a thread has sent.
+    """
+
+    def __init__(self, calls: OutgoingCalls[Any], adopt: Callable[[ThreadCall], None]) -> None:
+        self.direct: DirectCalls | None = None
+        """Set while threads may use the socket themselves."""
+        self._calls, self._adopt = calls, adopt
+        self._quick_count = 0
+
+    def note_answer(
+        self, call: PendingCall[Any], transport: object, clock: Callable[[], float]
+    ) -> None:
+        """Lend the socket if the last few calls of threads were quick, and no call is left."""
+        is_quick = not self._calls.session.pending and clock() - call.made_at < WAIT
+        self._quick_count = self._quick_count + 1 if is_quick else 0
+        if self._quick_count < STREAK or self.direct is not None:
+            return
+        self._quick_count = 0
+        if isinstance(transport, StreamTransport) and self._calls.try_lend():
+            socket = transport.lend(lambda: self._ended(clock()), lock_timeout=LOCK_TIMEOUT)
+            self.direct = None if socket is None else DirectCalls(socket, self._calls, clock)
+
+    def end(self) -> None:
+        """Take the socket back, if it is lent."""
+        if self.direct is not None:
+            self.direct.socket.end()
+
+    def _ended(self, now: float) -> None:
+        direct, self.direct = self.direct, None
+        assert direct is not None
+        call = direct.unanswered
+        if call is None or call.sent_at is None:
+            self._calls.end_loan(direct.next_number, now)
+        else:
+            self._calls.end_loan(call.number, now)
+            self._adopt(call)

@@ -53,7 +53,6 @@ from liferaft.rpc.protocol.liveness import Liveness, Timing
 from liferaft.rpc.protocol.retransmission import (
     BACKOFF_MAX,
     RESENT_CALLS_MAX,
-    SLOW_FRAME_BYTES,
     WORKING_INTERVAL,
     RoundTripTime,
     travel_time,
@@ -161,7 +160,7 @@ class OutgoingCalls(Generic[WaiterT]):
         """Create the state without a connection.
 
         With `is_balanced`, calls that another server may execute fail as soon as the current server
-        is gone, so that the balancer can resend them. `metadata` is sent with every call. With
+        is gone, so that `Router` can resend them. `metadata` is sent with every call. With
         `calls_back` the calls go from a server to objects of its client. `suspended` returns for
         how many seconds this machine was suspended so far, because `now` may not advance meanwhile.
         """
@@ -186,8 +185,8 @@ class OutgoingCalls(Generic[WaiterT]):
         self._is_balanced = is_balanced
         self._stream_sign = -1 if calls_back else 1
         self._suspended = suspended
-        # The value of `suspended()` when the number of pending calls last rose from 0 to 1. A
-        # larger value later shows that the machine was suspended since then.
+        # The value of `suspended()` when the number of pending calls last rose from 0 to 1, or when
+        # the socket was lent. A larger value later shows that the machine was suspended since then.
         self._suspended_before = 0.0
         # Whether a server may already have opened the session.
         self._has_greeted = False
@@ -230,7 +229,7 @@ class OutgoingCalls(Generic[WaiterT]):
         If `arguments` is a tuple, it is encoded here together with the frame. Large buffers in it
         are not copied and must not change before the reply. A call with `streams` is given up when
         nothing was received from the server for `silence_max` seconds. With `is_sent`, a thread has
-        already sent the call: see `lend`.
+        already sent the call: see `try_lend`.
         """
         if self.is_failure_permanent:
             raise copy_error(self.failure)
@@ -268,9 +267,7 @@ class OutgoingCalls(Generic[WaiterT]):
                 call.sent_count = 1
                 call.sent_at = call.begun_at = now
                 call.interval = self.round_trip.interval
-                call.resend_at = now + call.interval
-                if size_bytes > SLOW_FRAME_BYTES:
-                    call.resend_at += travel_time(frame)
+                call.resend_at = now + call.interval + travel_time(frame)
             if is_first:
                 self._liveness.ask(now)
             if due is None or call.resend_at < due:
@@ -302,20 +299,19 @@ class OutgoingCalls(Generic[WaiterT]):
         if self.state.is_bound:
             self._effects.append(frame)
 
-    def lend(self) -> int | None:
-        """Return the number of the next call if threads may make calls on their own, else None.
+    def try_lend(self) -> bool:
+        """Return whether threads may now make calls on their own, from `session.next_number` on.
 
-        The driver must call `resume` before it reports another event. It may then pass the last
-        call of a thread to `call`, with `is_sent`.
+        The driver must then call `end_loan` before it reports another event. After that, it may
+        pass the last call of a thread to `call`, with `is_sent`.
         """
         is_idle = self.state is _BOUND and not self.session.pending and not self.waiting.calls
-        if not is_idle or self.handshake.adapters.calls:
-            return None
-        self._suspended_before = self._suspended()
-        return self.session.next_number
+        if is_idle:
+            self._suspended_before = self._suspended()
+        return is_idle and not self.handshake.adapters.calls
 
-    def resume(self, next_number: int, now: float) -> None:
-        """Continue after `lend`. The server has answered the calls below `next_number`."""
+    def end_loan(self, next_number: int, now: float) -> None:
+        """Continue after `try_lend`. The server has answered the calls below `next_number`."""
         self.session.next_number = next_number
         self._liveness.frame_received(now)
 
@@ -458,7 +454,7 @@ class OutgoingCalls(Generic[WaiterT]):
             self._effects.append(encode(frame))
 
     def _send_call(self, call: PendingCall[WaiterT], interval: float, now: float) -> None:
-        """Send a call again, or for the first time after it waited for a connection."""
+        """Send a call with its present number and deadline; fail it if it does not fit."""
         left = None if call.deadline is None else call.deadline - now
         earlier = decode_frame(outline_of(call.frame))
         assert isinstance(earlier, wire.Call)
@@ -596,11 +592,11 @@ class OutgoingCalls(Generic[WaiterT]):
         self._fail_reassignable(is_gone=not stays)
 
     def drain(self) -> None:
-        """Make no new calls any more, also not after a reconnect: another server gets them."""
+        """Enter `LEAVING` also after a reconnect: another server gets the new calls."""
         self._is_draining = True
 
     def _fail_reassignable(self, *, is_gone: bool) -> None:
-        """With `is_balanced`, fail the calls that the balancer may send to another server."""
+        """With `is_balanced`, fail the calls that `Router` may send to another server."""
         if self._is_balanced:
             for call in list(self.session.pending.values()):
                 text = f"{call.method.name}: {self.failure}"

@@ -27,7 +27,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     waiter: WaiterT
     sent_count: int = 0
     # True if the client has cancelled the call but still needs the reply to update its reference
-    # counts. The call is then resent with `time_left=0`, so the server does not start them.
+    # counts. The call is then resent with `time_left=0`, so the server does not start it.
     is_given_up: bool = False
     # When the call was first sent over the current connection.
     begun_at: float = -math.inf

@@ -2,7 +2,8 @@
 
 A request passes through a chain of connections: `interception.InterceptedConnection` if the stub
 has interceptors, then `client.router.Router`, which chooses the server, and last a
-`driver.CallDriver`, which sends it.
+`driver.CallDriver`, which sends it. A stub for a reference has a
+`reference_calls.ReferenceConnection` in place of the router.
 """
 
 from abc import ABC, abstractmethod
@@ -23,7 +24,8 @@ class CallRequest(msgspec.Struct, eq=False):
     arguments: tuple[Any, ...] | msgspec.Raw
     """A value for each parameter in order (`MethodSignature.flatten`), or the encoded tuple."""
     time_left: float | None = None
-    """Seconds until the deadline. None means the ambient deadline, or else the stub's timeout."""
+    """Seconds until the deadline. None means the ambient deadline, or else the stub's timeout;
+    for `CallDriver.start`, it means no deadline."""
     is_async: bool | None = None
     """The form of the stubs for references in the result; see `stub.new_stub`."""
     metadata: Mapping[str, str] | None = None

@@ -1,8 +1,8 @@
 """Makes calls over a connection: the asyncio driver of `OutgoingCalls`.
 
 `CallDriver` reports events to `OutgoingCalls`, and carries out the effects: it sends frames, and
-wakes the waiting tasks and threads. A driver is used on one event loop only. Derived classes make
-the connection: `client.connection.ClientConnection` connects to a server, and
+wakes the waiting tasks and threads. A driver is used on one event loop, except for `read`. Derived
+classes make the connection: `client.connection.ClientConnection` connects to a server, and
 `callbacks.CallbackConnection` uses the connection that a client opened.
 """
 
@@ -231,12 +231,10 @@ class CallDriver(Connection):
     def read(self, request: CallRequest, call: PendingCall[Waiter] | None, outcome: Outcome) -> Any:
         """Return the result of a call, or raise its exception. Any thread may call this."""
         method = request.method
-        if not isinstance(outcome, wire.Reply):
-            raise (
-                outcome
-                if isinstance(outcome, BaseException)
-                else decode_failure(outcome, method.declared)
-            )
+        if isinstance(outcome, wire.Failure):
+            raise decode_failure(outcome, method.declared)
+        if isinstance(outcome, BaseException):
+            raise outcome
         data = outcome.result
         if request.on_reply is not None:
             request.on_reply(data)

@@ -2,7 +2,8 @@
 
 `ObjectDispatcher` finds the session of a call, checks limits and roles, passes the arguments to the
 method, and stores the reply. Its sessions are in memory and end with the process. The dispatcher
-does not handle connections: on both ends, `core.RpcProtocol` passes the calls to it.
+does not handle connections: on both ends, `core.RpcProtocol` passes the calls to it. On a lent
+socket, a worker passes them through `bind_arguments` and `reuse`.
 """
 
 import asyncio
@@ -577,7 +578,7 @@ class ObjectDispatcher:
         self._execution_bytes -= execution.size_bytes
 
     def executed(self, execution: _Execution, reply: CallFrame) -> None:
-        """Store the reply of a call that has ended, and send it."""
+        """Store the reply of a call that has ended, and send it unless `answer_early` has."""
         request, session = execution.request, execution.session
         self._ended(execution)
         self.calls_served += not execution.is_counted

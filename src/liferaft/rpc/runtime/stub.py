@@ -2,7 +2,7 @@
 
 Each interface gets a class with its methods, made by reflection. `StubCore` is the state of one
 stub. Async methods use the connection directly, on its event loop. Blocking methods pass the call
-to that loop and wait. A stub does not deal with frames or sessions.
+to that loop, or send it on a lent socket, and wait. A stub does not deal with frames or sessions.
 """
 
 import asyncio
@@ -334,9 +334,7 @@ def _make_class(interface: Interface, is_async: bool | None) -> type:
         namespace["__bool__"] = lambda _: True  # `if stub:` cannot await `__len__`
     for method in interface.methods.values():
         is_awaited = method.is_async if is_async is None else is_async
-        function = (
-            _async_method(method, is_async) if is_awaited else _blocking_method(method, is_async)
-        )
+        function = (_async_method if is_awaited else _blocking_method)(method, is_async)
         function.__name__ = method.name
         function.__qualname__ = f"{interface.name}.{method.name}"
         function.__doc__ = method.function.__doc__

@@ -1,4 +1,4 @@
-"""`acall`: an awaited call that type checkers understand, whatever the interface declares."""
+"""`acall`: an awaited call of any method of a stub, in a form that type checkers understand."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
