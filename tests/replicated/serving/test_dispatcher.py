@@ -294,7 +294,7 @@ async def test_a_batch_of_commands_that_the_active_version_lacks_is_refused() ->
     server: Any = world.nodes["n1"]._server
     (connection,) = server._transports
     connection._protocol.bound["TodoList"]._versions = SimpleNamespace(
-        differs=True, for_log=mock.Mock(side_effect=NoSuchObject("too new"))
+        differs=True, is_inactive=False, for_log=mock.Mock(side_effect=NoSuchObject("too new"))
     )
 
     connection.frames_received([encode(adding(1)), encode(adding(2))])
