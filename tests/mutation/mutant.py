@@ -106,12 +106,13 @@ _REPORT_ERRORS = """
 try:
     pass
 except (AttributeError, ImportError, NameError, TypeError) as _error:
-    if _error.__traceback__.tb_next is None:
+    if _error.__traceback__.tb_next is None and type(_error).__module__ == "builtins":
         _errors_of_mutants.append(_error)
     raise
 """
 """Surrounds the body of an edited function. A node catches errors and stops, so a misspelled name
-in an edit would otherwise look like a detected bug."""
+in an edit would otherwise look like a detected bug. liferaft's own subclasses of these errors are
+raised on purpose."""
 
 
 @contextmanager
