@@ -174,6 +174,7 @@ class HubClient:
                 self.scene.answered += 1
             if self.random.random() < 0.2:
                 del self.held[:-2]
+                gc.collect(0)
             if self.random.random() < 0.05:
                 self.held.clear()
                 await liferaft.aclose(self.stub)

@@ -646,6 +646,25 @@ async def test_the_lease_of_a_client_that_went_silent_ends() -> None:
             await account.deposit(1)
 
 
+@pytest.mark.parametrize("has_arrived", [True, False])
+async def test_a_sent_call_ends_when_the_server_drops_its_references(*, has_arrived: bool) -> None:
+    inside = MemoryNetwork()
+    outside = LeakyNetwork(inside, seed=1)
+    async with world(outside, inside) as here:
+        account = await here.bank.open("ada")
+        outside.set(outgoing=Leak(loss=0.0 if has_arrived else 1.0), incoming=Leak(loss=1.0))
+        call = asyncio.ensure_future(
+            here.bank.keep(WatcherObject()) if has_arrived else here.bank.is_own(account)
+        )
+        await asyncio.sleep(22)  # The server has dropped the references, and the client has not.
+        assert (0, has_arrived) == (here.exports_of_server, here.exports_of_client)
+        outside.set(outgoing=Leak(), incoming=Leak())
+
+        with pytest.raises(OutcomeUnknown, match="its references have expired"):
+            await call
+        assert 0 == here.exports_of_client
+
+
 async def test_a_short_network_interruption_does_not_end_a_lease() -> None:
     inside = MemoryNetwork()
     outside = LeakyNetwork(inside, seed=1)

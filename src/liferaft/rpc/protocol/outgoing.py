@@ -685,11 +685,16 @@ class OutgoingCalls(Generic[WaiterT]):
     def lose_references(self) -> None:
         """Record that the server has forgotten all references.
 
-        Calls that were not sent yet continue if they refer only to objects of this side.
+        Calls that were not sent yet continue if they refer only to objects of this side. A sent
+        call with references ends: the server may have received and dropped them, or may still need
+        them, and its reply would not tell which.
         """
         self.epoch += 1
         for call in list(self.session.pending.values()):
-            if not call.sent_count and call.uses_peer_reference:
+            if call.sent_count and call.exported is not None and not call.may_run_twice:
+                text = f"{call.method.name} may have been executed, and its references have expired"
+                self.answer(call, OutcomeUnknown(text))
+            elif not call.sent_count and call.uses_peer_reference:
                 text = f"{call.method.name}: the server changed and has forgotten the references"
                 self.answer(call, Unreachable(text))
         pending = self.session.pending.values()
