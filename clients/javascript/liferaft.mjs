@@ -373,6 +373,7 @@ export class Connection {
         return this.#leave(new Unreachable(`the server ended the connection: ${frame[1]}`));
       case KIND.LEAVING:
         return this.#leaveDrainingServer();
+      case KIND.MEMBERS: // This client learns addresses only from redirects.
       case KIND.PONG:
         return undefined;
       default:

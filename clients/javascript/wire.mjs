@@ -21,6 +21,7 @@ export const KIND = {
   PONG: 14,
   GOODBYE: 15,
   LEAVING: 16,
+  MEMBERS: 17,
   CHUNK: 18,
   CREDIT: 19,
 };
@@ -41,6 +42,7 @@ const FIELDS_MIN = {
   14: 0,
   15: 2,
   16: 0,
+  17: 1,
   18: 5,
   19: 5,
 };

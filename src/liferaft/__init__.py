@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from liferaft.api import aclose, aconnect, adescribe, aserve, close, connect, describe, serve
     from liferaft.errors import (
         AddressError,
+        ClusterReplaced,
         ConfigurationError,
         ConnectionLost,
         DamagedLog,
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
         cancel_timer,
         changed,
         depends_on,
+        generation,
         monotonic,
         now,
         query,
@@ -97,6 +99,7 @@ __all__ = [
     "AddressError",
     "CalleeStub",
     "CallerStubCreator",
+    "ClusterReplaced",
     "ConfigurationError",
     "ConnectionLost",
     "DamagedLog",
@@ -155,6 +158,7 @@ __all__ = [
     "deadline",
     "depends_on",
     "describe",
+    "generation",
     "idempotent",
     "interface_class",
     "monotonic",
@@ -181,7 +185,7 @@ _MODULES: Final = {
         ("Interface", "idempotent", "oneway", "raises", "role"), "liferaft.rpc.schema.interface"
     ),
     **dict.fromkeys(
-        ("after", "cancel_timer", "monotonic", "now", "random", "uuid4"),
+        ("after", "cancel_timer", "generation", "monotonic", "now", "random", "uuid4"),
         "liferaft.replicated.object_api",
     ),
     **dict.fromkeys(("changed", "depends_on", "query"), "liferaft.replicated.object_api"),

@@ -29,7 +29,7 @@ library has a class with the same meaning, the exception derives from that class
     |-- CannotApply                      this node cannot apply an entry of the log
     |-- NodeExited                       the process of a `liferaft.Node` ended unexpectedly
     |-- Removed                          this node was removed from its cluster
-    |-- ReplicaDiverged                  this node's state differs from the other replicas
+    |-- ClusterReplaced                  the cluster was restored; raised once by each stub
     |-- RemoteError                      the method raised an exception that it does not declare
     |-- ProtocolError                    the other process violated the protocol
     |-- StorageError (OSError)
@@ -190,11 +190,12 @@ class Removed(LiferaftError):
     """
 
 
-class ReplicaDiverged(LiferaftError):
-    """This node's state differs from the majority's state, or no majority agrees on a state.
+class ClusterReplaced(LiferaftError):
+    """The stub has reached another cluster than before, for example one restored from a backup.
 
-    The log is intact, but the same commands had different effects on different nodes. Earlier
-    replies of this node may have been wrong. The node stops, and the message says how to continue.
+    Acknowledged writes may be missing there, and locks and tokens from before are void. A call that
+    was under way may have been executed by the old cluster. The stub raises this error once, and
+    its next call goes to the new cluster.
     """
 
 
@@ -204,13 +205,22 @@ class CannotApply(LiferaftError):
     The node keeps running: it stores the log and votes. If another member was able to apply the
     entry, the node copies that member's state.
 
-    `is_code` is True if the entry needs a different version of the hosted classes. `is_state_lost`
-    is True if the entry's command was partly executed, which makes this node's state unusable.
+    `advice` tells the operator what to do if no member has that state. `may_be_accepted` is True if
+    `--accept-changed-code` lets the node continue. `is_state_lost` is True if the entry's command
+    was partly executed, which makes this node's state unusable.
     """
 
-    def __init__(self, message: str, *, is_code: bool = False, is_state_lost: bool = False) -> None:
+    def __init__(
+        self,
+        message: str,
+        advice: str = "",
+        *,
+        may_be_accepted: bool = False,
+        is_state_lost: bool = False,
+    ) -> None:
         super().__init__(message)
-        self.is_code = is_code
+        self.advice = advice
+        self.may_be_accepted = may_be_accepted
         self.is_state_lost = is_state_lost
 
 

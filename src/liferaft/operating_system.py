@@ -48,6 +48,13 @@ def after_fork(callback: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=callback)
 
 
+def end_descriptor(pid: int) -> int | None:
+    """Return a descriptor that becomes readable when a process ends; None where there is none."""
+    with contextlib.suppress(AttributeError, OSError):  # not Linux, or older than 5.3
+        return os.pidfd_open(pid)
+    return None
+
+
 def replace_process(command: list[str], environment: dict[str, str]) -> NoReturn:
     """Run `command` instead of this program; its exit status becomes that of this process."""
     if sys.platform == "win32":

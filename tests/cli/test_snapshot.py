@@ -1,15 +1,18 @@
 """`liferaft snapshot` and `liferaft recover`, with clusters of real processes."""
 
+import os
 import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import liferaft
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.local_cluster import free_addresses
+from liferaft.recipes.lock import Lock
 from liferaft.recipes.todo import Todo
 from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node
 
@@ -153,3 +156,77 @@ def test_recover_continues_with_one_node_after_the_majority_was_lost(tmp_path: P
     assert "milk" in items
     assert "salt" in items
     assert "start the node with --cluster liferaft-2" in old.stderr
+
+
+@pytest.mark.slow
+def test_tokens_rise_with_each_restore_of_one_backup_and_each_stub_is_told_once(
+    tmp_path: Path,
+) -> None:
+    (address,) = free_addresses(1)
+    peers, file = f"n1={address}", tmp_path / "lock.backup"
+
+    def node(name: str) -> Any:
+        hosted = ["--object", "Lock=liferaft.recipes.lock:LeaseLock"]
+        return running_node("n1", tmp_path / name, peers, "--cluster", name, *hosted)
+
+    def next_token() -> int:
+        token = lock.acquire("ann", 60.0).token
+        lock.release(token)
+        return token
+
+    with ExitStack() as stack:
+        with node("first"):
+            lock = liferaft.connect(Lock, address, name="Lock", timeout=DEADLINE)
+            stack.callback(liferaft.close, lock)
+            assert 0 == run("snapshot", "save", address, file).returncode
+            tokens = [next_token(), next_token()]
+        for name in ("second", "third", "recovered"):
+            new = [
+                "--id",
+                "n1",
+                "--peers",
+                peers,
+                "--data",
+                str(tmp_path / name),
+                "--cluster",
+                name,
+            ]
+            if name == "recovered":
+                data = (tmp_path / "third").rename(tmp_path / name)
+                said = run("recover", data, "--cluster", name, "--yes").stderr
+            else:
+                said = run("snapshot", "restore", file, *new).stderr
+            assert "fencing tokens repeat unless" in said
+            with node(name):
+                with pytest.raises(liferaft.ClusterReplaced):
+                    next_token()
+                tokens += [next_token(), next_token()]
+
+    assert sorted(set(tokens)) == tokens
+
+
+NODE_PID = os.getpid()
+
+
+class SlowToStore:
+    def snapshot(self) -> bool:
+        time.sleep(4.0 * (os.getpid() != NODE_PID))  # only in the process that the node forks
+        return True
+
+    def restore(self, state: bool) -> None:
+        pass
+
+    def touch(self) -> None:
+        pass
+
+
+@pytest.mark.slow
+def test_a_backup_may_take_longer_than_the_timeout_and_shows_progress(tmp_path: Path) -> None:
+    (address,) = free_addresses(1)
+    hosted = ["--object", f"{__name__}:SlowToStore", "--compare-interval", "0"]
+    with running_node("n1", tmp_path / "data", f"n1={address}", *hosted):
+        assert 0 == run("call", address, "SlowToStore.touch").returncode
+        saved = run("snapshot", "save", address, tmp_path / "backup", "--timeout", "3")
+
+    assert 0 == saved.returncode
+    assert "n1 writes the snapshot: " in saved.stderr

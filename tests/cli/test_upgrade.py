@@ -40,7 +40,11 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("Edited", "Till.sell(100) has a different result\n  old class: 100\n  new class: 110"),
+        ("Pretending", "Till.sell(100) has a different result\n  old class: 100\n  new class: 110"),
+        ("Strict", "Till.sell(customer) has no default, and the sender lacks it"),
+        ("Printing", "Till.sell was removed"),
+        ("Forgetful", "the snapshot has Forgetful.sum, and the class has no such attribute"),
+        ("FailingUndeclared", "liferaft_upgrade raises ZeroDivisionError"),
         ("Impatient", "the final state differs in Till.sum, the timers"),
         ("Hasty", "Hasty.upgrades is new in version 2"),
         ("Failing", "ValueError: no way to 2"),
@@ -51,6 +55,15 @@ def test_the_first_difference_is_printed(
 ) -> None:
     assert 1 == check(name, data)
     assert text in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["Edited", "Undeclared"])
+def test_a_class_without_a_declaration_may_have_other_results(
+    data: Path, capsys: pytest.CaptureFixture[str], name: str
+) -> None:
+    assert 0 == check(name, data)
+    assert "loads and migrates the state" in capsys.readouterr().out
 
 
 @pytest.mark.slow

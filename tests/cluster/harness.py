@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 from random import Random
 
 from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.divergence import Checkpoints, Verdict
 from liferaft.cluster.engine.apply_queue import Halt
+from liferaft.cluster.engine.pending import Proposal
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.cluster.members.envelope import LEVEL
 from liferaft.cluster.node import ClusterNode
@@ -26,11 +28,16 @@ from liferaft.transport.memory import MemoryNetwork
 class ListMachine:
     """A state machine whose state is the text of all commands, one per line."""
 
+    propose_verdict: Callable[[Verdict, Proposal], None]
+
     def __init__(self) -> None:
         self.lines: list[bytes] = []
         self.applied_index = 0
         self.prepared = 0
         self.versions = VersionGate({})
+        self.can_snapshot = True
+        self.corrected_index = 0
+        self.checkpoints = Checkpoints()  # No entry passes them, so the states are not compared.
 
     def apply(self, entry: Entry) -> bytes:
         assert entry.index > self.applied_index
@@ -56,16 +63,9 @@ class ListMachine:
     def digest(self) -> str:
         return repr(self.lines)
 
-    def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None]) -> None:
-        """Do nothing: the states are not compared."""
-
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         for line in self.lines:
             yield "lines", line
-
-    @property
-    def checkpoint_interval(self) -> float:
-        return 60.0
 
     @property
     def is_initial(self) -> bool:

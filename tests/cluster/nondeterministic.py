@@ -7,6 +7,7 @@ class Careless:
     def __init__(self) -> None:
         self._words: list[str] = []
 
-    def put(self, words: list[str]) -> None:
-        """Add the words, each once."""
+    def put(self, words: list[str]) -> list[str]:
+        """Add the words, each once, and return all words."""
         self._words += list(set(words))
+        return self._words

@@ -1,517 +1,370 @@
-"""A replica with another state is found and stops; equal replicas continue.
+"""A replica with another state is found and copies the right one; no node ends.
 
 The clusters are simulated, with the code of real nodes in virtual time.
 """
 
 import asyncio
+import contextlib
 import logging
 import signal
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
-from random import Random
+from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from liferaft import query
+from liferaft.cli.status import describe
+from liferaft.cluster import divergence
 from liferaft.cluster.divergence import (
     COMPARISON_OBJECT,
     KEPT,
     READY_AFTER,
-    Comparison,
-    ReplicaComparison,
-    ReplicaDigest,
+    REPORTED_FOR,
+    VERDICT_PAUSE_MAX,
+    Verdict,
+    differing_parts,
     digested,
 )
-from liferaft.cluster.node import ClusterNode
-from liferaft.errors import ConfigurationError, InvariantViolated, ReplicaDiverged, Unreachable
-from liferaft.raft.types import Configuration, NodeId
-from liferaft.sim.environment.faulty_disk import FaultyDisk
-from liferaft.sim.environment.loop import run_simulated
+from liferaft.cluster.engine.pending import Proposal
+from liferaft.errors import ChangeRefused, ConfigurationError, DiskFailed, LiferaftError, Refused
+from liferaft.raft.types import NodeId
+from liferaft.sim.environment.disk import Mount
+from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.world import Settings
 from liferaft.storage.disk import SystemDisk
-from liferaft.storage.fork import STALL_TIMEOUT
 from liferaft.testing.simulated import SimulatedCluster
-from tests.cluster.harness import AwaitedProposal, NodeCluster
+from tests.cluster.upgrades.test_edited_nodes import cluster_status
+from tests.replicated.schedules.harness import machine_of, until
 
 INTERVAL = 2.0
-FOUND_WITHIN = 3 * INTERVAL
-"""The next checkpoint may be skipped, and the digests must be exchanged."""
-
-THREE = Configuration(voters=("n1", "n2", "n3"))
-
-
-def _digest(index: int, lines: str) -> ReplicaDigest:
-    return ReplicaDigest(index, {"Book.lines": lines}, None)
-
-
-# Whole clusters.
-
-
-ODD: list[object] = []
-"""The ids of the replicas that execute commands differently."""
-
-CHANCE = Random(1)
-
-
-def _is_odd(replica: object) -> bool:
-    return any(replica is each for each in ODD)
+HEALED_WITHIN = 15.0
 
 
 class Register:
-    """A list of numbers. The replicas in `ODD` store other numbers, as if they had drawn them."""
-
     def __init__(self) -> None:
-        self._numbers: dict[int, float] = {}
+        self.numbers: list[int] = []
 
     def add(self, number: int) -> None:
-        is_odd = _is_odd(self)
-        self._numbers[number] = CHANCE.random() if is_odd else 0.5
+        self.numbers.append(number)
 
-    def tell(self, number: int) -> float:
-        is_odd = _is_odd(self)
-        return CHANCE.random() if is_odd else number
+    def add_address(self) -> int:
+        """Have another effect on each node, in a way that the check at the start cannot see."""
+        self.numbers.append(id(self))
+        return id(self)
 
     @query
-    def numbers(self) -> dict[int, float]:
-        return self._numbers
+    def first(self) -> int:
+        return self.numbers[0]
 
 
-@pytest.fixture(autouse=True)
-def _nobody_is_odd() -> Iterator[None]:
-    yield
-    ODD.clear()
+@contextlib.contextmanager
+def running(interval: float = INTERVAL, size: int = 3) -> Iterator[SimulatedCluster]:
+    """Yield a cluster that n1 leads, whose replicas have the number 7 and may differ later."""
+    settings = Settings(compare_interval=interval)
+    with SimulatedCluster(Register, size=size, settings=settings, checks_class=False) as cluster:
+        cluster.world.may_differ = True
+        cluster.run(cluster.stub(Register).add(7))
+        lead(cluster, "n1")
+        cluster.run(cluster.wait_equal)
+        yield cluster
 
 
-def _settings(interval: float = INTERVAL) -> Settings:
-    return Settings(compare_interval=interval)
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with running() as simulated:
+        yield simulated
 
 
-async def _write(stub: Any, seconds: float, cluster: SimulatedCluster) -> None:
-    number, until = 0, cluster.now + seconds
-    while cluster.now < until:
-        number += 1
-        await stub.add(number)
-        await asyncio.sleep(0.1)
+def lead(cluster: SimulatedCluster, node_id: NodeId) -> None:
+    leader = cluster.run(cluster.wait_leader)
+    transfer = cluster.world.nodes[leader].driver.transfer(node_id)
+    context = cluster.world.machines[leader].context
+    cluster.run(lambda: asyncio.create_task(transfer, context=context))
+    cluster.run(until(lambda: cluster.leader == node_id, within=5.0))
 
 
-def _compared(cluster: SimulatedCluster) -> list[int]:
-    world = cluster.world
-    return [node.status().compared_index for _, node in sorted(world.nodes.items())]
+def corrupt(cluster: SimulatedCluster, **numbers: int) -> None:
+    """Replace the first number on these nodes, and make one call, after which all are idle."""
+    for node_id, number in numbers.items():
+        cluster.replica(node_id).numbers[0] = number
+    cluster.run(cluster.stub(Register).add(0))
 
 
-@pytest.mark.parametrize("is_leader", [True, False])
-def test_a_replica_with_another_state_stops_and_the_others_continue(
-    is_leader: bool, caplog: pytest.LogCaptureFixture
+def firsts(cluster: SimulatedCluster) -> list[int]:
+    return [cluster.replica(node_id).numbers[0] for node_id in sorted(cluster.world.nodes)]
+
+
+def wait_halted(cluster: SimulatedCluster, node_id: NodeId) -> None:
+    driver = cluster.world.nodes[node_id].driver
+    cluster.run(until(lambda: driver.halt, within=HEALED_WITHIN, step=0.0005))
+
+
+def prevent_copying(patch: pytest.MonkeyPatch) -> None:
+    async def failing(*_: object) -> bool:
+        return False
+
+    patch.setattr("liferaft.cluster.upgrades.state_transfer.StateTransfer._take_state", failing)
+
+
+def test_a_follower_that_differs_copies_the_state_and_the_status_names_the_attribute(
+    cluster: SimulatedCluster,
 ) -> None:
-    """This includes the leader; another node is then elected."""
-    odd: list[NodeId] = []
-    down: list[NodeId] = []
-    written: list[int] = []
+    corrupt(cluster, n3=1)
+    cluster.sleep(HEALED_WITHIN)
 
-    async def story(cluster: SimulatedCluster) -> None:
+    assert [7, 7, 7] == firsts(cluster)
+    status = cluster_status(cluster)
+    assert "degraded" == status.health
+    assert "differ in Register.numbers (n1 and n2 against n3)" in status.problems[0]
+    assert "among the entries " in status.problems[0]
+
+
+def test_the_status_is_healthy_again_after_some_time(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(divergence, "REPORTED_FOR", REPORTED_FOR / 30)
+    corrupt(cluster, n3=1)
+    cluster.sleep(HEALED_WITHIN + REPORTED_FOR / 30)
+
+    assert "healthy" == cluster_status(cluster).health
+
+
+def test_a_leader_that_differs_from_a_majority_hands_over_and_copies(
+    cluster: SimulatedCluster,
+) -> None:
+    corrupt(cluster, n1=1)
+    cluster.sleep(HEALED_WITHIN)
+
+    assert [7, 7, 7] == firsts(cluster)
+    assert "n1" != cluster.leader
+
+
+def test_a_leader_waits_for_the_digest_of_a_slow_member(cluster: SimulatedCluster) -> None:
+    """Otherwise it would see one state against another, and its own wrong state would win."""
+    cluster.pause("n3")
+    corrupt(cluster, n1=1)
+    cluster.sleep(3.5)
+    cluster.resume("n3")
+    cluster.sleep(HEALED_WITHIN)
+
+    assert [7, 7, 7] == firsts(cluster)
+
+
+def test_without_a_majority_the_state_that_clients_have_seen_wins(
+    cluster: SimulatedCluster,
+) -> None:
+    seen = cluster.run(cluster.stub(Register).add_address())
+    cluster.sleep(HEALED_WITHIN)
+    cluster.kill(*cluster.nodes)
+    for node_id in cluster.nodes:
+        cluster.run(cluster.restart(node_id))
+    cluster.run(cluster.wait_equal)
+
+    assert [[7, seen]] * 3 == [cluster.replica(each).numbers for each in cluster.nodes]
+
+
+def test_a_node_that_differs_answers_no_read_and_stores_nothing_even_after_a_restart(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def node() -> Any:
+        return cluster.world.nodes["n3"]
+
+    with monkeypatch.context() as patch:
+        prevent_copying(patch)
+        corrupt(cluster, n3=1)
+        cluster.run(node().driver.take_snapshot())  # The wrong state is on the disk now.
+        wait_halted(cluster, "n3")
+        for _ in range(2):
+            with pytest.raises(Refused, match="differs"):
+                cluster.run(cluster.stub(Register, reads="stale", nodes=["n3"]).first())
+            with pytest.raises(ChangeRefused):
+                cluster.run(node().driver.take_snapshot())
+            cluster.run(cluster.restart("n3"))
+            wait_halted(cluster, "n3")
+        assert "Register.numbers" in node().status().problem
+        cluster.kill("n2")
+        cluster.run(cluster.stub(Register).add(1))  # n3 still stores entries and votes.
+
+    cluster.sleep(HEALED_WITHIN)
+    assert [7, 7] == firsts(cluster)
+
+
+def test_a_node_that_missed_the_comparison_copies_the_state_too(cluster: SimulatedCluster) -> None:
+    cluster.kill("n3")
+    seen = cluster.run(cluster.stub(Register).add_address())
+    cluster.sleep(HEALED_WITHIN)
+    cluster.run(cluster.restart("n3"))
+    cluster.sleep(3.0)
+
+    assert [7, seen] == cluster.replica("n3").numbers
+
+
+def test_without_the_node_that_has_the_state_an_operator_decides(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with monkeypatch.context() as patch:
+        prevent_copying(patch)
+        corrupt(cluster, n2=2, n3=3)
+        wait_halted(cluster, "n2")
+        wait_halted(cluster, "n3")
+        assert "keep n1 running" in describe(cluster_status(cluster))
+        cluster.kill("n1")
+    with pytest.raises(LiferaftError):
+        cluster.run(cluster.stub(Register).first())
+    assert "Start n1. If that is impossible" in caplog.text
+
+    machine_of(cluster, "n2").accepts_changed_code = True
+    cluster.sleep(HEALED_WITHIN)
+    assert [2, 2] == firsts(cluster)
+
+
+def test_a_new_leader_appends_no_verdict_before_it_has_applied_the_earlier_one(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each of two verdicts would make one node wait for the state of the other."""
+    verdicts: list[Verdict] = []
+    with monkeypatch.context() as patch:
+        prevent_copying(patch)
+        corrupt(cluster, n2=2, n3=3)
+        wait_halted(cluster, "n2")
+        patch.setattr(
+            machine_of(cluster, "n2"), "propose_verdict", lambda each, _: verdicts.append(each)
+        )
+        lead(cluster, "n2")
+        cluster.sleep(3.0)
+    cluster.sleep(HEALED_WITHIN)
+
+    assert [] == verdicts
+    assert [7, 7, 7] == firsts(cluster)
+
+
+def test_the_pause_between_two_copies_doubles_up_to_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(divergence, "VERDICT_PAUSE_MAX", VERDICT_PAUSE_MAX / 7.5)
+    with running(0.5) as cluster:
+        machine, times = machine_of(cluster, "n1"), list[float]()
+        propose = machine.propose_verdict
+
+        def noting(verdict: Verdict, proposal: Proposal) -> None:
+            times.append(cluster.now)
+            propose(verdict, proposal)
+
+        machine.propose_verdict = noting
         stub = cluster.stub(Register)
-        await stub.add(0)
-        leader = await cluster.wait_leader()
-        odd.append(next(each for each in cluster.nodes if (each == leader) is is_leader))
-        ODD.append(cluster.replica(odd[0]))
-        await _write(stub, FOUND_WITHIN, cluster)
-        down.extend(cluster.down)
-        await stub.add(-1)
-        written.append(len(await stub.numbers()))
+        while len(times) < 6:
+            cluster.run(stub.add_address())
+            cluster.sleep(0.1)
 
-    with (
-        pytest.raises(
-            InvariantViolated,
-            match=r"majority: Register\._numbers differs .*liferaft member replace",
-        ),
-        SimulatedCluster(Register, settings=_settings(), seed=3) as cluster,
-    ):
-        cluster.run(lambda: story(cluster))
-
-    assert odd == down
-    assert written[0] > 2
-    assert f"node {odd[0]} ends" in caplog.text
-    others = [each for each in ("n1", "n2", "n3") if each not in odd]
-    assert any(f"node {each}: the replicas differ" in caplog.text for each in others)
+    assert [1, 2, 4, 8, 8] == [int(after - before + 1e-6) for before, after in pairwise(times)]
 
 
-def test_without_a_majority_for_one_state_all_nodes_stop() -> None:
-    """The command draws a different number on each node, so no state is right."""
-    down: list[NodeId] = []
+def test_new_code_is_compared_within_seconds_although_the_cluster_is_idle() -> None:
+    with running(60.0) as cluster:
+        cluster.run(cluster.stub(Register).add_address())
+        cluster.sleep(4.0)
 
-    async def story(cluster: SimulatedCluster) -> None:
-        ODD.extend(cluster.replica(each) for each in cluster.nodes)
-        stub = cluster.stub(Register, timeout=1.0)
-        writing = asyncio.create_task(_write(stub, 60.0, cluster))
-        while len(cluster.down) < len(cluster.nodes) and cluster.now < 60.0:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
-        down.extend(cluster.down)
-        writing.cancel()
-        await asyncio.gather(writing, return_exceptions=True)
-
-    with (
-        pytest.raises(
-            InvariantViolated,
-            match=r"equal replicas: .*no majority has the same state: Register\._numbers differs",
-        ),
-        SimulatedCluster(Register, settings=_settings(), seed=3) as cluster,
-    ):
-        cluster.run(lambda: story(cluster))
-
-    assert ["n1", "n2", "n3"] == down
-
-
-def test_different_results_with_equal_states_are_logged_only(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    """The states are equal, and each client gets only one result for a call."""
-    with SimulatedCluster(Register, settings=_settings(), seed=3) as cluster:
-
-        async def story() -> None:
-            stub = cluster.stub(Register)
-            ODD.append(cluster.replica("n2"))
-            for number in range(80):
-                await stub.tell(number)
-                await asyncio.sleep(0.1)
-
-        cluster.run(story)
-        assert [] == cluster.down
-
-    reported = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert reported
-    assert all("node n2: its state" in each and "some results" in each for each in reported)
+        assert "Register.numbers" in cluster.world.nodes["n1"].comparison.difference
 
 
 def test_equal_replicas_continue_and_report_the_compared_index(
-    caplog: pytest.LogCaptureFixture,
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with SimulatedCluster(Register, settings=_settings(), seed=3) as cluster:
+    stub = cluster.stub(Register)
+    cluster.kill("n1")
+    for number in range(100):
+        if number == 50:
+            cluster.run(cluster.restart("n1"))
+        cluster.run(stub.add(number))
+        cluster.sleep(0.1)
 
-        async def story() -> None:
-            stub = cluster.stub(Register)
-            await _write(stub, 5.0, cluster)
-            leader = await cluster.wait_leader()
-            cluster.crash(leader)
-            await _write(stub, 5.0, cluster)
-            await cluster.restart(leader)
-            await _write(stub, 5.0, cluster)
-
-        cluster.run(story)
-        assert [] == cluster.down
-        assert all(index > 100 for index in _compared(cluster))
-
+    assert all(node.comparison.compared_index > 50 for node in cluster.world.nodes.values())
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-def test_a_node_of_an_older_program_is_left_out(caplog: pytest.LogCaptureFixture) -> None:
-    """It does not have the object for comparisons, and sends no digest."""
-    with SimulatedCluster(Register, settings=_settings(), seed=3) as cluster:
+def test_a_node_that_gives_no_digest_is_left_out(cluster: SimulatedCluster) -> None:
+    del cluster.world.nodes["n3"]._server.dispatchers[COMPARISON_OBJECT]
+    cluster.run(cluster.stub(Register).add(1))
+    cluster.sleep(HEALED_WITHIN)
 
-        async def story() -> None:
-            old = cluster.world.nodes["n3"]
-            assert isinstance(old, ClusterNode)
-            del old._server.dispatchers[COMPARISON_OBJECT]
-            await old.comparison.stop()
-            await _write(cluster.stub(Register), 10.0, cluster)
-
-        cluster.run(story)
-        assert [] == cluster.down
-        first, second, third = _compared(cluster)
-
-    assert first > 50
-    assert second > 50
-    assert 0 == third
-    assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+    assert cluster.world.nodes["n1"].comparison.compared_index
+    assert "healthy" == cluster_status(cluster).health
 
 
 def test_with_an_interval_of_zero_nothing_is_compared() -> None:
-    with SimulatedCluster(Register, settings=_settings(0.0), seed=3) as cluster:
+    with running(0.0) as cluster:
+        corrupt(cluster, n2=1)
+        cluster.sleep(HEALED_WITHIN)
 
-        async def story() -> None:
-            stub = cluster.stub(Register)
-            ODD.append(cluster.replica("n2"))
-            await _write(stub, 10.0, cluster)
-
-        cluster.run(story)
-        assert [0, 0, 0] == _compared(cluster)
+        assert [7, 1, 7] == firsts(cluster)
 
 
-def test_a_diverged_node_stops_answering_at_once() -> None:
-    """It stops answering at once, before the code that runs it has stopped it."""
+def test_a_node_keeps_few_digests_and_gives_them_only_to_its_own_cluster() -> None:
+    with running(0.2, size=1) as cluster:
+        node, stub = cluster.world.nodes["n1"], cluster.stub(Register)
+        for number in range(2 * KEPT):
+            cluster.run(stub.add(number))
+            cluster.sleep(0.25)
+        index = node.comparison.compared_index
 
-    async def story() -> None:
-        cluster = NodeCluster(1)
-        await cluster.start()
-        node = await cluster.leader()
-        driver, reason = node.driver, ReplicaDiverged("its state is another one")
-        waiting = AwaitedProposal()
-        driver.fail(reason)
-        driver.propose([b"x"], [waiting])
-        assert None is await waiting.outcome
-        assert driver.is_stopped
-        assert reason is node.failure
-        await cluster.stop()
-
-    run_simulated(story)
+        assert KEPT == len(node.comparison._digests)
+        assert cluster.run(node.comparison.digest_at(node.member_table.cluster, index))
+        assert {} == cluster.run(node.comparison.digest_at("other", index))
 
 
-# One real comparison with simulated other nodes.
-
-
-class Machine:
-    """A state machine whose state is one word."""
-
-    checkpoint_interval = INTERVAL
-
-    def __init__(self) -> None:
-        self.state = b"right"
-        self.error: ConfigurationError | None = None
-        self.checkpoint: Callable[[int, int | None], None] | None = None
-
-    def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None]) -> None:
-        assert INTERVAL == interval
-        self.checkpoint = on_checkpoint
-
-    def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
-        if self.error is not None:
-            raise self.error
-        yield "Book.lines", self.state
-
-    def reach(self, index: int) -> None:
-        assert self.checkpoint is not None
-        self.checkpoint(index, None)
-
-
-class Others:
-    """The other nodes. Each that is present accepts every digest."""
-
-    def __init__(self, *names: NodeId) -> None:
-        self.names = set(names)
-        self.reported: list[tuple[NodeId, NodeId, int]] = []
-        self.answer: Callable[[ReplicaDigest], ReplicaDigest | None] = lambda digest: digest
-
-    @asynccontextmanager
-    async def reach(self, node_id: NodeId) -> AsyncIterator[ReplicaComparison]:
-        if node_id not in self.names:
-            raise Unreachable("it is down")
-        yield Other(self, node_id)
-
-
-class Other:
-    """The connection to one of them."""
-
-    def __init__(self, others: Others, node_id: NodeId) -> None:
-        self._others = others
-        self._node_id = node_id
-
-    async def compare(
-        self, cluster_id: str, node_id: NodeId, digest: ReplicaDigest
-    ) -> ReplicaDigest | None:
-        assert "c" == cluster_id
-        self._others.reported.append((self._node_id, node_id, digest.index))
-        return self._others.answer(digest)
-
-
-class PreparedDisk(FaultyDisk):
-    """A disk that records when a fork was prepared."""
-
-    def __init__(self, random: Random) -> None:
-        super().__init__(random)
-        self.ready_at: list[float] = []
-
-    async def prepare_background_write(self) -> None:
-        self.ready_at.append(asyncio.get_running_loop().time())
-
-
-class Seat:
-    """The comparison of one node."""
-
-    def __init__(self, others: Others) -> None:
-        self.machine = Machine()
-        self.disk = PreparedDisk(Random(1))
-        self.failures: list[ReplicaDiverged] = []
-        self.others = others
-        self.comparison = Comparison(
-            "n1",
-            lambda: "c",
-            self.machine,
-            interval=INTERVAL,
-            disk=self.disk,
-            reach=others.reach,
-            configuration=lambda: THREE,
-            on_diverged=self._fail,
-        )
-        self.on_failure: Callable[[], None] = lambda: None
-
-    def _fail(self, error: ReplicaDiverged) -> None:
-        self.failures.append(error)
-        self.on_failure()
-
-
-def test_a_stopped_node_gets_the_digest_after_its_return() -> None:
-    """Until then there is no decision, although the node that answers has another state."""
-
-    async def story() -> None:
-        seat = Seat(Others("n2"))
-        seat.others.answer = lambda digest: _digest(digest.index, "other")
-        seat.machine.reach(5)
-        await asyncio.sleep(10.0)
-        assert [] == seat.failures
-        seat.others.names.add("n3")
-        await asyncio.sleep(10.0)
-        assert 1 == len(seat.failures)
-        assert ("n3", "n1", 5) in seat.others.reported
-        await seat.comparison.stop()
-
-    run_simulated(story)
-
-
-def test_a_fork_is_prepared_shortly_before_each_checkpoint() -> None:
+def test_a_fork_is_prepared_shortly_before_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
     """The fork is then short, so the node is blocked for a moment only."""
+    times: list[float] = []
 
-    async def story() -> None:
-        loop = asyncio.get_running_loop()
-        begin = loop.time()
-        seat = Seat(Others("n2", "n3"))
-        await asyncio.sleep(10 * INTERVAL)
-        assert [begin + READY_AFTER * INTERVAL] == seat.disk.ready_at
-        for index in range(1, 4):
-            seat.machine.reach(index)
-            checkpoint = loop.time()
-            await asyncio.sleep(INTERVAL)
-            assert [checkpoint + READY_AFTER * INTERVAL] == seat.disk.ready_at[index:]
-        seat.machine.reach(4)
-        await asyncio.sleep((READY_AFTER - 0.1) * INTERVAL)
-        seat.machine.reach(5)
-        await asyncio.sleep(INTERVAL)
-        assert 5 == len(seat.disk.ready_at)
-        seat.machine.reach(6)
-        await seat.comparison.stop()
-        await asyncio.sleep(INTERVAL)
-        assert 5 == len(seat.disk.ready_at)
+    async def prepare(_: object) -> None:
+        times.append(running_loop().true_time)
 
-    run_simulated(story)
+    monkeypatch.setattr(Mount, "prepare_background_write", prepare)
+    with SimulatedCluster(
+        Register, size=1, settings=Settings(compare_interval=INTERVAL)
+    ) as cluster:
+        cluster.sleep(10 * INTERVAL)
+
+    assert [pytest.approx(READY_AFTER * INTERVAL, abs=0.1)] == times
 
 
-def test_a_slower_node_sends_its_digest_later() -> None:
-    async def story() -> None:
-        seat = Seat(Others("n2", "n3"))
-        seat.others.answer = lambda _: None
-        seat.machine.reach(5)
-        await asyncio.sleep(60.0)
-        assert 2 == len(seat.others.reported)
-        for node_id in ("n2", "n3"):
-            found = await seat.comparison.compare("c", node_id, _digest(5, "other"))
-            assert found is not None
-            assert 5 == found.index
-        await asyncio.sleep(0.1)
-        assert 1 == len(seat.failures)
-        await seat.comparison.stop()
-
-    run_simulated(story)
-
-
-def test_a_node_stops_only_after_all_others_have_its_digest() -> None:
-    """The remaining nodes would otherwise wait for the digest of a node that has stopped."""
-
-    async def story() -> None:
-        seat = Seat(Others("n2", "n3"))
-        seat.others.answer = lambda digest: _digest(digest.index, "other")
-        told_then: list[int] = []
-        seat.on_failure = lambda: told_then.append(len(seat.others.reported))
-        for node_id in ("n2", "n3"):
-            await seat.comparison.compare("c", node_id, _digest(5, "other"))
-        seat.machine.reach(5)
-        await asyncio.sleep(1.0)
-        assert [2] == told_then
-        await seat.comparison.stop()
-
-    run_simulated(story)
-
-
-def test_digests_of_nodes_that_are_not_members_are_ignored() -> None:
-    async def story() -> None:
-        seat = Seat(Others())
-        seat.machine.reach(5)
-        await asyncio.sleep(1.0)
-        assert await seat.comparison.compare("other", "n2", _digest(5, "x")) is None
-        for node_id in ("n8", "n9", "n1"):
-            await seat.comparison.compare("c", node_id, _digest(5, "x"))
-        await asyncio.sleep(20.0)
-        assert [] == seat.failures
-        assert ["n1"] == list(seat.comparison.reported)
-        assert "x" != seat.comparison.reported["n1"][5].parts["Book.lines"]
-        await seat.comparison.stop()
-
-    run_simulated(story)
-
-
-def test_checkpoints_in_quick_succession_are_skipped() -> None:
-    async def story() -> None:
-        seat = Seat(Others("n2", "n3"))
-        for index in range(1, 50):
-            seat.machine.reach(index)
-            await asyncio.sleep(0.01)
-        assert 2 == len(seat.others.reported)
-        await asyncio.sleep(INTERVAL)
-        seat.machine.reach(50)
-        await asyncio.sleep(0.1)
-        assert 50 == seat.comparison.compared_index
-        await seat.comparison.stop()
-
-    run_simulated(story)
-
-
-def test_the_number_of_stored_digests_per_node_is_limited() -> None:
-    async def story() -> None:
-        seat = Seat(Others())
-        for index in range(1, 2 * KEPT):
-            await seat.comparison.compare("c", "n2", _digest(index, "x"))
-        assert KEPT == len(seat.comparison.reported["n2"])
-        await seat.comparison.stop()
-
-    run_simulated(story)
-
-
-def test_a_state_that_cannot_be_encoded_is_logged_and_the_node_continues(
-    caplog: pytest.LogCaptureFixture,
+def test_a_state_that_cannot_be_encoded_is_logged_and_the_next_one_is_compared(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
-        seat = Seat(Others("n2", "n3"))
-        seat.machine.error = ConfigurationError("no type for it")
-        seat.machine.reach(5)
-        await asyncio.sleep(1.0)
-        assert [] == seat.others.reported
-        await seat.comparison.stop()
+    def failing() -> Iterator[tuple[str, bytes]]:
+        yield "Register.numbers", b""
+        raise ConfigurationError("no type for it")
 
-    run_simulated(story)
+    with monkeypatch.context() as patch:
+        patch.setattr(machine_of(cluster, "n2"), "digest_pieces", failing)
+        corrupt(cluster, n2=2)
+        cluster.sleep(2 * INTERVAL)
     assert "cannot be compared with the other nodes'" in caplog.text
 
+    corrupt(cluster)
+    cluster.sleep(HEALED_WITHIN)
+    assert [7, 7, 7] == firsts(cluster)
 
-async def test_a_hanging_comparison_is_killed_and_the_next_checkpoint_is_compared(
-    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+
+def test_only_the_parts_that_two_versions_have_in_common_are_compared() -> None:
+    old = {"Book.title#1": "a", "Book.pages#1": "b"}
+    new = {"Book.title#1": "a", "Book.pages#2": "c", "Book.index#1": "d"}
+
+    assert [] == differing_parts(old, new)
+    assert ["Book.title"] == differing_parts(old, new | {"Book.title#1": "x"})
+
+
+async def test_a_hanging_digest_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     def hanging() -> Iterator[tuple[str, bytes]]:
         yield "Book.lines", b""
         signal.pause()
 
-    seat, disk = Seat(Others("n2", "n3")), SystemDisk()
-    seat.machine.checkpoint_interval = 0.0  # no checkpoint is skipped
-    monkeypatch.setattr(seat.disk, "write_in_background", disk.write_in_background)
+    disk = SystemDisk()
+    disk._stall_timeout = 0.02
     monkeypatch.setattr(signal, "setitimer", lambda *_: None)  # only the parent ends the child
-    with monkeypatch.context() as patch:
-        patch.setattr(seat.machine, "digest_pieces", hanging)
-        disk._stall_timeout = 0.02
-        seat.machine.reach(5)
-    await asyncio.gather(*seat.comparison._tasks)
-    assert "the other nodes': the forked process made no progress" in caplog.text
-
-    disk._stall_timeout = STALL_TIMEOUT
-    seat.machine.reach(6)
-    await asyncio.gather(*seat.comparison._tasks)
-    await seat.comparison.stop()
-    assert (6, []) == (seat.comparison.compared_index, seat.failures)
+    with pytest.raises(DiskFailed, match="made no progress"):
+        await disk.write_in_background(digested(hanging()), b"".join)
 
 
 def test_each_piece_of_a_comparison_counts_as_progress() -> None:

@@ -5,10 +5,9 @@ from dataclasses import dataclass
 import pytest
 
 from liferaft.cluster.divergence import ENTRIES, Checkpoints
+from liferaft.cluster.upgrades.active_code import ActiveCode
 from liferaft.replicated.machine import SESSIONS_PART, TIMERS_PART, ReplicatedMachine
 from tests.replicated.commands import ALICE, Log
-
-Told = list[tuple[int, int | None]]
 
 
 class Book:
@@ -20,73 +19,58 @@ class Book:
         return len(self._lines)
 
 
-def _watched(checkpoints: Checkpoints, *, index: int = 0, log_time: float = 0.0) -> Told:
-    reported: Told = []
-    checkpoints.watch(
-        60.0, lambda at, answers: reported.append((at, answers)), index=index, log_time=log_time
-    )
-    return reported
+LONG_AGO = ActiveCode(since=-1000.0)
 
 
-def _indexes(reported: Told) -> list[int]:
-    return [index for index, _ in reported]
+def _watched(
+    index: int = 0, log_time: float = 0.0, code: ActiveCode = LONG_AGO
+) -> tuple[Checkpoints, list[int]]:
+    checkpoints, reported = Checkpoints(), list[int]()
+    checkpoints.begin(index, log_time, code)
+    checkpoints.watch(60.0, reported.append)
+    return checkpoints, reported
 
 
 def test_the_first_command_of_each_interval_is_a_checkpoint() -> None:
-    checkpoints = Checkpoints()
-    reported = _watched(checkpoints)
+    checkpoints, reported = _watched()
 
     for index, log_time in enumerate((0.0, 1.0, 59.9, 60.0, 119.0, 500.0, 501.0), 1):
-        checkpoints.passed(index, log_time, b"")
+        checkpoints.passed(index, log_time)
 
-    assert [4, 6] == _indexes(reported)
+    assert [4, 6] == reported
+
+
+def test_new_code_is_compared_within_seconds() -> None:
+    checkpoints, reported = _watched(0, 100.0, ActiveCode(since=100.0))
+
+    for second in range(101, 200):
+        checkpoints.passed(second, second)
+
+    assert [102, 108, 120, 132, 180] == reported
 
 
 def test_without_log_time_checkpoints_depend_on_the_number_of_entries() -> None:
-    checkpoints = Checkpoints()
-    reported = _watched(checkpoints)
+    checkpoints, reported = _watched()
 
     for index in (1, ENTRIES - 1, ENTRIES, ENTRIES + 1, 3 * ENTRIES + 5):
-        checkpoints.passed(index, 5.0, b"")
+        checkpoints.passed(index, 5.0)
 
-    assert [ENTRIES, 3 * ENTRIES + 5] == _indexes(reported)
+    assert [ENTRIES, 3 * ENTRIES + 5] == reported
 
 
 @pytest.mark.parametrize("begins_at", range(1, 300, 17))
 def test_a_replica_that_starts_with_a_snapshot_finds_the_same_checkpoints(begins_at: int) -> None:
-    """Up to the next checkpoint it has not computed all results, so their checksum is None."""
-    commands = [(index, 1000.0 + index * 1.7) for index in range(1, 400)]
-    first, second = Checkpoints(), Checkpoints()
-    all_told = _watched(first)
-    reported = _watched(second, index=begins_at, log_time=commands[begins_at - 1][1])
+    commands, code = [(index, index * 0.7) for index in range(1, 400)], ActiveCode()
+    first, all_reported = _watched(code=code)
+    second, reported = _watched(begins_at, commands[begins_at - 1][1], code)
 
     for index, log_time in commands:
-        first.passed(index, log_time, b"%d" % index)
+        first.passed(index, log_time)
         if index > begins_at:
-            second.passed(index, log_time, b"%d" % index)
+            second.passed(index, log_time)
 
-    later = [each for each in all_told if each[0] > begins_at]
-    assert len(later) > 1
-    assert [(later[0][0], None), *later[1:]] == reported
-
-
-def test_the_checksum_of_replies_covers_the_commands_between_two_checkpoints() -> None:
-    first, second = Checkpoints(), Checkpoints()
-    one, other = _watched(first), _watched(second)
-
-    for index, answer in enumerate((b"a", b"b", b"c", b"d", b"e"), 1):
-        first.passed(index, 1000.0 + 60 * index, answer)
-        second.passed(index, 1000.0 + 60 * index, b"x" if index == 3 else answer)
-
-    assert _indexes(one) == _indexes(other)
-    assert [3] == [index for (index, a), (_, b) in zip(one, other, strict=True) if a != b]
-
-
-def test_without_watch_no_checkpoints_are_reported() -> None:
-    checkpoints = Checkpoints()
-    checkpoints.begin(5, 100.0)
-
-    checkpoints.passed(ENTRIES * 2, 1e9, b"")
+    assert reported
+    assert [each for each in all_reported if each > begins_at] == reported
 
 
 # The checkpoints of a whole machine.
@@ -103,7 +87,10 @@ def _machine_at(log: Log, count: int) -> ReplicatedMachine:
 def _digests(machine: ReplicatedMachine) -> list[tuple[int, list[tuple[str, bytes]]]]:
     """Return the digests at the following checkpoints."""
     seen: list[tuple[int, list[tuple[str, bytes]]]] = []
-    machine.watch(60.0, lambda index, _: seen.append((index, list(machine.digest_pieces()))))
+    machine.checkpoints.begin(machine.applied_index, machine.log_time.seconds, ActiveCode())
+    machine.checkpoints.watch(
+        60.0, lambda index: seen.append((index, list(machine.digest_pieces())))
+    )
     return seen
 
 
@@ -127,14 +114,14 @@ def test_installing_a_snapshot_advances_the_checkpoints() -> None:
     log = Log()
     machine = _machine_at(log, 30)
     behind = ReplicatedMachine({"Book": Book()})
-    reported: Told = []
-    behind.watch(60.0, lambda index, answers: reported.append((index, answers)))
+    reported: list[int] = []
+    behind.checkpoints.watch(60.0, reported.append)
 
     behind.prepare(list(machine.snapshot())).install()
-    behind.apply(log.call(ALICE, 31, "write", "x", clock=1031.0))
+    behind.apply(log.call(ALICE, 31, "write", "x", clock=1030.5))
     behind.apply(log.call(ALICE, 32, "write", "x", clock=1081.0))
 
-    assert [(33, None)] == reported
+    assert [33] == reported
 
 
 def test_only_common_attributes_of_two_versions_of_a_class_are_compared() -> None:

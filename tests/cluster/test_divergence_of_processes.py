@@ -1,53 +1,32 @@
-"""Real processes that depend on the order of a set diverge; the simulator cannot show this."""
+"""Real processes that depend on the order of a set differ, and then copy the leader's state."""
 
 import asyncio
 from pathlib import Path
-from typing import Protocol
 
+import msgspec
 import pytest
 
-from liferaft import OutcomeUnknown
-from liferaft.api import aclose, aconnect
-from liferaft.cli.exits import ExitStatus
-from liferaft.errors import DeadlineExceeded, NoLeader, Unreachable
+import liferaft
 from liferaft.ops.local_cluster import LocalCluster
+from tests.cluster.nondeterministic import Careless
 
 WORDS = [f"word {number}" for number in range(50)]
 
 
-class AsyncCareless(Protocol):
-    """The object for a client on an event loop."""
-
-    async def put(self, words: list[str]) -> None: ...
-
-
 @pytest.mark.slow
-async def test_processes_that_depend_on_the_order_of_a_set_stop_with_the_reason(
-    tmp_path: Path,
-) -> None:
-    """Three processes have three orders, so no state has a majority, and all nodes stop."""
-    objects, options = (
-        ["Careless=tests.cluster.nondeterministic:Careless"],
-        ("--compare-interval=0.5",),
-    )
-    cluster = LocalCluster(3, objects=objects, directory=tmp_path, options=options)
-    async with asyncio.timeout(60), cluster:
-        stub = await aconnect(AsyncCareless, cluster.address, timeout=5.0)
-        writing = asyncio.create_task(_write(stub))
-        statuses = [await cluster.wait_ended(node) for node in cluster.nodes]
-        words = [cluster.last_log_line(node) for node in cluster.nodes]
-        writing.cancel()
-        await asyncio.gather(writing, return_exceptions=True)
-        await aclose(stub)
+async def test_processes_that_all_differ_keep_the_state_that_the_client_saw(tmp_path: Path) -> None:
+    """Three processes have three orders. The default interval of comparisons is used."""
+    objects = [f"{Careless.__module__}:Careless"]
+    async with asyncio.timeout(60), LocalCluster(3, objects=objects, directory=tmp_path) as cluster:
+        stub = await liferaft.aconnect(Careless, cluster.address, timeout=30.0)
+        seen = await liferaft.acall(stub.put, WORDS)
+        await liferaft.aclose(stub)
+        admins = [await cluster.admin(node) for node in cluster.nodes]
+        while len({await each.state("Careless") for each in admins}) > 1:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
 
-    assert [ExitStatus.DAMAGED] * 3 == statuses
-    assert all("no majority has the same state" in each for each in words)
-
-
-async def _write(stub: AsyncCareless) -> None:
-    while True:
-        try:
-            await stub.put(WORDS)
-        except (OutcomeUnknown, DeadlineExceeded, NoLeader, Unreachable):
-            return
-        await asyncio.sleep(0.05)
+        assert "".join(seen) == "".join(
+            msgspec.msgpack.decode(await admins[0].state("Careless"))["_words"]
+        )
+        assert any("Careless._words" in each.difference for each in await cluster.statuses())
+        assert all(map(cluster.is_running, cluster.nodes))

@@ -10,7 +10,10 @@ from liferaft.recipes.lock import Held, LeaseLock, Lock, LockTaken
 from liferaft.replicated.log_time import LeaderClock, LogTime
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.sessions import SESSION_IDLE_MAX
+from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tests.cluster.upgrades.test_coordinator import administer
+from tests.replicated.schedules.harness import until
 
 YEAR = 365 * 86_400.0
 
@@ -147,6 +150,52 @@ def test_idle_time_counts_for_a_class_that_reads_log_time_without_timers() -> No
         after, _ = cluster.run(cluster.stub(Clocks).read())
 
         assert after - before >= 12.0 - 5.0
+
+
+@pytest.mark.parametrize("change", ["transfer", "priority", "stop", "stop of all"])
+def test_an_orderly_change_of_the_leader_loses_at_most_an_election_timeout(change: str) -> None:
+    async def lead_elsewhere() -> None:
+        node = cluster.world.nodes[leader]
+        if change == "transfer":
+            await node.driver.transfer(None)
+        elif change == "priority":
+            await cluster.restart(other)
+        else:
+            await cluster.world.shut_down(leader)
+
+    with SimulatedCluster(Clocks, settings=Settings()) as cluster:
+        clocks, leader = cluster.stub(Clocks), cluster.run(cluster.wait_leader)
+        other, last = sorted(set(cluster.nodes) - {leader})
+        cluster.run(clocks.read())
+        if change == "priority":
+            cluster.kill(other)
+            administer(cluster, lambda admin: admin.prioritize(other, 1))
+        cluster.sleep(40.0)
+        before, _ = cluster.run(clocks.read())
+        cluster.sleep(4.0)
+        for node_id in (other, last) if change == "stop of all" else ():
+            cluster.run(cluster.world.shut_down(node_id))
+        context = cluster.world.machines[leader].context
+        cluster.run(lambda: asyncio.create_task(lead_elsewhere(), context=context))
+        for node_id in cluster.down:
+            cluster.run(cluster.restart(node_id))
+        if change == "priority":
+            cluster.run(until(lambda: cluster.leader == other, within=0.9))
+        after, _ = cluster.run(clocks.read())
+
+    assert after - before >= 4.0 - 0.3
+
+
+def test_a_short_lease_ends_although_each_leader_crashes_after_two_seconds() -> None:
+    with SimulatedCluster({"lock": LeaseLock}, settings=Settings()) as cluster:
+        cluster.run(cluster.stub(Lock, "lock").acquire("ann", 8.0))
+        for _ in range(8):
+            leader = cluster.run(cluster.wait_leader)
+            cluster.sleep(2.0)
+            cluster.kill(leader)
+            cluster.run(cluster.restart(leader))
+
+        assert cluster.run(cluster.stub(Lock, "lock").held()) is None
 
 
 @pytest.mark.slow

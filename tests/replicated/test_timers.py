@@ -25,6 +25,7 @@ from liferaft.replicated import timers
 from liferaft.replicated.machine import TIMERS_PART, ReplicatedMachine
 from liferaft.replicated.timers import TimerCall, TimerQueue, Timers
 from tests.replicated.commands import ALICE, Log, failure_of, result_of
+from tests.rpc.modules import module_of
 
 
 class Alarms:
@@ -240,7 +241,8 @@ def test_replicas_compare_their_timers() -> None:
     one, other = Replica().arm("a").machine, Replica().arm("b").machine
 
     assert one.digest() != other.digest()
-    assert {TIMERS_PART} == dict(set(one.digest_pieces()) ^ set(other.digest_pieces())).keys()
+    (part,) = dict(set(one.digest_pieces()) ^ set(other.digest_pieces()))
+    assert TIMERS_PART in part
 
 
 class WithoutMethod:
@@ -276,10 +278,85 @@ def test_edited_code_runs_no_timer_before_it_is_active() -> None:
     with pytest.raises(CannotApply) as halted:
         machine.apply(old.log.time(clock=1.0))
 
-    assert (True, [], 1) == (halted.value.is_code, edited.rung, len(machine.timers))
+    assert (True, [], 1) == (halted.value.may_be_accepted, edited.rung, len(machine.timers))
 
 
 # Identity, errors and limits.
+
+ROOMS = """
+@dataclass(frozen=True)
+class Room:
+    {fields}
+
+class Rooms:
+    ended: list[str]
+
+    def __init__(self) -> None:
+        self.ended = []
+
+    def hold(self, seconds: float) -> None:
+        liferaft.after(seconds, self._end, {arguments})
+
+    def _end(self, {parameters}) -> None:
+        self.ended.append(f"{{room.number}} {{guest}}")
+"""
+FIRST_ROOMS = {
+    "fields": "number: int; wing: str = 'a'",
+    "arguments": "Room(number=7), 'ann'",
+    "parameters": "room: Room, guest: str, grace: int = 0",
+}
+
+
+def rooms_after(**changes: str) -> tuple[ReplicatedMachine, Log, Any]:
+    """Arm a timer for 1 s, and load the snapshot into a changed class."""
+    old, log = ReplicatedMachine({"Book": module_of(ROOMS.format(**FIRST_ROOMS)).Rooms()}), Log()
+    old.apply(log.opening(ALICE, clock=0.0))
+    result_of(old.apply(log.call(ALICE, 1, "hold", 1.0, clock=0.0)))
+    rooms = module_of(ROOMS.format(**FIRST_ROOMS | changes)).Rooms()
+    new = ReplicatedMachine({"Book": rooms})
+    new.prepare(old.snapshot()).install()
+    return new, log, rooms
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"fields": "number: int; wing: str = 'a'; floor: int = 0"},
+        {"fields": "wing: str = 'a'; number: int = 0"},
+        {"fields": "number: float; wing: str = 'a'"},
+        {"parameters": "guest: str, room: Room, grace: int = 0", "arguments": "'ann', Room(7)"},
+        {"parameters": "room: Room, guest: str, grace: int = 5"},
+        {"parameters": "room: Room, guest: str"},
+        {"parameters": "room: Room, guest: str, why: str = '', grace: int = 0"},
+        {"parameters": "room: Room, guest: str, why: str = ''", "arguments": "Room(7), 'ann', ''"},
+    ],
+    ids=str,
+)
+def test_a_timer_keeps_its_identity_when_the_class_changes(changes: dict[str, str]) -> None:
+    machine, log, rooms = rooms_after(**changes)
+    result_of(machine.apply(log.call(ALICE, 2, "hold", 60.0, clock=0.5)))
+    machine.apply(log.time(clock=2.0))
+    assert (1, []) == (len(machine.timers), rooms.ended)
+
+    with pytest.raises(EntryUnfinished):
+        machine.apply(log.time(clock=61.0))
+    assert rooms.ended in (["7 ann"], ["7.0 ann"])
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"fields": "number: int; side: str = 'a'"},
+        {"parameters": "room: Room, name: str = ''"},
+        {"fields": "number: int; wing: str = 'a'; key: int = field(default_factory=lambda: id(1))"},
+    ],
+    ids=str,
+)
+def test_a_change_that_would_alter_the_arguments_of_a_timer_is_refused(
+    changes: dict[str, str],
+) -> None:
+    with pytest.raises(ConfigurationError, match=r"pending timer for Book\._end"):
+        rooms_after(**changes)
 
 
 class Methods:
@@ -353,7 +430,7 @@ def test_an_invalid_delay_leaves_the_timer_as_it_was(seconds: float) -> None:
     assert ["a"] == replica.rung_at(1.0)
 
 
-@pytest.mark.parametrize(("limit", "value"), [("TIMERS_MAX", 2), ("ALL_TIMERS_BYTES_MAX", 6)])
+@pytest.mark.parametrize(("limit", "value"), [("TIMERS_MAX", 2), ("ALL_TIMERS_BYTES_MAX", 16)])
 def test_at_a_limit_timers_can_be_moved_but_not_added(
     limit: str, value: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,6 +39,7 @@ class Second(Till):
     """Adds a fee from version 2 on. `upgrades` has each version with the sum at its rise."""
 
     liferaft_version = 2
+    liferaft_behaves_like = 1
 
     def __init__(self) -> None:
         self.upgrades: list[tuple[int, int]] = []
@@ -59,9 +60,42 @@ class Third(Second):
     """Cannot behave like version 1 any more."""
 
     liferaft_version = 3
+    liferaft_behaves_like = 2
 
     def _charge(self, price: int) -> int:
         return price + 10
+
+
+class Undeclared(Edited):
+    """A new version that keeps none of the old behaviour, and does not claim to."""
+
+    liferaft_version = 2
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.upgrades: list[tuple[int, int]] = []
+
+    def liferaft_upgrade(self, version: int) -> None:
+        self.upgrades.append((version, self.sum))
+
+
+class Pretending(Undeclared):
+    liferaft_behaves_like = 1
+
+
+class FailingUndeclared(Undeclared):
+    def liferaft_upgrade(self, version: int) -> None:
+        self.sum = 1 // (self.sum - 100)  # fails only for the present state
+
+
+class Strict(Till):
+    def sell(self, price: int, customer: str) -> int:  # type: ignore[override] # the mistake
+        return price
+
+
+class Forgetful(Till):
+    def __init__(self) -> None:
+        self.total: int = 0
 
 
 class Hasty(Second):
@@ -104,6 +138,7 @@ class Noting:
     """Adds a parameter, and a field to the result."""
 
     liferaft_version = 2
+    liferaft_behaves_like = 1
 
     def receipt(self, price: int, note: str = "") -> NotedReceipt:
         return NotedReceipt(note, price)

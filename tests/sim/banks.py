@@ -23,7 +23,7 @@ class NondeterministicBank(Bank):
     """Pays interest that differs between the replicas."""
 
     def deposit(self, account: str, amount: int) -> int:
-        return super().deposit(account, amount + random_module.randint(0, 1000))
+        return super().deposit(account, amount + id(self) % 1009)
 
 
 async def greedy_workload(bank: Any, random: random_module.Random) -> None:

@@ -130,10 +130,14 @@ def test_a_cluster_can_serve_several_objects(
 
 def test_different_replicas_are_reported(simulated_cluster: SimulatedClusterFactory) -> None:
     cluster = simulated_cluster(NondeterministicBank)
-    cluster.run(cluster.stub(NondeterministicBank).deposit("alice", 1))
 
-    with pytest.raises(InvariantViolated, match="equal replicas"):
-        cluster.run(cluster.wait_equal)
+    async def deposit() -> None:
+        await cluster.stub(NondeterministicBank).deposit("alice", 1)
+        await cluster.wait_equal()
+
+    with pytest.raises(InvariantViolated, match=r"equal replicas: .* after the command"):
+        cluster.run(deposit)
+    cluster.world.violations.clear()
 
 
 def test_a_violated_property_is_raised_instead_of_its_consequences(

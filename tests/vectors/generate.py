@@ -63,6 +63,7 @@ FRAMES: Final[tuple[tuple[str, Any], ...]] = (
     ("yes", wire.Pong()),
     ("the end", wire.Goodbye("the host stops", is_final=False)),
     ("the host is about to stop", wire.Leaving()),
+    ("the members of a cluster", wire.Members(("n1:7400", "n2:7400"))),
     ("items of a result", wire.Chunk(10, 0, 3, [raw("a"), raw(2**40)], is_last=False)),
     ("the end of an argument", wire.Chunk(11, 2, 70_000, [], is_last=True)),
     ("credit", wire.Credit(10, 0, 5, 131_072, is_closed=False)),

@@ -59,8 +59,8 @@ def compare(
     Parameters
     ----------
     sections
-        Any of writes, reads, consistency, sizes, clients, slow-follower, memory, failover, rpc,
-        idle and simulation. The default is all of them.
+        Any of first-call, writes, reads, consistency, sizes, clients, slow-follower, memory,
+        failover, upgrade, rpc, idle and simulation. The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds

@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from tools.bench import first_call, plots, replication, rpc, simulation
+from tools.bench import first_call, plots, replication, rpc, simulation, upgrade
 from tools.bench.samples import Options, Sample
 
 
@@ -127,6 +127,17 @@ SECTIONS: Final = {
         timeouts: 1 to 2 s and 0.4 to 1.4 s. Shorter timeouts would shorten their pauses.
         """,
         plots.failover_gaps,
+    ),
+    "upgrade": Section(
+        "Time without writes during a change of the class",
+        upgrade.upgrade,
+        (Table("pause", "Longest time between two writes, s"),),
+        """
+        Three nodes are restarted one after the other with an edited class, while a client writes
+        every 20 ms. The state is a dict of dataclasses with three fields. The pause begins when the
+        second node runs the new class. The third node then writes a snapshot, and the other two
+        load it at the same time.
+        """,
     ),
     "rpc": Section(
         "Remote calls",

@@ -7,6 +7,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from itertools import compress
 from typing import Final, TypeVar
 
 from cyclopts import Parameter
@@ -15,12 +16,21 @@ from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.errors import ConnectionLost, DeadlineExceeded, NoLeader
 from liferaft.rpc.server.access import read_token
+from liferaft.transport.address import parse_address
 from liferaft.transport.tls import Tls, tls_from
 
 ResultT = TypeVar("ResultT")
 
 POLL_INTERVAL: Final = 0.1
 """Seconds between two requests to a node that is not the leader."""
+
+PROBE_TIMEOUT: Final = 1.0
+"""Seconds in which a running node accepts a connection, and in which it reacts to its end."""
+
+SILENT: Final = (
+    "accepts connections but does not answer: its process is stuck or paused. See its log, and"
+    " docs/guides/stuck.md"
+)
 
 TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
 """The environment variable with the token, used if `--token-file` is not given."""
@@ -93,7 +103,7 @@ async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + connection.timeout
     statuses: dict[str, NodeStatus] = {}
-    errors: list[str] = []
+    errors: dict[str, str] = {}
 
     async def ask(address: str, pause: float) -> NodeStatus:
         await asyncio.sleep(pause)
@@ -109,7 +119,7 @@ async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
                 try:
                     status = request.result()
                 except (ConnectionLost, DeadlineExceeded) as error:
-                    errors.append(str(error))
+                    errors[address] = str(error)
                     continue
                 if status.role == "leader":
                     return address
@@ -123,7 +133,35 @@ async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
         for task in requests:
             task.cancel()
         await asyncio.gather(*requests, return_exceptions=True)
-    raise _no_leader(addresses, list(statuses.values()), errors)
+    silences = await asyncio.gather(*map(is_silent, errors))
+    errors |= {each: f"{each} {SILENT}" for each in compress(errors, silences)}
+    raise _no_leader(addresses, list(statuses.values()), list(errors.values()))
+
+
+async def is_silent(address: str) -> bool:
+    """Return whether a process listens at `address`, but does not react to a connection.
+
+    The kernel accepts connections for a process that is stuck or paused. A running node closes a
+    connection that ends without a handshake, with or without TLS.
+    """
+    at = parse_address(address.strip())
+    opening = (
+        asyncio.open_unix_connection(at.host)
+        if at.kind == "unix"
+        else asyncio.open_connection(at.host, at.port)
+    )
+    try:
+        reader, writer = await asyncio.wait_for(opening, PROBE_TIMEOUT)
+    except OSError:
+        return False
+    try:
+        writer.write_eof()
+        await asyncio.wait_for(reader.read(1), PROBE_TIMEOUT)
+    except OSError as error:
+        return isinstance(error, TimeoutError)
+    finally:
+        writer.close()
+    return False
 
 
 def _no_leader(addresses: str, answers: list[NodeStatus], errors: list[str]) -> NoLeader:

@@ -22,7 +22,6 @@ from liferaft.errors import (
     ProtocolError,
     Refused,
     RemoteError,
-    ReplicaDiverged,
     StorageError,
 )
 
@@ -44,7 +43,7 @@ class ExitStatus(IntEnum):
     REFUSED = 5
     """The server refused the request. Nothing was executed."""
     DAMAGED = 6
-    """The data on disk is damaged, differs from the other nodes, or the disk failed."""
+    """The data on disk is damaged, or the disk failed."""
     INTERRUPTED = 130
     """The user pressed Ctrl-C. Shells use the same status for SIGINT."""
     OUTPUT_CLOSED = 141
@@ -55,7 +54,6 @@ STATUS_BY_ERROR: Final[tuple[tuple[type[LiferaftError], ExitStatus], ...]] = (
     (DataDirectoryError, ExitStatus.USAGE),
     (StorageError, ExitStatus.DAMAGED),
     (InvariantViolated, ExitStatus.DAMAGED),
-    (ReplicaDiverged, ExitStatus.DAMAGED),
     (AddressError, ExitStatus.USAGE),
     (ConfigurationError, ExitStatus.USAGE),
     (InterfaceError, ExitStatus.USAGE),

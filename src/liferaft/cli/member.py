@@ -196,6 +196,8 @@ def member_table(membership: Membership) -> str:
 
 
 def _state_text(member: Member, commit_index: int) -> str:
+    if member.state == "unreachable" and member.problem:
+        return "connects but does not answer"
     if member.state == "unreachable" and member.silence is not None:
         last = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time() - member.silence))
         if member.has_answered:

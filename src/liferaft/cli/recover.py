@@ -1,10 +1,12 @@
 """`liferaft recover`: a new cluster from one node, after a majority was lost permanently."""
 
 import asyncio
+import sys
 from collections.abc import Coroutine
 from pathlib import Path
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.snapshot import RESTORE_WARNING
 from liferaft.cluster.members.force_new import Survivor, recover_alone, survey
 from liferaft.storage.disk import SystemDisk
 
@@ -32,7 +34,9 @@ def recover(data: Path, /, *, cluster: str, yes: bool = False) -> int:
     disk, path = SystemDisk(), str(data)
     work = recover_alone(disk, path, cluster) if yes else survey(disk, path)
     survivor = asyncio.run(_run_and_close(disk, work))
-    print(_report(survivor, cluster, is_done=yes))
+    print(_report(survivor, cluster, is_done=yes), flush=True)
+    if yes:
+        print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK if yes else ExitStatus.NEGATIVE
 
 

@@ -1,6 +1,9 @@
 """`liferaft snapshot`: saves a backup of a running cluster, verifies it, and restores it."""
 
 import asyncio
+import math
+import sys
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -10,18 +13,28 @@ from cyclopts import App
 
 from liferaft.cli.connection import ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
-from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.config import parse_peers
 from liferaft.errors import ConfigurationError, DamagedSnapshot, Unreachable
 from liferaft.operating_system import sync_all
 from liferaft.raft.types import Configuration
+from liferaft.rpc.context.deadline import deadline
 from liferaft.storage.directory import Identity
-from liferaft.storage.disk import SystemDisk
+from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
 from liferaft.transport.address import parse_address
 
 CHUNK_BYTES: Final = 512 * 1024
+
+PROGRESS_INTERVAL: Final = 2.0
+"""Seconds between two lines about the progress of a backup."""
+
+RESTORE_WARNING: Final = (
+    "Warning: the new cluster has forgotten the writes that it does not contain, so counters and"
+    " fencing tokens repeat unless the class uses liferaft.generation(). Stop the work of all lock"
+    " holders of the old cluster. Connected clients get ClusterReplaced once."
+)
 
 _NEW_SUFFIX: Final = ".new"
 
@@ -32,7 +45,8 @@ snapshot = App(name="snapshot", help="Save, verify and restore backups of a clus
 def save(addresses: str, file: Path, /, *, connection: ConnectionOptions | None = None) -> int:
     """Save a backup of a running cluster, with all commands acknowledged until now.
 
-    FILE is created or replaced when the backup is complete and verified.
+    FILE is created or replaced when the backup is complete and verified. A large state may take
+    minutes: --timeout limits only the time in which the leader does not answer.
 
     Parameters
     ----------
@@ -106,15 +120,37 @@ def restore(file: Path, /, *, id: str, peers: str, data: Path, cluster: str) -> 
     print(
         f"{data} is now the data directory of node {id} of cluster {cluster}, with the state of"
         f" cluster {content.head.cluster_id} up to entry {content.head.index}. Start the"
-        f" node with the same --id, --peers, --data and --cluster {cluster}"
+        f" node with the same --id, --peers, --data and --cluster {cluster}",
+        flush=True,
     )
+    print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK
 
 
+async def _take(admin: NodeAdmin) -> TakenSnapshot:
+    """Let the leader take a snapshot, and wait for as long as the leader answers other calls.
+
+    The leader itself gives up if the process that writes the snapshot makes no progress.
+    """
+    began = time.monotonic()
+    with deadline(math.inf):
+        taking = asyncio.ensure_future(admin.take_snapshot())
+    try:
+        while not (await asyncio.wait([taking], timeout=PROGRESS_INTERVAL))[0]:
+            node = (await admin.status()).node_id
+            print(f"{node} writes the snapshot: {time.monotonic() - began:.0f} s", file=sys.stderr)
+        return taking.result()
+    finally:
+        taking.cancel()
+
+
 async def _save(admin: NodeAdmin, *, write: Callable[[bytes], object]) -> None:
-    taken = await admin.take_snapshot()
-    offset = 0
+    taken = await _take(admin)
+    offset, shown_at = 0, time.monotonic()
     while offset < taken.size_bytes:
+        if time.monotonic() > shown_at + PROGRESS_INTERVAL:
+            shown_at = time.monotonic()
+            print(f"copied {size_text(offset)} of {size_text(taken.size_bytes)}", file=sys.stderr)
         chunk = await admin.read_snapshot(taken.index, taken.term, offset, CHUNK_BYTES)
         if not chunk:
             raise Unreachable(

@@ -7,7 +7,14 @@ from typing import Final, Literal
 
 import msgspec
 
-from liferaft.cli.connection import POLL_INTERVAL, ConnectionOptions, ask_leader, node_status
+from liferaft.cli.connection import (
+    POLL_INTERVAL,
+    SILENT,
+    ConnectionOptions,
+    ask_leader,
+    is_silent,
+    node_status,
+)
 from liferaft.cli.exits import ExitStatus, message_of
 from liferaft.cli.member import member_table
 from liferaft.cluster.admin.interface import (
@@ -101,7 +108,15 @@ async def _collect(addresses: str, connection: ConnectionOptions) -> ClusterStat
         if not each.is_leader and each.state not in ("unreachable", "never answered")
     ]
     answers = await asyncio.gather(*map(ask_follower, followers))
+    members = tuple(await asyncio.gather(*map(_with_silence, membership.members)))
+    membership = msgspec.structs.replace(membership, members=members)
     return summarize(leader, membership, [each for each in answers if each is not None])
+
+
+async def _with_silence(member: Member) -> Member:
+    if member.state == "unreachable" and member.address and await is_silent(member.address):
+        return msgspec.structs.replace(member, problem=f"it {SILENT}")
+    return member
 
 
 def summarize(
@@ -111,12 +126,17 @@ def summarize(
     problems = [
         f"{each.node_id}: {each.problem or each.state}"
         for each in membership.members
-        if each.state != "up to date"
+        if each.state != "up to date" or each.problem
     ]
+    nodes = {each.node_id: each for each in (leader, *followers)}
+    if difference := next(filter(None, (each.difference for each in nodes.values())), ""):
+        problems.append(
+            f"{difference}. The nodes copy one state, but the class must be corrected:"
+            " docs/guides/replicated.md, Deterministic commands"
+        )
     health: Health = "degraded" if problems else "healthy"
     if leader.problem or membership.spare is None or membership.spare < 0:
         health = "unavailable"
-    nodes = {each.node_id: each for each in (leader, *followers)}
     return ClusterStatus(
         health,
         problems,
@@ -137,11 +157,7 @@ def describe(found: ClusterStatus) -> str:
     lines = [f"health: {found.health}", *(f"problem: {each}" for each in found.problems)]
     if found.membership is None or found.versions is None:
         return "\n".join(lines)
-    if halted := [e.node_id for e in found.membership.members if e.state == "stopped applying"]:
-        lines.append(
-            "advice: during a rolling restart with an edited class, restart the next node that runs"
-            f" the old code. Otherwise follow the advice in the log of {', '.join(halted)}"
-        )
+    lines += (f"advice: {each}" for each in _advice(found.membership, found.nodes))
     silent = [each.node_id for each in found.membership.members if each.node_id not in found.nodes]
     uncounted = f" (no answer from {', '.join(silent)})" if silent else ""
     lines += [
@@ -157,6 +173,35 @@ def describe(found: ClusterStatus) -> str:
             packages = ", ".join(map(" ".join, sorted(each.versions.environment.items())))
             lines.append(f"environment of {node}: {packages}")
     return "\n".join([*lines, "", member_table(found.membership)])
+
+
+def _advice(membership: Membership, nodes: dict[str, NodeStatus]) -> Iterator[str]:
+    """Yield what to do about members that have stopped applying."""
+    halted = [each.node_id for each in membership.members if each.state == "stopped applying"]
+    if not halted:
+        return
+    applied = {node: each.applied_index for node, each in nodes.items()}
+    ahead = [node for node in applied if node not in halted] or [
+        node for node in applied if applied[node] == max(applied.values())
+    ]
+    logs = f"follow the advice in the log of {', '.join(halted)}"
+    if problem := next(filter(None, (nodes[node].snapshot_problem for node in ahead)), ""):
+        yield (
+            f"do not restart {' or '.join(ahead)}: no other node has the state, and {problem}."
+            " Start the other nodes with the old code; see docs/guides/stuck.md"
+        )
+    elif len(ahead) == 1:
+        yield (
+            f"keep {ahead[0]} running until the others have copied its state, because no other node"
+            f" has it. If they do not, {logs}"
+        )
+    elif len(ahead) > 1 and ahead[0] not in halted:
+        yield (
+            "during a rolling restart with changed code, restart the next node that runs the old"
+            f" code. Otherwise {logs}"
+        )
+    else:
+        yield logs
 
 
 def _version_lines(versions: VersionStatus) -> Iterator[str]:

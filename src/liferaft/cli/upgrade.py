@@ -9,8 +9,8 @@ from liferaft.cli.connection import ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
 from liferaft.cluster.admin.interface import NodeAdmin, VersionStatus
 from liferaft.errors import ConfigurationError
+from liferaft.ops.upgrade_check import check_upgrade
 from liferaft.replicated.loader import load_objects
-from liferaft.replicated.upgrade_check import check_upgrade
 
 
 def upgrade(
@@ -26,21 +26,24 @@ def upgrade(
 ) -> int:
     """Show, hold or release the version of the hosted classes, or test a new class.
 
-    The version rises by itself when every member runs a class with a higher `liferaft_version`.
-    With only ADDRESSES, this command shows the active version and the members that hold it back.
+    A new class becomes active by itself: when a majority runs it, or, if it declares
+    `liferaft_behaves_like`, when every member does. With only ADDRESSES, this command shows the
+    active version and the members that hold it back.
 
     Parameters
     ----------
     addresses
         Addresses of nodes of the cluster, separated by commas. Not used with --check.
     hold
-        Keep the active version, so that each node can still go back to the old class.
+        Keep the active version, so that each node can still go back to the old class. It has an
+        effect only on a class with `liferaft_behaves_like`.
     release
         Undo --hold, so that the version can rise.
     check
-        A new class as module:Class or NAME=module:Class; may be repeated. Replays a copy of the log
-        in --data with the old and the new class, and prints the first result that differs. The exit
-        status is then 1.
+        A new class as module:Class or NAME=module:Class; may be repeated. Compares its interface
+        with the active one, and loads and migrates a copy of the state in --data. A class with
+        `liferaft_behaves_like` must also give the same results for the commands in the log. The
+        exit status is 1 if there is a problem.
     data
         For --check: the data directory of a node, which may be running.
     old
@@ -79,10 +82,16 @@ async def _ask(admin: NodeAdmin, *, is_held: bool | None) -> VersionStatus:
 
 def _check(classes: list[str], data: Path, old: Path) -> int:
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
-    report = check_upgrade(data, load_objects(classes), old)
+    report = check_upgrade(data, load_objects(classes), old, partial(print, file=sys.stderr))
     if report.problem:
         print(report.problem)
         return ExitStatus.NEGATIVE
+    if report.command_count is None:
+        print(
+            f"the new class loads and migrates the state after entry {report.last_index}, and"
+            " serves the old clients"
+        )
+        return ExitStatus.OK
     if not report.command_count:
         print(
             "the new class can load the state, but the log has no commands to replay: repeat the"

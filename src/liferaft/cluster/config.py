@@ -44,11 +44,13 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `is_insecure`: whether the node may listen on non-loopback addresses without TLS.
     - `tokens`: the file with the tokens that the node accepts (`liferaft.Tokens.from_file`).
     - `token`: the file with the node's own token, which needs the role "peer" on the other nodes.
+    - `former_names`: the objects that the node no longer hosts under their stored names, each with
+      its new name, or with "" if its state is to be deleted.
 
     With two settings an operator decides how to continue when no node can apply an entry:
 
     - `accepts_changed_code`: whether this node executes commands that were written for a different
-      version of the hosted classes.
+      version of the hosted classes or another environment, and keeps a state that differs.
     - `skipped_entry`: the index of a command that is not executed.
     """
 
@@ -67,6 +69,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     is_insecure: bool = False
     tokens: str = ""
     token: str = ""
+    former_names: dict[str, str] = {}
     accepts_changed_code: bool = False
     skipped_entry: int = 0
 

@@ -1,21 +1,23 @@
-"""Comparison of the replicas while they run: a node whose state differs stops.
+"""Comparison of the replicas while they run: a node whose state differs copies the right one.
 
 All replicas that applied the same entries must have the same state. Commands that depend on the
 process, for example on the order of a set, violate this. So the nodes compare digests:
 
-- `Checkpoints` finds the *checkpoints*: the log indexes at which all replicas take a digest. The
-  state machine calls it for each command.
-- `Comparison` takes the digest in a forked process, sends it to every member, and collects theirs.
-- `compare_with_majority` decides whether this replica has diverged. A node stops if a majority of
-  the voters agrees on a different state, even if that node is the leader. If no state can get a
-  majority, no state is known to be right, and all nodes stop.
+1. `Checkpoints` finds the *checkpoints*: the log indexes at which all replicas take a digest. The
+   state machine calls it for each command.
+2. Each node's `Comparison` takes the digest in a forked process, and fetches those of the members.
+3. If a digest differs, the leader appends a `Verdict`, which names the nodes that have the leader's
+   state. Clients have seen that state. But if a quorum agrees on another state, the leader appends
+   nothing and transfers its leadership to that quorum.
+4. A node that the verdict does not name halts at that entry, and copies the state of a node that
+   has applied it (`upgrades.state_transfer`). The verdict is in the log, so a restart does not undo
+   it. No node ends.
 
-The comparison ignores nodes that do not answer. During an upgrade, a part of the state may exist on
-only some nodes; that part is then compared only among those nodes. Raft's core and log are not
-involved.
+During an upgrade, a part of the state may exist on only some nodes. Two nodes are compared in the
+parts that both have.
 
-Invariant: before a node stops, it has sent its digest to every member that it can reach, so the
-remaining nodes know as much as it did.
+Invariant: a node that has applied a verdict has the state that the verdict names. So a node that
+sent no digest must copy the state, too.
 """
 
 import asyncio
@@ -23,133 +25,61 @@ import contextlib
 import hashlib
 import logging
 import math
-import zlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
-from enum import Enum
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.engine.pending import AwaitedEntry, Proposal
 from liferaft.cluster.tasks import cancel_and_wait
-from liferaft.errors import LiferaftError, ReplicaDiverged
+from liferaft.cluster.upgrades.active_code import ActiveCode
+from liferaft.cluster.upgrades.coordinator import HostedCode
+from liferaft.errors import ChangeRefused, LiferaftError, OutcomeUnknown
 from liferaft.raft.configuration import members
-from liferaft.raft.quorum import VoteResult, vote_result
-from liferaft.raft.types import Configuration, NodeId
+from liferaft.raft.quorum import is_quorum
+from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.schema.interface import role
 from liferaft.storage.disk import Disk
 
-
-class ReplicaDigest(msgspec.Struct, frozen=True):
-    """The state of a replica right after it applied the entry `index`.
-
-    `parts` are the digests of the parts of the state, by name. The text after "#" in a name is the
-    type of the part, so that parts of two versions of a class are not compared. `answers` is a
-    checksum of all results since the previous checkpoint, None if this replica did not compute all
-    of them.
-    """
-
-    index: int
-    parts: dict[str, str]
-    answers: int | None
+Digest: TypeAlias = dict[str, str]
+"""The digests of the parts of a state, by name. The text after "#" in a name is the type of the
+part, so that parts of two versions of a class are not compared."""
 
 
-class Verdict(Enum):
-    """The result of comparing a replica with the majority."""
+class Verdict(msgspec.Struct, frozen=True, array_like=True):
+    """The `nodes` that have the right state. `finding` says in what the others differ."""
 
-    EQUAL = "equal"
-    DIFFERS = "differs"
-    SPLIT = "split"
-    UNDECIDED = "undecided"
+    nodes: tuple[NodeId, ...]
+    finding: str
 
 
-ValueT = str | int
+def differing_parts(one: Digest, other: Digest) -> list[str]:
+    """Return the names of the parts that both states have, and that differ."""
+    common = sorted(one.keys() & other.keys())
+    return [part.partition("#")[0] for part in common if one[part] != other[part]]
 
 
-def verdict(
-    own: ValueT, reported: Mapping[NodeId, ValueT], configuration: Configuration
-) -> Verdict:
-    """Compare `own` with the value of the majority.
-
-    `reported` has the known values, that of this node included. `SPLIT` means that no value has a
-    quorum of the voters, and none can get one from the voters that have not answered yet.
-    """
-    if not configuration.voters:
-        return Verdict.UNDECIDED
-    is_open = vote_result(dict.fromkeys(reported, False), configuration) is not VoteResult.LOST
-    for value in dict.fromkeys(reported.values()):
-        votes = {node_id: each == value for node_id, each in reported.items()}
-        result = vote_result(votes, configuration)
-        if result is VoteResult.WON:
-            return Verdict.EQUAL if value == own else Verdict.DIFFERS
-        is_open = is_open or result is VoteResult.PENDING
-    return Verdict.UNDECIDED if is_open else Verdict.SPLIT
+def _like(node_id: NodeId, digests: Mapping[NodeId, Digest]) -> tuple[NodeId, ...]:
+    """Return the nodes that have the same state as `node_id`."""
+    own = digests[node_id]
+    return tuple(node for node in sorted(digests) if not differing_parts(own, digests[node]))
 
 
-class ComparisonResult(msgspec.Struct, frozen=True):
-    """The verdict on a whole state, and the parts of the state that caused it."""
-
-    verdict: Verdict
-    parts: tuple[str, ...] = ()
-
-
-def compare_with_majority(
-    own: ReplicaDigest, reported: Mapping[NodeId, ReplicaDigest], configuration: Configuration
-) -> ComparisonResult:
-    """Compare each part of `own` with the majority, and return the worst verdict.
-
-    `reported` has the known digests, that of this node included. A part that some nodes do not have
-    is compared among the others: during an upgrade, only some nodes have the new attributes and
-    objects.
-    """
-    found: dict[Verdict, list[str]] = {each: [] for each in Verdict}
-    for part, digest in sorted(own.parts.items()):
-        digests = {node: each.parts[part] for node, each in reported.items() if part in each.parts}
-        result = verdict(digest, digests, configuration)
-        if result is not Verdict.UNDECIDED or len(digests) == len(reported):
-            found[result].append(part)
-    for worst in (Verdict.SPLIT, Verdict.DIFFERS, Verdict.UNDECIDED):
-        if found[worst]:
-            return ComparisonResult(worst, tuple(found[worst]))
-    return ComparisonResult(Verdict.EQUAL if found[Verdict.EQUAL] else Verdict.UNDECIDED)
-
-
-def differences(reported: Mapping[NodeId, ReplicaDigest]) -> str:
-    """Return the parts in which the nodes differ, with their digests; empty if there are none."""
-    differing: list[str] = []
-    for part in sorted({part for digest in reported.values() for part in digest.parts}):
-        digests = {node: each.parts[part] for node, each in reported.items() if part in each.parts}
-        if len(set(digests.values())) > 1:
-            shown = ", ".join(f"{node_id} {digest[:8]}" for node_id, digest in digests.items())
-            differing.append(f"{part_name(part)} ({shown})")
-    return "; ".join(differing)
-
-
-def part_name(part: str) -> str:
-    """Return the name of a part of the state without its type."""
-    return part.partition("#")[0]
-
-
-def divergence_message(
-    node_id: NodeId, index: int, reported: Mapping[NodeId, ReplicaDigest], found: ComparisonResult
-) -> str:
-    """Return the error message for a node that stops."""
-    where = ", ".join(map(part_name, found.parts))
-    if found.verdict is Verdict.SPLIT:
-        return (
-            f"after entry {index} no majority has the same state: {where} differs"
-            f" ({differences(reported)}). A command has different effects on different nodes, so"
-            " it is unknown which state and which earlier results are right. Correct the class"
-            " (docs/guides/replicated.md, Deterministic commands), and continue with the state of"
-            " one node (`liferaft recover`)"
-        )
+def _finding(digests: Mapping[NodeId, Digest], after: int, index: int) -> str:
+    """Describe how the states at `index` differ, or return "". They were equal at `after`."""
+    states = digests.values()
+    parts = {part for one in states for other in states for part in differing_parts(one, other)}
+    groups = sorted({" and ".join(_like(node, digests)) for node in digests})
     return (
-        f"after entry {index} the state of node {node_id} is not that of a majority: {where}"
-        f" differs ({differences(reported)}). Its earlier results may have been wrong, and its data"
-        " directory cannot be used any more: replace it by an empty node (`liferaft member"
-        " replace`), and look for a command that has different effects on different nodes"
-        " (docs/guides/replicated.md, Deterministic commands)"
+        ""
+        if not parts
+        else (
+            f"the replicas differ in {', '.join(sorted(parts))} ({' against '.join(groups)}),"
+            f" after a command among the entries {after + 1} to {index}"
+        )
     )
 
 
@@ -158,18 +88,12 @@ ENTRIES: Final = 1 << 20
 limit matters when log time hardly advances because leaders change frequently."""
 
 MIXED_FACTOR: Final = 8
-"""How much more often states are compared while the members have different versions of Python or of
-libraries. Such a difference can change the effect of a command, although the class is the same."""
+"""How much more often states are compared while the members have different environments. Such a
+difference can change the effect of a command, although the class is the same."""
 
-OnCheckpoint = Callable[[int, int | None], None]
-"""Called at each checkpoint with its index and a checksum of the results since the last one.
-
-The checksum is None if this replica restored a snapshot since then, and so missed some results.
-"""
-
-
-def _ignore(_index: int, _answers: int | None) -> None:
-    """Do nothing. This is the checkpoint callback while replicas are not compared."""
+FIRST_CHECKPOINTS: Final = (2.0, 8.0, 32.0)
+"""Seconds after a change of the active code at which there are additional checkpoints. A developer
+who tries a new class must not have to wait a minute for the first comparison."""
 
 
 class Checkpoints:
@@ -182,53 +106,46 @@ class Checkpoints:
     """
 
     def __init__(self) -> None:
-        self._interval = math.inf
-        self._is_frequent = False
-        self._on_checkpoint: OnCheckpoint = _ignore
-        self._answers = 0
-        self._has_all_results = False
+        self.has_changes = False
+        """Whether the replicas are compared, and a command has run since the last checkpoint."""
+        self.next_time = math.inf
+        """The log time of the next checkpoint, in seconds."""
         self._next_index: float = math.inf
-        self._next_time = math.inf
+        self._interval = math.inf
+        self._on_checkpoint: Callable[[int], None] | None = None
+        self._begun = 0, 0.0, ActiveCode()
 
-    def watch(
-        self, interval: float, on_checkpoint: OnCheckpoint, *, index: int, log_time: float
-    ) -> None:
-        """Report a checkpoint every `interval` seconds of log time from now on."""
+    def watch(self, interval: float, on_checkpoint: Callable[[int], None]) -> None:
+        """Report the index of a checkpoint every `interval` seconds of log time from now on."""
         self._interval, self._on_checkpoint = interval, on_checkpoint
-        self.begin(index, log_time)
+        self.begin(*self._begun)
 
     @property
     def interval(self) -> float:
         """The present number of seconds of log time between two checkpoints."""
-        return self._interval / MIXED_FACTOR if self._is_frequent else self._interval
+        is_mixed = len(self._begun[2].environments) > 1
+        return self._interval / MIXED_FACTOR if is_mixed else self._interval
 
-    def set_frequent(self, log_time: float, *, is_frequent: bool) -> None:
-        """Divide the interval by `MIXED_FACTOR` if `is_frequent`, and restore it otherwise.
-
-        All replicas call this method at the same entry.
-        """
-        before, self._is_frequent = self.interval, is_frequent
-        if self.interval != before:
-            self._next_time = (log_time // self.interval + 1) * self.interval
-
-    def begin(self, index: int, log_time: float) -> None:
-        """Start looking for checkpoints after entry `index`, for example after a restore."""
-        self._begin(index, log_time)
-        self._has_all_results = index == 0
-
-    def passed(self, index: int, log_time: float, answer: bytes) -> None:
-        """Add a command's result to the checksum, and report a checkpoint if one is due."""
-        self._answers = zlib.crc32(answer, self._answers)
-        if log_time >= self._next_time or index >= self._next_index:
-            answers = self._answers if self._has_all_results else None
-            self._begin(index, log_time)
-            self._on_checkpoint(index, answers)
-
-    def _begin(self, index: int, log_time: float) -> None:
-        self._answers, self._has_all_results = 0, True
-        if self._interval < math.inf:
+    def begin(self, index: int, log_time: float, code: ActiveCode) -> None:
+        """Look for checkpoints after the entry `index`, at which `code` is active."""
+        self._begun = index, log_time, code
+        if self._on_checkpoint is not None:
+            first = [
+                code.since + each for each in FIRST_CHECKPOINTS if code.since + each > log_time
+            ]
             self._next_index = (index // ENTRIES + 1) * ENTRIES
-            self._next_time = (log_time // self.interval + 1) * self.interval
+            self.next_time = min([(log_time // self.interval + 1) * self.interval, *first])
+
+    def passed(self, index: int, log_time: float, *, is_call: bool = False) -> None:
+        """Note an applied entry, and report it if it is a checkpoint."""
+        if self._on_checkpoint is None:
+            return
+        if log_time >= self.next_time or index >= self._next_index:
+            self.has_changes = False
+            self.begin(index, log_time, self._begun[2])
+            self._on_checkpoint(index)
+        elif is_call:
+            self.has_changes = True
 
 
 COMPARISON_OBJECT: Final = "_replicas"
@@ -244,16 +161,24 @@ READY_AFTER: Final = 0.75
 """The fraction of the comparison interval after which `prepare_background_write` is called."""
 
 KEPT: Final = 16
-"""The number of recent digests kept per member. A follower that lags by more checkpoints than this
-cannot be compared with the others."""
+"""The number of its recent digests that a node keeps for members that lag behind."""
 
-SEND_TIMEOUT: Final = 2.0
-"""The timeout in seconds for sending a digest to one member, including retries."""
+ASK_TIMEOUT: Final = 2.0
+"""The timeout in seconds for fetching the digest of one member, including retries."""
 
-RETRY_INTERVAL: Final = 0.5
-RETRY_INTERVAL_MAX: Final = 8.0
-"""The longest pause, in seconds, before a digest is sent again to an unreachable member. The pause
-starts at `RETRY_INTERVAL` and doubles after each attempt."""
+RETRY_INTERVAL: Final = 0.25
+"""Seconds between two attempts to fetch a digest, to append a verdict or to transfer leadership."""
+
+WAIT_MAX: Final = 5.0
+"""Seconds that a node waits for other digests, in addition to the time that its own one took."""
+
+VERDICT_PAUSE_MAX: Final = 60.0
+"""The longest pause between two verdicts of a leader, in seconds. The pause doubles from one
+second, so that a class that is not deterministic does not keep the nodes copying without a break.
+"""
+
+REPORTED_FOR: Final = 600.0
+"""Seconds for which the status shows a difference. Otherwise the replicas would heal unnoticed."""
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -262,13 +187,10 @@ _log = logging.getLogger("liferaft.cluster")
 class ReplicaComparison(Protocol):
     """The remote object through which nodes exchange digests."""
 
-    async def compare(
-        self, cluster: str, node_id: NodeId, digest: ReplicaDigest
-    ) -> ReplicaDigest | None:
-        """Record a peer's digest, and return this replica's digest for the same log index.
+    async def digest_at(self, cluster: str, index: int) -> Digest | None:
+        """Return this replica's digest after the entry `index`.
 
-        Returns None if this replica has not reached the entry, took no digest there, or no longer
-        has it.
+        Returns None if the node will have it later, and an empty digest if it will never have it.
         """
 
 
@@ -279,12 +201,16 @@ Reach = Callable[[NodeId], AbstractAsyncContextManager[ReplicaComparison]]
 class ComparedMachine(Protocol):
     """A state machine whose replicas can be compared."""
 
-    def watch(self, interval: float, on_checkpoint: Callable[[int, int | None], None], /) -> None:
-        """Call `on_checkpoint` after each checkpoint; see `Checkpoints`."""
+    corrected_index: int
+    propose_verdict: Callable[[Verdict, Proposal], None]
 
     @property
-    def checkpoint_interval(self) -> float:
-        """The present value of `Checkpoints.interval`."""
+    def checkpoints(self) -> Checkpoints:
+        """Finds the entries at which the state is compared."""
+
+    @property
+    def versions(self) -> HostedCode:
+        """The classes of this node, and the active code."""
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         """Yield the state that all replicas must have in common, as (part name, bytes) pairs.
@@ -298,116 +224,89 @@ class Comparison:
 
     def __init__(
         self,
-        node_id: NodeId,
         cluster: Callable[[], str],
+        driver: Driver,
         machine: ComparedMachine,
         *,
         interval: float,
         disk: Disk,
         reach: Reach,
-        configuration: Callable[[], Configuration],
-        on_diverged: Callable[[ReplicaDiverged], None],
     ) -> None:
         """Start to compare; with an interval of 0, nothing is compared.
 
         `cluster` returns the identity of the node's cluster.
         """
         self.compared_index = 0
-        """The index of the last checkpoint at which this replica's state matched the majority."""
-        self._node_id = node_id
+        """The index of the last checkpoint at which this replica's state matched a quorum."""
+        self._node_id = driver.core.state.node_id
         self._cluster = cluster
+        self._driver = driver
         self._machine = machine
         self._disk = disk
         self._reach = reach
-        self._configuration = configuration
-        self._on_diverged = on_diverged
         self._loop = asyncio.get_running_loop()
-        self.reported: Final[dict[NodeId, dict[int, ReplicaDigest]]] = {}
-        """The last `KEPT` digests of each member, this node included, by log index."""
-        self._digest_received = asyncio.Event()
-        self._next_at = float("-inf")
+        # This node's digests by index, the newest last. One that is still being taken is None.
+        self._digests: dict[int, Digest | None] = {}
         self._taking: asyncio.Future[bytes] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._prepare_timer: asyncio.TimerHandle | None = None
+        # The last checkpoint at which no replica differed, and the last at which one did.
+        self._equal_index = self._differing_index = 0
+        self.difference = ""
+        """How the replicas differed when they last did; empty if they never did."""
+        self._found_at = -math.inf
+        self._verdict_after, self._verdict_pause = 0.0, 1.0
         if interval:
-            machine.watch(interval, self._checkpoint_reached)
+            machine.checkpoints.watch(interval, self._checkpoint_reached)
             self._prepare_fork_later()
 
     async def stop(self) -> None:
-        """Stop comparing, and cancel the comparisons in progress."""
-        self._next_at = float("inf")
+        """Cancel the comparisons in progress. Call it after the driver has stopped."""
         if self._prepare_timer is not None:
             self._prepare_timer.cancel()
         await cancel_and_wait(*self._tasks, self._taking)
 
-    # Digests of other nodes.
-
-    async def compare(
-        self, cluster: str, node_id: NodeId, digest: ReplicaDigest
-    ) -> ReplicaDigest | None:
-        """Record a peer's digest, and return this replica's digest for the same log index."""
-        if cluster != self._cluster():
-            return None
-        if node_id != self._node_id and node_id in members(self._configuration()):
-            self._record(node_id, digest)
-        return self.reported.get(self._node_id, {}).get(digest.index)
-
-    def _record(self, node_id: NodeId, digest: ReplicaDigest) -> None:
-        kept = self.reported.setdefault(node_id, {})
-        if kept.get(digest.index) == digest:
-            return
-        kept[digest.index] = digest
-        while len(kept) > KEPT:
-            del kept[min(kept)]
-        self._report(digest.index)
-        self._digest_received.set()
-
-    def _report(self, index: int) -> None:
-        """Log an error if the replicas have reported different digests for the entry `index`."""
-        reported = self._digests(index)
-        if self._node_id in reported and (differing := differences(reported)):
-            _log.error(
-                "node %s: the replicas differ after entry %d in %s",
-                self._node_id,
-                index,
-                differing,
-            )
-
-    def _digests(self, index: int) -> dict[NodeId, ReplicaDigest]:
-        reported = sorted(self.reported.items())
-        return {node_id: kept[index] for node_id, kept in reported if index in kept}
+    @property
+    def recent_difference(self) -> str:
+        """How the replicas differed within the last `REPORTED_FOR` seconds, or ""."""
+        return self.difference if self._loop.time() < self._found_at + REPORTED_FOR else ""
 
     # The digest of this node.
 
-    def _checkpoint_reached(self, index: int, answers: int | None) -> None:
+    async def digest_at(self, cluster: str, index: int) -> Digest | None:
+        """See `ReplicaComparison`."""
+        if cluster != self._cluster():
+            return {}
+        is_ahead = index > self._driver.applied_index and self._driver.halt is None
+        return self._digests.get(index, None if is_ahead else {})
+
+    def _checkpoint_reached(self, index: int) -> None:
         """Start to compare the present state.
 
-        Checkpoints in quick succession are skipped. A node that replays its log after a restart
-        passes many of them. Skipping is acceptable, because diverged states normally still differ
-        at the next checkpoint.
+        A checkpoint is skipped while the previous digest is being taken. A node that replays its
+        log passes many of them, and states that differ normally still differ at the next one. A
+        class that is not active takes no part, because its `__init__` or `snapshot()` may differ.
         """
-        now = self._loop.time()
-        if self._taking is not None or now < self._next_at:
+        if self._taking is not None or self._machine.versions.is_inactive:
             return
-        self._next_at = now + self._machine.checkpoint_interval / 2
         self._prepare_fork_later()
         try:
             digests = digested(self._machine.digest_pieces())
-            taking = asyncio.ensure_future(self._disk.write_in_background(digests, b"".join))
+            self._taking = asyncio.ensure_future(self._disk.write_in_background(digests, b"".join))
         except (OSError, LiferaftError) as error:
             self._log_failure(index, error)
             return
-        for task in self._tasks:
-            task.cancel()
-        self._taking = taking
-        self._keep(self._loop.create_task(self._compare(index, answers, taking)))
+        self._digests[index] = None
+        if len(self._digests) > KEPT:
+            del self._digests[min(self._digests)]
+        self._keep(self._loop.create_task(self._compare(index, self._taking)))
 
     def _prepare_fork_later(self) -> None:
         """Schedule `prepare_background_write`, so that `fork()` is fast at the next checkpoint."""
         if self._prepare_timer is not None:
             self._prepare_timer.cancel()
         self._prepare_timer = self._loop.call_later(
-            READY_AFTER * self._machine.checkpoint_interval, self._prepare_fork
+            READY_AFTER * self._machine.checkpoints.interval, self._prepare_fork
         )
 
     def _prepare_fork(self) -> None:
@@ -417,95 +316,96 @@ class Comparison:
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
 
-    async def _compare(self, index: int, answers: int | None, taking: Awaitable[bytes]) -> None:
-        try:
-            parts = msgspec.msgpack.decode(await taking, type=dict[str, str])
-        except (OSError, LiferaftError) as error:
-            self._log_failure(index, error)
-            return
-        finally:
-            self._taking = None
-        own = ReplicaDigest(index, parts, answers)
-        self._record(self._node_id, own)
-        all_members = members(self._configuration())
-        remaining = [node_id for node_id in all_members if node_id != self._node_id]
-        pause = RETRY_INTERVAL
-        while True:
-            self._digest_received.clear()
-            remaining = await self._exchange(remaining, own)
-            if self._conclude(own):
-                return
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause if remaining else None):
-                    await self._digest_received.wait()
-            pause = min(2 * pause, RETRY_INTERVAL_MAX)
-
-    async def _exchange(self, targets: Iterable[NodeId], own: ReplicaDigest) -> list[NodeId]:
-        """Send the digest to these nodes and store theirs; return the nodes that did not answer."""
-        asked = [(node_id, self._exchange_with(node_id, own)) for node_id in targets]
-        reached = await asyncio.gather(*(each for _, each in asked))
-        return [
-            node_id
-            for (node_id, _), is_reached in zip(asked, reached, strict=True)
-            if not is_reached
-        ]
-
-    async def _exchange_with(self, node_id: NodeId, own: ReplicaDigest) -> bool:
-        try:
-            with deadline(SEND_TIMEOUT):
-                async with self._reach(node_id) as replica:
-                    theirs = await replica.compare(self._cluster(), self._node_id, own)
-        except (LiferaftError, OSError):
-            return False
-        if theirs is not None and theirs.index == own.index:
-            self._record(node_id, theirs)
-        return True
-
-    # Deciding whether this replica has diverged.
-
-    def _conclude(self, own: ReplicaDigest) -> bool:
-        """Return whether the comparison at this entry is complete; stop this node if it differs."""
-        configuration = self._configuration()
-        reported = self._digests(own.index)
-        found = compare_with_majority(own, reported, configuration)
-        if found.verdict in (Verdict.DIFFERS, Verdict.SPLIT):
-            self._on_diverged(
-                ReplicaDiverged(divergence_message(self._node_id, own.index, reported, found))
-            )
-        elif found.verdict is Verdict.EQUAL:
-            self.compared_index = own.index
-            self._compare_results(own, reported, configuration)
-        return found.verdict is not Verdict.UNDECIDED
-
-    def _compare_results(
-        self,
-        own: ReplicaDigest,
-        reported: Mapping[NodeId, ReplicaDigest],
-        configuration: Configuration,
-    ) -> None:
-        """Log results that differ although the states are equal.
-
-        The node continues: each client gets only one result, and the state is not affected.
-        """
-        answers = {n: each.answers for n, each in reported.items() if each.answers is not None}
-        if own.answers is None:
-            return
-        if verdict(own.answers, answers, configuration) in (Verdict.DIFFERS, Verdict.SPLIT):
-            _log.error(
-                "node %s: its state after entry %d equals that of the others, but some results"
-                " since the previous comparison differ: what commands return or raise must be the"
-                " same on every node (docs/guides/replicated.md)",
-                self._node_id,
-                own.index,
-            )
-
     def _log_failure(self, index: int, error: Exception) -> None:
+        self._digests.pop(index, None)
         _log.error(
             "node %s: its state after entry %d cannot be compared with the other nodes': %s",
             self._node_id,
             index,
             error,
         )
+
+    # The digests of the other nodes.
+
+    async def _compare(self, index: int, taking: Awaitable[bytes]) -> None:
+        began = self._loop.time()
+        try:
+            own = self._digests[index] = msgspec.msgpack.decode(await taking, type=Digest)
+        except (OSError, LiferaftError) as error:
+            self._log_failure(index, error)
+            return
+        finally:
+            self._taking = None
+        digests = await self._collect(index, own, WAIT_MAX + self._loop.time() - began)
+        if is_quorum(_like(self._node_id, digests), self._driver.core.configuration):
+            self.compared_index = max(self.compared_index, index)
+        if finding := _finding(digests, self._equal_index, index):
+            _log.error(
+                "node %s: %s. Look for a command that has different effects on different nodes"
+                " (docs/guides/replicated.md, Deterministic commands)",
+                self._node_id,
+                finding,
+            )
+            if not self.recent_difference:
+                self._verdict_pause = 1.0
+            self.difference, self._found_at = finding, self._loop.time()
+            await self._settle(index, digests, finding)
+        elif len(digests) == len(members(self._driver.core.configuration)):
+            self._equal_index = max(self._equal_index, index)
+
+    async def _collect(self, index: int, own: Digest, seconds: float) -> dict[NodeId, Digest]:
+        """Return the digests that the members have within `seconds`, and this node's."""
+        answers, until = {self._node_id: own}, self._loop.time() + seconds
+        while True:
+            asked = [
+                each for each in members(self._driver.core.configuration) if each not in answers
+            ]
+            fetched = await asyncio.gather(*(self._fetch(each, index) for each in asked))
+            answers |= {n: each for n, each in zip(asked, fetched, strict=True) if each is not None}
+            if None not in fetched or self._loop.time() >= until:
+                return {node: digest for node, digest in answers.items() if digest}
+            await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _fetch(self, node_id: NodeId, index: int) -> Digest | None:
+        try:
+            with deadline(ASK_TIMEOUT):
+                async with self._reach(node_id) as replica:
+                    return await replica.digest_at(self._cluster(), index)
+        except (LiferaftError, OSError):
+            return None  # the node may be back before the comparison ends
+
+    # The verdict.
+
+    async def _settle(self, index: int, digests: Mapping[NodeId, Digest], finding: str) -> None:
+        """Wait for a verdict after the entry `index`, and bring it about whenever this node leads.
+
+        If a later checkpoint finds a difference, its comparison takes over.
+        """
+        driver, core = self._driver, self._driver.core
+        self._differing_index = max(self._differing_index, index)
+        while self._machine.corrected_index < index == self._differing_index:
+            # With an entry of its own term, the leader has applied all earlier verdicts. Otherwise
+            # two verdicts could each make a node wait for the state of the other.
+            is_current = core.term_at(driver.applied_index) == core.current_term
+            if core.role == "leader" and is_current and driver.halt is None:
+                with contextlib.suppress(ChangeRefused, OutcomeUnknown):
+                    await self._decide(digests, finding)
+            await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _decide(self, digests: Mapping[NodeId, Digest], finding: str) -> None:
+        configuration, own = self._driver.core.configuration, _like(self._node_id, digests)
+        groups = [own, *(_like(node, digests) for node in sorted(digests))]
+        right = next((each for each in groups if is_quorum(each, configuration)), own)
+        if self._node_id not in right:
+            for voter in filter(configuration.voters.__contains__, right):
+                with contextlib.suppress(ChangeRefused):  # try the next one
+                    await self._driver.transfer(voter)
+                    break
+        elif self._loop.time() >= self._verdict_after:
+            self._verdict_after = self._loop.time() + self._verdict_pause
+            self._verdict_pause = min(2 * self._verdict_pause, VERDICT_PAUSE_MAX)
+            self._machine.propose_verdict(Verdict(right, finding), entry := AwaitedEntry())
+            await entry.wait()
 
 
 def digested(pieces: Iterable[tuple[str, bytes]]) -> Iterator[bytes]:

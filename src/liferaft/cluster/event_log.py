@@ -79,6 +79,8 @@ class EventLog:
         self._writes: deque[tuple[int, float]] = deque()
         self._is_stall_logged = False
         self._is_disk_full = False
+        self.snapshot_problem = ""
+        """Why the last attempt to take a snapshot has failed; empty after a success."""
         self.unreached: Callable[[], list[str]] = list
         """Returns the nodes that this node cannot reach, each with its address and the reason."""
 
@@ -295,6 +297,7 @@ class EventLog:
 
     def snapshot_taken(self, snapshot: Snapshot, seconds: float) -> None:
         """Log a snapshot that this node took."""
+        self.snapshot_problem = ""
         self._line(
             "snapshot",
             logging.INFO,
@@ -306,6 +309,7 @@ class EventLog:
 
     def snapshot_failed(self, error: BaseException, again_after: float) -> None:
         """Log that no snapshot could be taken."""
+        self.snapshot_problem = f"it cannot store a snapshot: {error}"
         self._line(
             "failed snapshot",
             logging.ERROR,
@@ -317,6 +321,7 @@ class EventLog:
 
     def snapshot_fetched(self, snapshot: Snapshot, source: NodeId, seconds: float) -> None:
         """Log a snapshot that this node fetched from `source`."""
+        self.snapshot_problem = ""
         self._line(
             "fetched snapshot",
             logging.INFO,

@@ -57,13 +57,12 @@ from liferaft.cluster.members.stale_disk import StaleDiskCheck
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.startup import recover_node
-from liferaft.cluster.upgrades.coordinator import HostedCode, UpgradeCoordinator
+from liferaft.cluster.upgrades.coordinator import UpgradeCoordinator
 from liferaft.cluster.upgrades.state_transfer import OverridableMachine, StateTransfer
 from liferaft.errors import (
     ConfigurationError,
     LiferaftError,
     Removed,
-    ReplicaDiverged,
     StorageError,
     StubClosed,
 )
@@ -99,8 +98,8 @@ class InspectableStateMachine(StateMachine, ComparedMachine, OverridableMachine,
     """The parts of a node's state machine that this package uses."""
 
     @property
-    def versions(self) -> HostedCode:
-        """The classes of this node, and the active code."""
+    def applied_index(self) -> int:
+        """The index of the last applied entry that is a command."""
 
     @property
     def is_initial(self) -> bool:
@@ -208,6 +207,7 @@ class ClusterNode:
             random=self._random,
             tokens=Tokens.from_file(config.tokens) if config.tokens else None,
             redirect_reason=self._describe_reach,
+            cluster=self._cluster,
         )
         self._parts.push_async_callback(server.stop)
         driver = self._make_driver(core, recovered.wal, peers)
@@ -229,6 +229,7 @@ class ClusterNode:
         self._driver = driver
 
         self._host(server, driver, discovery)
+        self._announce_members()
         await server.start()
         self._event_log.started(
             core, cluster_id=config.cluster_id, data=config.data, address=config.address
@@ -302,6 +303,7 @@ class ClusterNode:
             self._machine.versions,
             announce=self.member_table.announce_code,
             is_initial=lambda: self._machine.is_initial,
+            cluster=self._cluster,
         )
         self._parts.push_async_callback(self._upgrades.stop)
         self._state_transfer = StateTransfer(
@@ -314,14 +316,12 @@ class ClusterNode:
         )
         self._parts.push_async_callback(self._state_transfer.stop)
         self.comparison = Comparison(
-            config.node_id,
             self._cluster,
+            driver,
             self._machine,
             interval=config.compare_interval,
             disk=self._disk,
             reach=peers.reach_replica,
-            configuration=lambda: driver.core.configuration,
-            on_diverged=driver.fail,
         )
         self._parts.push_async_callback(self.comparison.stop)
         self._parts.push_async_callback(self.member_table.stop)
@@ -362,14 +362,7 @@ class ClusterNode:
         code must not execute. See `shutdown`.
         """
         if self._driver is not None and not self._driver.is_stopped:
-            await self._shutdown.run()
-            # Take no snapshot before the first command. After an upgrade, it would restore the
-            # values from the old `__init__`, while a newly added node would use the new `__init__`.
-            # Also take no snapshot if this node's class is not the active one: the operator may
-            # revert the node to the active class, which could misread the result of an edited
-            # `snapshot()`.
-            if not self._machine.is_initial and not self._machine.versions.is_inactive:
-                await self._shutdown.store_state()
+            await self._shutdown.run(lambda: self._machine.is_initial)
 
     async def stop(self) -> None:
         """Stop the node, and close all its tasks, timers, sockets and files."""
@@ -392,7 +385,7 @@ class ClusterNode:
         """
         # For these errors, the message is enough for an operator. Any other error is a bug in
         # liferaft, and needs its traceback.
-        explained = StorageError | Removed | ReplicaDiverged | ConfigurationError
+        explained = StorageError | Removed | ConfigurationError
         shown = None if isinstance(error, explained) else error
         _log.critical("node %s ends: %s", self.config.node_id, error, exc_info=shown)
         if not self._failure.done():
@@ -457,6 +450,7 @@ class ClusterNode:
             self._store,
             self._cluster,
             applied_index=lambda: driver.applied_index,
+            command_index=lambda: self._machine.applied_index,
             take=driver.take_snapshot,
         )
 
@@ -485,6 +479,8 @@ class ClusterNode:
             pending_timers=pending_timers,
             waiting_queries=self._query_counts.waiting,
             disk_problem=self._event_log.disk_problem,
+            snapshot_problem=self._event_log.snapshot_problem,
+            difference=self.comparison.recent_difference,
             versions=self._upgrades.status(),
         )
 
@@ -549,6 +545,7 @@ class ClusterNode:
             self.member_table.check_level(configuration, self.config.cluster_id)
         except ConfigurationError as error:
             self._fail(error)
+        self._announce_members()
         self._peers.reach(
             {node: self.addresses[node] for node, _ in configuration.addresses if node != own}
         )
@@ -559,6 +556,10 @@ class ClusterNode:
                     f" its name cannot be used again, and {self.config.data} is no longer needed"
                 )
             )
+
+    def _announce_members(self) -> None:
+        known = [node for node in members(self.configuration) if node in self.addresses]
+        self._server.announce_members(tuple(self.addresses[node] for node in known))
 
     def _describe_reach(self) -> str:
         if self._driver is None or self._peers is None:

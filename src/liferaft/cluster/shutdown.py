@@ -22,7 +22,7 @@ from typing import Final, Protocol
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.snapshots import Reach as ReachSnapshots
-from liferaft.cluster.engine.snapshots import has_applied
+from liferaft.cluster.engine.snapshots import applied_index_of
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, OutcomeUnknown
 from liferaft.raft.configuration import members
@@ -80,12 +80,17 @@ class Shutdown:
 
     # Shutdown of this node.
 
-    async def run(self) -> None:
-        """Prepare to stop. Each step that depends on other nodes has a timeout."""
+    async def run(self, is_initial: Callable[[], bool]) -> None:
+        """Prepare to stop. Each step that depends on other nodes has a timeout.
+
+        `is_initial` returns True until the first command has run.
+        """
         driver = self._driver
         seconds = 2 * driver.core.state.config.election_timeout
+        driver.record_time()
         # Refuse commands even on a follower, because it may become the leader while it shuts down.
         driver.refuse_commands("shutdown", is_active=True)
+        await asyncio.sleep(0)  # The driver's next turn appends the commands that it has accepted.
         if driver.applied_index < driver.core.last_index and driver.halt is None:
             # A node that has just started applies its log only after an election.
             await driver.wait_leader(2 * seconds)
@@ -95,6 +100,10 @@ class Shutdown:
         # Notify the new leader too: without this node it may have no majority.
         await self._tell_leader(seconds)
         await self._wait_applied()
+        # Take no snapshot before the first command. After an upgrade, it would restore the values
+        # from the old `__init__`, while a newly added node would use the new `__init__`.
+        if not is_initial():
+            await self._store_state()
         await self._wait_copied()
 
     async def _wait_applied(self) -> None:
@@ -123,15 +132,15 @@ class Shutdown:
     async def _is_copied(self, others: list[NodeId], index: int) -> bool:
         """Return whether another member has applied the entry at `index`, or none answers."""
         cluster, reach = self._cluster(), self._reach_snapshots
-        asked = [asyncio.ensure_future(has_applied(reach, each, cluster, index)) for each in others]
+        asked = [asyncio.ensure_future(applied_index_of(reach, each, cluster)) for each in others]
         is_lacking = False
         try:
             for answering in asyncio.as_completed(asked):
                 answer = await answering
-                if answer:
+                if answer is not None and answer >= index:
                     # One member with the entry is enough, so do not wait for the other answers.
                     return True
-                is_lacking |= answer is False
+                is_lacking |= answer is not None
             return not is_lacking
         finally:
             await cancel_and_wait(*asked)
@@ -152,14 +161,12 @@ class Shutdown:
             async with self._reach(leader) as stub:
                 await stub.leave(self._cluster(), self._node_id, self._boot_id)
 
-    async def store_state(self) -> None:
+    async def _store_state(self) -> None:
         """Take a snapshot, so that the next start applies no entry again."""
-        if not self._driver.core.configuration.voters:
-            return  # the node is not part of a cluster yet
         try:
             await self._driver.take_snapshot()
         except ChangeRefused:
-            # The driver has stopped or the state is incomplete, so no snapshot can be taken.
+            # The driver has stopped, or the state must not be stored.
             return
         except (LiferaftError, OSError) as error:
             _log.warning(
@@ -177,8 +184,10 @@ class Shutdown:
         if cluster != self._cluster() or driver.core.role != "leader":
             return
         self._leaving[node_id] = boot_id
+        driver.record_time()
         self._check()
         if self._lacks_quorum:
+            await asyncio.sleep(0)  # as in `run`
             await driver.wait_applied(driver.core.last_index)
 
     def note_message(self, node_id: NodeId, boot_id: int) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from liferaft.errors import (
+    ClusterReplaced,
     DeadlineExceeded,
     InvalidArgument,
     LiferaftError,
@@ -70,6 +71,7 @@ _STATUSES: Final[tuple[tuple[type[LiferaftError], int], ...]] = (
     (Overloaded, 503),
     (Refused, 503),
     (OutcomeUnknown, 502),
+    (ClusterReplaced, 502),
     (Unreachable, 502),
 )
 _PERMANENT: Final = (NoSuchObject, PermissionDenied, ReadOnly)

@@ -1,6 +1,8 @@
 """Runs nodes and local clusters as processes.
 
 - `runner` runs one node in this process; `liferaft node` uses it.
+- `watchdog` reports a node whose event loop is blocked.
+- `upgrade_check` tries a new class on a copy of a node's data.
 - `embedded` has `liferaft.Node`, with which an application starts its own node.
 - `settings` reads the settings of a node from its configuration file and the environment.
 - `local_cluster` starts a cluster of `liferaft node` processes on this machine, and kills,

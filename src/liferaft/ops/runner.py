@@ -27,6 +27,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.operating_system import new_event_loop
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.ops.settings import NodeSettings
+from liferaft.ops.watchdog import Watchdog
 from liferaft.raft.effects import RoleChanged
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.storage.disk import SystemDisk
@@ -202,6 +203,7 @@ class NodeThread(threading.Thread):
     def __init__(self, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
         super().__init__(name="liferaft-node")
         self._serve = serve
+        self._watchdog = Watchdog()
         self._is_stop_requested = False
         self._was_signalled = False
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -257,7 +259,8 @@ class NodeThread(threading.Thread):
         self._loop = asyncio.get_running_loop()
         if self._is_stop_requested:  # `request_stop` was called before the event loop existed
             return
-        await self._serve(self._must_stop)
+        with self._watchdog.watching():
+            await self._serve(self._must_stop)
 
     def _call_handler(
         self,
@@ -276,8 +279,8 @@ class NodeThread(threading.Thread):
             self._handler_errors.setdefault(number, error)
 
     def _signalled(self, _number: int, _frame: FrameType | None) -> None:
-        """Stop the node at the first signal, and exit immediately at the second."""
-        if self._was_signalled:
+        """Stop the node at the first signal, and exit at once at the second or if it is stuck."""
+        if self._was_signalled or self._watchdog.is_stuck:
             os._exit(128 + signal.SIGINT)
         self._was_signalled = True
         self.request_stop()

@@ -46,6 +46,14 @@ class NodeSettings:
     """Class to host, as NAME=module:Class, or module:Class to use the class name. Repeat the option
     for several. All nodes of a cluster must host the same objects."""
 
+    remove_object: list[str] | None = None
+    """Name of an object that the cluster no longer hosts. Its state and its timers are deleted when
+    a majority runs with this option. See docs/guides/upgrades.md."""
+
+    rename_object: list[str] | None = None
+    """OLD=NEW gives the state of the object OLD to the hosted object NEW, when a majority runs with
+    this option."""
+
     listen: str = ""
     """Address to listen on; by default this node's address in --peers."""
 
@@ -71,8 +79,8 @@ class NodeSettings:
     slightly behind can catch up without the snapshot."""
 
     compare_interval: float = COMPARE_INTERVAL
-    """Interval in seconds at which the nodes compare their states; a node that differs from the
-    majority stops. 0 disables the comparison. Must be equal on all nodes."""
+    """Interval in seconds at which the nodes compare their states; a node that differs copies
+    the state of the others. 0 disables the comparison. Must be equal on all nodes."""
 
     lease_clock_error: float | None = None
     """Enable reads="lease", which the leader answers without a round of heartbeats. The value is
@@ -131,9 +139,9 @@ class NodeSettings:
     the traffic and make calls."""
 
     accept_changed_code: bool = False
-    """Execute log entries that no node has executed yet, although the hosted classes have changed
-    since the entries were written. Use it only if a log message asks for it. See
-    docs/guides/upgrades.md."""
+    """Execute log entries that no node has executed yet, although the hosted classes or their
+    environment have changed since the entries were written. Use it only if a log message asks for
+    it. See docs/guides/upgrades.md."""
 
     skip_entry: int = 0
     """Skip the command at this log index, which no node can execute. Use it only if a log message
@@ -143,7 +151,13 @@ class NodeSettings:
         """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
         if self.skip_entry < 0:
             raise ConfigurationError(f"--skip-entry is {self.skip_entry}: give a log index")
+        former_names = dict.fromkeys(self.remove_object or (), "")
+        for each in self.rename_object or ():
+            old, _, former_names[old] = each.partition("=")
+            if not (old and former_names[old]):
+                raise ConfigurationError(f"--rename-object is {each!r}: give OLD=NEW")
         config = NodeConfig(
+            former_names=former_names,
             node_id=self.id,
             peers=dict(parse_peers(self.peers)),
             data=str(Path(self.data)),
@@ -237,7 +251,7 @@ def _converted(name: str, value: object, source: str) -> object:
         value = os.fspath(value)
     elif name == "peers" and isinstance(value, Mapping):
         value = ",".join(f"{node}={address}" for node, address in value.items())
-    elif name == "object" and isinstance(value, str):
+    elif name.endswith("object") and isinstance(value, str):
         value = value.replace(",", " ").split()
     if name == "data" and value == "":
         raise ConfigurationError(f"data is empty in {source}: give a directory")

@@ -12,7 +12,7 @@ Log time does not advance while there is no leader, so an election prolongs a le
 from dataclasses import dataclass
 from typing import Protocol
 
-from liferaft import after, cancel_timer, monotonic, query, raises
+from liferaft import after, cancel_timer, generation, monotonic, query, raises
 
 LEASE_SECONDS_MAX = 10**10
 """The longest lease: the limit of `liferaft.after`."""
@@ -101,7 +101,7 @@ class LeaseLock:
         if self._held is not None:
             raise LockTaken(self._held)
         after(seconds, self._expire)
-        self._last_token += 1
+        self._last_token = max(self._last_token + 1, generation())
         self._held = Held(self._last_token, owner, until)
         return self._held
 

@@ -28,7 +28,6 @@ Other modules and subpackages:
 - `recursion`: the same recursion limit in every process
 - `snapshot`: the format of snapshots
 - `state`: the state of one object as bytes, for snapshots and for `cluster.divergence`
-- `versions`: which class may execute an entry
-- `upgrade_check`: a trial of a new class on a recorded log
+- `versions`: which class may execute an entry, and in which environment
 - `loader`: finds the classes that the command line names
 """

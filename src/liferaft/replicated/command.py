@@ -1,13 +1,14 @@
 """The format of a command in the log: a fixed header, then the bytes that the client sent.
 
     kind      1 byte    1 open a session, 2 call a method, 3 only advance log time,
-                        4 change the active code
-    session   16 bytes  the client session (zeros for kinds 3 and 4)
+                        4 change the active code, 5 name the replicas that have the right state
+    session   16 bytes  the client session (zeros for kinds 3 to 5)
     wall_now  8 bytes   float64, the leader's wall clock in seconds since 1970
     reading   8 bytes   uint64, the leader's monotonic clock in microseconds, for log time
     seed      8 bytes   uint64, for the command's random numbers
     frame     the rest  kind 2: the client's `Call` frame, unchanged; kind 4, and kind 1 while no
-                        code is active: a `cluster.upgrades.active_code.ActiveCode` in MessagePack
+                        code is active: a `cluster.upgrades.active_code.ActiveCode` in MessagePack;
+                        kind 5: a `cluster.divergence.Verdict` in MessagePack
 
 All numbers are big-endian. The frame is not decoded on its way from the client's socket to the
 disk, the peers and the state machine.
@@ -47,6 +48,7 @@ class CommandKind(IntEnum):
     CALL = 2
     TIME = 3
     CODE = 4
+    VERDICT = 5
 
 
 class Command(msgspec.Struct, frozen=True, gc=False):

@@ -32,6 +32,7 @@ from liferaft.replicated.state.digest import (
 from liferaft.replicated.state.encoding import state_of
 from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.replicated.timers import TimerCall, Timers
+from liferaft.replicated.versions.determinism import check_deterministic
 from liferaft.rpc.context.reads import READ_MODE_MARK, WATCH_MARK
 from liferaft.rpc.schema.interface import Interface, MethodSignature
 from liferaft.rpc.schema.members import UPGRADE_METHOD, layers_of
@@ -108,6 +109,7 @@ class ReplicatedObject:
                     f"{type(instance).__qualname__}.{signature.name} cannot be replicated: its"
                     " cache is not part of the state, so the nodes would differ; remove the cache"
                 )
+        check_deterministic(cls)
         encoded_state(name, instance)
         checks = {
             method: FieldCheck(each.arguments.hint, is_snapshot=False, deterministic=_DETERMINISTIC)

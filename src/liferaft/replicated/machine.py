@@ -16,13 +16,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from liferaft.cluster.divergence import Checkpoints, OnCheckpoint, combined_digest
+from liferaft.cluster.divergence import Checkpoints, Verdict, combined_digest
 from liferaft.cluster.engine.apply_queue import Halt
 from liferaft.cluster.engine.executor import EntryUnfinished
-from liferaft.cluster.upgrades.active_code import ActiveCode
+from liferaft.cluster.engine.pending import Proposal
+from liferaft.cluster.upgrades.active_code import ActiveCode, ids_of
 from liferaft.errors import (
     CannotApply,
+    ConfigurationError,
     InvariantViolated,
     NoSuchObject,
     OutcomeUnknown,
@@ -50,7 +53,7 @@ from liferaft.replicated.state.digest import (
     encoded_state,
     encoded_timers,
 )
-from liferaft.replicated.timers import Timers
+from liferaft.replicated.timers import TimerQueue, Timers
 from liferaft.replicated.versions.gate import VersionGate, change_in
 from liferaft.rpc.context.reads import READ_MODE_MARK
 from liferaft.rpc.schema.members import UPGRADE_METHOD
@@ -67,6 +70,7 @@ _CALL: Final = int(CommandKind.CALL)
 _OPEN_SESSION: Final = int(CommandKind.OPEN_SESSION)
 _TIME: Final = int(CommandKind.TIME)
 _CODE: Final = int(CommandKind.CODE)
+_VERDICT: Final = int(CommandKind.VERDICT)
 
 _SESSIONS_FULL: Final = (
     f"the cluster has {SESSIONS_MAX} clients that made a call within the last minute: try again "
@@ -97,7 +101,10 @@ def _missing(call: Call) -> bytes:
 class Prepared:
     """A decoded snapshot, which can be installed once, in the machine that prepared it."""
 
-    def __init__(self, machine: "ReplicatedMachine", contents: Contents) -> None:
+    def __init__(
+        self, machine: "ReplicatedMachine", contents: Contents, timers: TimerQueue
+    ) -> None:
+        self.timers: Final = timers
         self._machine = machine
         self._contents: Contents | None = contents
         self.applied_index: Final = contents.machine.applied_index
@@ -128,32 +135,48 @@ class _AppliedPrefix(msgspec.Struct, frozen=True):
 class ReplicatedMachine:
     """All objects of a cluster, and the sessions of their clients.
 
-    `accepts_changed_code` and `skipped_entry` are decisions of an operator: see `NodeConfig`.
-    For `environment`, see `VersionGate`.
+    `accepts_changed_code`, `skipped_entry` and `former_names` are decisions of an operator: see
+    `NodeConfig`. For `environment`, see `VersionGate`.
 
     Raises `ConfigurationError` if two objects share a mutable value, and the errors of
     `ReplicatedObject`.
     """
 
+    propose_verdict: Callable[[Verdict, Proposal], None]
+    """Appends a verdict to the log. The node's `Proposer` sets it."""
+
     def __init__(
         self,
         objects: Mapping[str, object],
         *,
+        node_id: str = "",
         accepts_changed_code: bool = False,
         skipped_entry: int = 0,
+        former_names: Mapping[str, str] | None = None,
         wall_clock: Callable[[], float] = time.time,
         environment: dict[str, str] | None = None,
     ) -> None:
-        self._accepts_changed_code = accepts_changed_code
+        for old, new in (former_names or {}).items():
+            if old in objects or new not in ("", *objects):
+                raise ConfigurationError(
+                    f"to remove or rename the object {old!r}, the node must not host it any more,"
+                    f" and must host its new name; it hosts {', '.join(objects)}"
+                )
+        self._node_id = node_id
+        self.accepts_changed_code = accepts_changed_code
         self._accepted_until = 0
         self._skipped_entry = skipped_entry
         self._is_skip_confirmed = False
-        # Whether a command was interrupted by a lack of memory, so the state is incomplete.
-        self._is_state_incomplete = False
+        # Whether an entry was only partly applied, or the state differs from that of the cluster.
+        self._is_state_wrong = False
+        # Whether other classes than this node's have computed the state.
+        self._is_state_foreign = False
+        self.corrected_index = 0
+        """The index of the last verdict or installed snapshot. Earlier digests are outdated."""
         self.objects: Final = {
             name: ReplicatedObject(name, instance) for name, instance in objects.items()
         }
-        self.versions: Final = VersionGate(self.objects, environment)
+        self.versions: Final = VersionGate(self.objects, environment, former_names)
         self.is_initial = True
         """Whether the objects are still as their constructors made them."""
         self.sessions: Final = SessionTable()
@@ -167,7 +190,7 @@ class ReplicatedMachine:
         self._context: Final = CommandContext(self.log_time, self.timers)
         self.wakeups: Final = self._context.wakeups
         self._query_context: Final = QueryContext(wall_clock)
-        self._checkpoints = Checkpoints()
+        self.checkpoints: Final = Checkpoints()
         # The batch of the last applied entry, if that entry was a call. It is only a cache.
         self._prefix: _AppliedPrefix | None = None
         # Two objects that share a mutable value would get separate copies from a snapshot. Writing
@@ -214,7 +237,7 @@ class ReplicatedMachine:
         answer = self._execute_once(entry, call, prefix.session)
         if self.wakeups.check is not None:
             self.wakeups.check(f"{call.object}.{call.method}")
-        self._checkpoints.passed(index, prefix.log_time, answer)
+        self.checkpoints.passed(index, prefix.log_time, is_call=True)
         return answer
 
     def _apply_prefix(self, entry: Entry, command: Command) -> _AppliedPrefix:
@@ -227,35 +250,45 @@ class ReplicatedMachine:
         return _AppliedPrefix(entry.term, entry.data[:PREFIX_BYTES], log_time, session)
 
     def _apply_internal(self, entry: Entry, command: Command) -> bytes:
-        """Apply an entry that opens a session, advances log time, or changes the active code."""
+        """Apply an entry that is not the call of a client."""
+        if command.kind == _VERDICT:
+            self._apply_verdict(entry.index, msgspec.msgpack.decode(command.frame, type=Verdict))
+            return b""
         if command.kind == _CODE:
             return self._change_code(entry, command)
         if command.kind not in (_OPEN_SESSION, _TIME):
             raise InvariantViolated(f"entry {entry.index} has the unknown kind {command.kind}")
         is_opening = command.kind == _OPEN_SESSION
-        if (
-            is_opening
-            and command.frame
-            and (first := change_in(command.frame, self.versions.active))
-        ):
-            self.versions.check_not_lower(first)
-            self._activate(first)
-        self.applied_index = entry.index
         self.log_time.advance(entry.term, command.reading)
         log_time, answer = self.log_time.seconds, b""
+        if command.frame and (first := change_in(command.frame, self.versions.active)):
+            self.versions.check_not_lower(first)
+            self._activate(replace(first, since=log_time), entry.index, is_loaded=True)
+        self.applied_index = entry.index
         if is_opening and not self.sessions.open(command.session, log_time):
             answer = encode_failure(0, Overloaded(_SESSIONS_FULL))
-        self._checkpoints.passed(entry.index, log_time, answer)
+        self.checkpoints.passed(entry.index, log_time)
         return answer
+
+    def _apply_verdict(self, index: int, verdict: Verdict) -> None:
+        """Raise `CannotApply` unless the verdict says that this node has the right state."""
+        self._is_state_wrong = self._node_id not in verdict.nodes and index > self._accepted_until
+        if self._is_state_wrong:
+            nodes = " or ".join(verdict.nodes)
+            raise CannotApply(
+                f"{verdict.finding}, and this node must copy the state of {nodes}",
+                f"Start {nodes}. If that is impossible, restart one node with"
+                " --accept-changed-code to continue with its own state.",
+                may_be_accepted=True,
+            )
+        self.applied_index = self.corrected_index = index
 
     def _run_due_timer(self, entry: Entry) -> bool:
         """Run the next timer that is due at the log time of `entry`; return False if none is."""
         command = unpack(entry.data[:HEADER_BYTES])
         versions = self.versions
-        if command.kind == _CODE and not versions.rises_in(
-            change_in(entry.data[HEADER_BYTES:], versions.active)
-        ):
-            return False  # This entry does not advance log time; see `_change_code`.
+        if command.kind in (_CODE, _VERDICT):
+            return False  # The timer would need the code or the state that this entry replaces.
         queue = self.timers.queue
         if self._timers_index != entry.index:
             # A timer that is armed during this entry must not run until a later entry. Otherwise a
@@ -285,28 +318,31 @@ class ReplicatedMachine:
         return True
 
     def _change_code(self, entry: Entry, command: Command) -> bytes:
-        """Apply an entry that changes the active code; return the failure of `liferaft_upgrade`.
-
-        Such an entry advances log time only if it increases the version of a class. An entry that
-        activates an edited class must not make a timer due: the timer would need the old class,
-        which all nodes may have replaced.
-        """
+        """Apply an entry that changes the active code; return the failure of `liferaft_upgrade`."""
         versions, answer = self.versions, b""
         change = change_in(command.frame, versions.active)
         if change is not None:
-            versions.check_not_lower(change)
             rises = versions.rises_in(change)
-            for name in rises:
+            # A new name may belong to a renamed object whose version rises. A node that does not
+            # know this must not pass the entry, or it would keep a state without the migration.
+            new_names = (
+                () if self.is_initial else change.classes.keys() - versions.report.active.keys()
+            )
+            for name in (*rises, *sorted(new_names)):
                 obstacle = versions.obstacle(
                     change, name, UPGRADE_METHOD, is_initial=self.is_initial
                 )
                 self._check_applicable(entry.index, name, UPGRADE_METHOD, obstacle)
+            self.log_time.advance(entry.term, command.reading)
+            if change.cluster != versions.active.cluster and versions.active.revision:
+                wall = round(command.wall_now * MICROSECONDS)
+                change = replace(change, generation=max(change.generation + 1, wall))
+            self._context.generation = change.generation
             for name in filter(self.objects.__contains__, rises):
                 failure = self._upgrade(entry, command, self.objects[name], rises[name])
                 answer = answer or failure
-            self._activate(change)
+            self._activate(replace(change, since=self.log_time.seconds), entry.index)
         self.applied_index = entry.index
-        self._checkpoints.passed(entry.index, self.log_time.seconds, answer)
         return answer
 
     def _upgrade(
@@ -314,7 +350,7 @@ class ReplicatedMachine:
     ) -> bytes:
         self.is_initial = False
         self.wakeups.wakes_all = True  # The result of any query may depend on the version.
-        self.log_time.advance(entry.term, command.reading)
+        self.checkpoints.has_changes = True
         for attribute in hosted.state.reset_new_attributes():
             _log.error(
                 "%s.%s was changed before the version rose, so it may differ between the nodes. It"
@@ -332,19 +368,24 @@ class ReplicatedMachine:
         except MemoryError as error:
             raise self._out_of_memory(entry.index, hosted.name, UPGRADE_METHOD) from error
 
-    def _activate(self, active: ActiveCode) -> None:
-        self._checkpoints.set_frequent(self.log_time.seconds, is_frequent=active.is_mixed)
+    def _activate(self, active: ActiveCode, index: int, *, is_loaded: bool = False) -> None:
+        """Set the active code at the entry `index`. With `is_loaded`, the state is new too."""
+        self._context.generation = self._query_context.generation = active.generation
+        self.checkpoints.begin(index, self.log_time.seconds, active)
         self.versions.activate(active)
+        self._is_state_foreign = self.versions.is_inactive and (is_loaded or self._is_state_foreign)
 
     def _check_applicable(self, index: int, name: str, method: str, obstacle: str) -> None:
         """Raise `CannotApply` if this node must not make the call; see `VersionGate.obstacle`."""
         if obstacle and index > self._accepted_until:
             # If timers of this entry have run, the entry is partly applied.
-            self._is_state_incomplete = self._timers_index == index
+            self._is_state_wrong = self._timers_index == index
             raise CannotApply(
                 f"entry {index} calls {name}.{method}, {obstacle}",
-                is_code=True,
-                is_state_lost=self._is_state_incomplete,
+                "Start one node with the old code and environment, or restart one with"
+                " --accept-changed-code to execute it with the present ones.",
+                may_be_accepted=True,
+                is_state_lost=self._is_state_wrong,
             )
         if index == self._skipped_entry and not self._is_skip_confirmed:
             raise CannotApply(f"entry {index}, a call of {name}.{method}, is to be skipped")
@@ -353,16 +394,25 @@ class ReplicatedMachine:
         """Enable the operator's override for the halted entry; return False if none applies."""
         if halt.error.is_state_lost:
             return False  # Only a restart from the last snapshot restores a complete state.
-        if halt.error.is_code:
-            if self._accepts_changed_code:
+        if halt.error.may_be_accepted:
+            if self.accepts_changed_code:
                 self.accept_changed_code(until=last_index)
-            return self._accepts_changed_code
+            return self.accepts_changed_code
         self._is_skip_confirmed = True
         return True
 
     def accept_changed_code(self, *, until: int) -> None:
         """Allow the entries through index `until` to run, even if written for different code."""
-        self._accepted_until = until
+        self._accepted_until, self._is_state_foreign = until, False
+
+    @property
+    def can_snapshot(self) -> bool:
+        """Whether this node may store its state.
+
+        A class that is not active yet must not: it could store attributes or a format that the
+        active class cannot read, on another node or on this one after a rollback.
+        """
+        return not (self._is_state_wrong or self._is_state_foreign)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield the whole state at `applied_index` in chunks, which are made on demand.
@@ -371,22 +421,14 @@ class ReplicatedMachine:
         forked process. Raises `ConfigurationError` if a value could not be restored. After that
         error, the chunks must be discarded, and the state is unchanged.
         """
-        if self._is_state_incomplete:
-            raise Refused("the state is incomplete, because an entry was only partly applied")
+        if not self.can_snapshot:
+            raise Refused("the state is incomplete, differs, or belongs to other code")
         index = self.applied_index
-        active = self.versions.active
-        # Leave out a newly hosted object until it is part of the active code. Nodes with the old
-        # code would refuse a snapshot that contains the object.
-        states = {
-            name: hosted.state
-            for name, hosted in self.objects.items()
-            if name in active.classes or not active.revision or self._accepted_until
-        }
         for chunk in write_snapshot(
-            MachineHead(index, self.log_time, active),
+            MachineHead(index, self.log_time, self.versions.active),
             self.sessions.state(),
             self.timers.queue,
-            states,
+            {name: hosted.state for name, hosted in self.objects.items()},
         ):
             if self._timers_index > self.applied_index:
                 raise InvariantViolated(
@@ -406,9 +448,11 @@ class ReplicatedMachine:
         hosted here, or a timer whose method is missing.
         """
         states = {name: hosted.state for name, hosted in self.objects.items()}
-        contents = read_snapshot(chunks, states, self.versions.check_not_lower)
-        self.timers.check_callable(contents.timers)
-        return Prepared(self, contents)
+        versions = self.versions
+        contents = read_snapshot(chunks, states, versions.check_not_lower, versions.former_names)
+        active = dict(ids_of(contents.machine.code.classes).items() & ids_of(versions.own).items())
+        timers = self.timers.restored(contents.timers, versions.former_names, active)
+        return Prepared(self, contents, timers)
 
     def install(self, prepared: Prepared) -> None:
         """Replace the whole state by a snapshot, on the thread that applies entries.
@@ -422,21 +466,20 @@ class ReplicatedMachine:
                 f"a snapshot at {contents.machine.applied_index} is to replace the state at "
                 f"{self.applied_index}"
             )
+        self.applied_index = self.corrected_index = contents.machine.applied_index
+        self.log_time = contents.machine.log_time
         # Set the active code first, because a `restore` method may call `liferaft.version()`.
-        self._activate(contents.machine.code)
+        self._activate(contents.machine.code, self.applied_index, is_loaded=True)
         for name, pieces in contents.objects.items():
             self.objects[name].state.install(pieces)
         self.is_initial = False
         self.sessions.replace(contents.sessions)
         self._prefix = None
-        self.applied_index = contents.machine.applied_index
-        self.log_time = contents.machine.log_time
         self._context.reset(self.log_time)
         self.wakeups.wakes_all = True
-        self.timers.queue = contents.timers
+        self.timers.queue = prepared.timers
         self._timers_index = 0
-        self._is_state_incomplete = False
-        self._checkpoints.begin(self.applied_index, self.log_time.seconds)
+        self._is_state_wrong = False
 
     def execute_query(self, call: Call) -> CallFrame:
         """Execute a query on the present state and return the encoded reply; may raise `NotYet`."""
@@ -444,9 +487,9 @@ class ReplicatedMachine:
         hosted = objects.get(call.object) or objects.get(call.object.partition(READ_MODE_MARK)[0])
         if hosted is None:
             return _missing(call)
-        if self._is_state_incomplete:
+        if self._is_state_wrong:
             return encode_failure(
-                call.number, Refused("the state of this node is incomplete at present")
+                call.number, Refused("the state of this node is incomplete or differs at present")
             )
         running.context = self._query_context
         try:
@@ -470,18 +513,7 @@ class ReplicatedMachine:
 
     def digest(self) -> str:
         """Return the digest of the whole state in hexadecimal, also if the code is inactive."""
-        return combined_digest(self._pieces(has_objects=True))
-
-    def watch(self, interval: float, on_checkpoint: OnCheckpoint) -> None:
-        """Call `on_checkpoint` at each entry where replicas are compared; see `Checkpoints`."""
-        self._checkpoints.watch(
-            interval, on_checkpoint, index=self.applied_index, log_time=self.log_time.seconds
-        )
-
-    @property
-    def checkpoint_interval(self) -> float:
-        """The present number of seconds of log time between two checkpoints."""
-        return self._checkpoints.interval
+        return combined_digest(self.digest_pieces())
 
     def digest_pieces(self) -> Iterator[tuple[str, bytes]]:
         """Yield the state that all replicas must have in common, as (part name, bytes) pairs.
@@ -490,17 +522,16 @@ class ReplicatedMachine:
         and the client gets only one of the replies. No entry may be applied before the last piece
         was made.
         """
-        # If this node's classes are not the active ones, an edited `snapshot()` or `__init__` can
-        # give different bytes after the same entries.
-        return self._pieces(has_objects=not self.versions.is_inactive)
-
-    def _pieces(self, *, has_objects: bool) -> Iterator[tuple[str, bytes]]:
         yield SESSIONS_PART, encode((self.applied_index, self.log_time))
         for piece in encoded_sessions(self.sessions.state()):
             yield SESSIONS_PART, piece
-        for piece in encoded_timers(self.timers.queue):
+        # Each version of a class encodes the arguments of a timer in its own way.
+        classes = " ".join(each.id.fingerprint for each in self.versions.own.values())
+        for piece, arguments in encoded_timers(self.timers.queue):
             yield TIMERS_PART, piece
-        for name in sorted(self.objects) if has_objects else ():
+            if arguments:
+                yield f"the arguments of the timers#{classes}", arguments
+        for name in sorted(self.objects):
             hosted = self.objects[name]
             yield from encoded_pieces(
                 name, hosted.instance, hosted.state.shapes, hosted.state.new_attributes
@@ -556,8 +587,10 @@ class ReplicatedMachine:
 
     def _out_of_memory(self, index: int, name: str, method: str) -> CannotApply:
         """Mark the state as incomplete, and return the error that halts the node."""
-        self._is_state_incomplete = True
+        self._is_state_wrong = True
         return CannotApply(
             f"there was too little memory for entry {index}, a call of {name}.{method}",
+            f"Restart the nodes with more memory, or one of them with --skip-entry {index} to leave"
+            " it out.",
             is_state_lost=True,
         )

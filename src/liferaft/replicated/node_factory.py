@@ -59,6 +59,8 @@ def replicated_node(
     """
     machine = make_machine(
         objects,
+        node_id=config.node_id,
+        former_names=config.former_names,
         accepts_changed_code=config.accepts_changed_code,
         skipped_entry=config.skipped_entry,
         wall_clock=wall_clock,

@@ -49,6 +49,7 @@ class QueryContext:
 
     def __init__(self, wall_clock: Callable[[], float] = time.time) -> None:
         self.wall_clock = wall_clock
+        self.generation = 0
 
 
 class CommandContext:
@@ -64,6 +65,7 @@ class CommandContext:
         self.wakeups: Final = Wakeups()
         self.entry: Entry | None = None
         self.wall_now = 0.0
+        self.generation = 0
         self._generator = random_module.Random(seed)
         self._seeded_index: int | None = None
 
@@ -140,6 +142,19 @@ def monotonic() -> float:
         )
     context.log_time.is_used = True
     return context.log_time.seconds
+
+
+def generation() -> int:
+    """Return a number that rises each time the cluster is restored from a backup or recovered.
+
+    A restored state has forgotten the fencing tokens that were given out after the backup. So
+    compute a token as `max(last_token + 1, liferaft.generation())`.
+
+    The number is 0 in a cluster that was never restored, and in an object that is not replicated.
+    A restore sets it to the wall clock of the first leader in microseconds, and at least to the
+    previous number plus one. So it also rises if one backup is restored twice.
+    """
+    return 0 if running.context is None else running.context.generation
 
 
 def after(seconds: float, method: Callable[[*ArgumentsT], object], *arguments: *ArgumentsT) -> None:

@@ -17,7 +17,7 @@ from functools import cache
 from types import FrameType
 from typing import Final
 
-from liferaft.replicated.versions.fingerprint import sources_of
+from liferaft.replicated.versions.fingerprint import walk_of
 
 BUILTINS_USE_DEPTH: Final = sys.version_info < (3, 12)
 """Whether calls of builtins count towards the recursion limit. Since Python 3.12 they do not."""
@@ -30,7 +30,7 @@ def recursive_methods(cls: type) -> frozenset[str]:
     Calls are matched by name only. The key `.size` stands for `variable.size()`, and matches every
     method or function named `size`. The key `size` stands for `size()`, and matches only functions.
     """
-    nodes = [node for source in sources_of(cls) for node in ast.walk(source)]
+    nodes = [node for source in walk_of(cls).sources for node in ast.walk(source)]
     methods = {each for node in nodes if isinstance(node, ast.ClassDef) for each in node.body}
     calls: dict[str, set[str]] = {}
     for node in nodes:

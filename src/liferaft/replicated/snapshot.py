@@ -18,18 +18,21 @@ The kinds of sections, with bodies in MessagePack:
     SESSIONS   any number: some sessions with their replies, the longest idle first
     TIMERS     any number: some pending timers, in the order in which they run
     OBJECT     the name of an object, and the names of the pieces that follow
-    PIECE      one piece of the object's state, in the order of the names; see `state.encoding`
+    PIECE      one piece of the object's state, in the order of the names; see `state.encoding`.
+               Pieces with the same name are the parts of one large dict or list
     END        once, last; the body is empty
 
 Writing needs memory for the largest section only, and for its decoded copy, which is compared with
 the original. Reading does not change the present state.
 """
 
+import gc
 import io
 import struct
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar
 
 import msgspec
 
@@ -199,7 +202,7 @@ class Contents(msgspec.Struct, frozen=True):
 
     machine: MachineHead
     sessions: dict[bytes, Session]
-    timers: TimerQueue
+    timers: list[StoredTimer]
     objects: dict[str, Pieces]
 
 
@@ -221,16 +224,25 @@ def read_snapshot(
     chunks: Iterable[bytes],
     objects: Mapping[str, ObjectState],
     check_code: Callable[[ActiveCode], None],
+    former_names: Mapping[str, str],
 ) -> Contents:
     """Return the state in a snapshot, for the objects that this node hosts.
 
     An object that is not in the snapshot gets its initial state. Raises `DamagedSnapshot` if the
     snapshot is damaged or incomplete, and `ConfigurationError` if it contains an object that this
-    node does not host. `check_code` can refuse the active code before any object is decoded.
+    node does not host. `check_code` can refuse the active code before any object is decoded. For
+    `former_names`, see `NodeConfig`.
     """
-    reader = _Reader(objects, check_code)
-    for kind, body in read_sections(chunks):
-        reader.take(kind, body)
+    reader = _Reader(objects, check_code, former_names)
+    # Decoding makes no garbage. Collections of the growing state would double the time.
+    was_collecting = gc.isenabled()
+    gc.disable()
+    try:
+        for kind, body in read_sections(chunks):
+            reader.take(kind, body)
+    finally:
+        if was_collecting:
+            gc.enable()
     return reader.contents()
 
 
@@ -252,7 +264,7 @@ def _sections(
     yield SectionKind.MACHINE, _encode(machine)
     for batch in _batches(sessions.items()):
         yield SectionKind.SESSIONS, batch
-    for batch in _batches(timers):
+    for batch in _batches(timers.stored()):
         yield SectionKind.TIMERS, batch
     encoding_check = EncodingCheck()
     for name, state in objects.items():
@@ -279,15 +291,22 @@ class _Reader:
     """Decodes the sections of one snapshot."""
 
     def __init__(
-        self, objects: Mapping[str, ObjectState], check_code: Callable[[ActiveCode], None]
+        self,
+        objects: Mapping[str, ObjectState],
+        check_code: Callable[[ActiveCode], None],
+        former_names: Mapping[str, str],
     ) -> None:
         self._hosted = objects
         self._check_code = check_code
+        self._former_names = former_names
         self._machine: MachineHead | None = None
         self._sessions: dict[bytes, Session] = {}
-        self._timers = TimerQueue()
-        self._objects: dict[str, Pieces] = {}
-        self._head = _ObjectHead("", (), ())
+        self._timers: list[StoredTimer] = []
+        self._objects: dict[str, dict[str, Any]] = {}
+        self._absent: dict[str, tuple[str, ...]] = {}
+        # The object that is being read, "" if it is removed, and the names of its remaining pieces.
+        self._name = ""
+        self._missing: deque[str] = deque()
 
     def take(self, kind: SectionKind, body: bytes) -> None:
         """Decode the next section."""
@@ -299,50 +318,48 @@ class _Reader:
         elif kind == SectionKind.SESSIONS and not self._objects:
             self._sessions.update(_decoded(body, list[tuple[bytes, Session]]))
         elif kind == SectionKind.TIMERS and not self._objects:
-            for due, call in _decoded(body, list[StoredTimer]):
-                self._timers.put(due, call)
-        elif kind == SectionKind.OBJECT and not self._has_missing_pieces():
+            self._timers += _decoded(body, list[StoredTimer])
+        elif kind == SectionKind.OBJECT and not self._missing:
             self._begin_object(_decoded(body, _ObjectHead))
-        elif kind == SectionKind.PIECE and self._has_missing_pieces():
-            self._take_piece(body)
+        elif kind == SectionKind.PIECE and self._missing:
+            self._take_piece(self._missing.popleft(), body)
         else:
             raise DamagedSnapshot(f"a section of the kind {kind.name} at a wrong position")
 
     def contents(self) -> Contents:
         """Return the decoded state; raises `DamagedSnapshot` if sections are missing."""
-        if self._machine is None or self._has_missing_pieces():
+        if self._machine is None or self._missing:
             raise DamagedSnapshot("sections are missing at the end of the snapshot")
-        unknown = [name for name in self._hosted if name not in self._objects]
-        firsts = {name: self._initial_pieces(name, ()) for name in unknown}
-        return Contents(self._machine, self._sessions, self._timers, self._objects | firsts)
+        # Objects and attributes that were added after the snapshot get their initial values.
+        for name in self._hosted:
+            pieces = self._objects.setdefault(name, {})
+            pieces |= self._initial_pieces(name, {*self._absent.get(name, ()), *pieces})
+        return Contents(self._machine, self._sessions, self._timers, self._objects)
 
     def _begin_object(self, head: _ObjectHead) -> None:
-        if head.name in self._objects:
-            raise DamagedSnapshot(f"the object {head.name!r} is in the snapshot twice")
-        if head.name not in self._hosted:
+        name = self._name = self._former_names.get(head.name, head.name)
+        self._missing = deque(head.pieces)
+        if name in self._objects:
+            raise DamagedSnapshot(f"the object {name!r} is in the snapshot twice")
+        if name in self._hosted:
+            self._objects[name], self._absent[name] = {}, head.absent
+        elif name:
             raise ConfigurationError(
-                f"the snapshot has an object {head.name!r}, and this node hosts none of that name: "
-                "start it with the objects that the cluster's other nodes have"
+                f"the snapshot has an object {name!r}, and this node hosts none of that name. Host"
+                f" it with --object {name}=module:Class, give its state to another name with"
+                f" --rename-object {name}=NEW, or delete its state with --remove-object {name}"
             )
-        self._head = head
-        self._objects[head.name] = {}
-        self._complete_object()
 
-    def _take_piece(self, body: bytes) -> None:
-        pieces = self._objects[self._head.name]
-        name = self._head.pieces[len(pieces)]
-        pieces[name] = self._hosted[self._head.name].decode(name, body)
-        self._complete_object()
-
-    def _has_missing_pieces(self) -> bool:
-        return len(self._objects.get(self._head.name, ())) < len(self._head.pieces)
-
-    def _complete_object(self) -> None:
-        """Add the initial values of attributes that were added to the class after the snapshot."""
-        if not self._has_missing_pieces():
-            pieces = self._objects[self._head.name]
-            known = {*self._head.absent, *pieces}
-            pieces.update(self._initial_pieces(self._head.name, known))
+    def _take_piece(self, name: str, body: bytes) -> None:
+        if not self._name:
+            return
+        pieces, value = self._objects[self._name], self._hosted[self._name].decode(name, body)
+        if name not in pieces:
+            pieces[name] = value
+        elif isinstance(value, list | tuple):
+            pieces[name] += value
+        else:
+            pieces[name] |= value
 
     def _initial_pieces(self, name: str, known: Collection[str]) -> Pieces:
         """Return the pieces of the object's initial state, without the `known` ones."""

@@ -9,19 +9,27 @@ advances log time (`proposer`).
 
 Timers run in the order of their due times. Timers with equal due times run in the order in which
 they were last armed.
+
+A timer is identified by its method and its arguments, as this node's class encodes them. A node
+that loads a snapshot encodes the arguments again (`Timers.restored`). So a timer keeps its identity
+when a parameter or a field is added or moved, or when the default of a parameter changes.
 """
 
 import inspect
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from functools import cache
 from operator import itemgetter
 from typing import Any, Final
 
+import msgspec
+
 from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument, Overloaded
 from liferaft.replicated.log_time import MICROSECONDS
+from liferaft.replicated.state.field_check import FieldCheck
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.schema.members import method_of
-from liferaft.rpc.wire.codec import mark_as_call_error
+from liferaft.rpc.wire.codec import ArgumentsCodec, encode, mark_as_call_error
 
 TIMERS_MAX: Final = 1_000_000
 """The maximum number of pending timers of a cluster."""
@@ -41,13 +49,18 @@ _UNCHANGED: Final = "No timer was changed, but the earlier changes of this comma
 # Timers are stored as plain tuples, which the garbage collector stops tracking. Instances of a
 # class would make each full collection slower as the number of timers grows.
 TimerCall = tuple[str, str, bytes]
-"""The identity of a timer: the object's name, the method's name, and the encoded arguments."""
+"""The identity of a timer: the object's name, the method's name, and all arguments as an encoded
+map by parameter name."""
 
-StoredTimer = tuple[int, TimerCall]
-"""A timer in a snapshot: the due time in microseconds of log time, and the call."""
+StoredTimer = tuple[int, TimerCall, tuple[str, ...]]
+"""A timer in a snapshot: the due time in microseconds of log time, the call, and the parameters
+that have their defaults because the command left them out."""
 
-_Timer = tuple[int, int, TimerCall]
-"""The due time, the value of `TimerQueue.armed_count` when the timer was armed, and the call."""
+_Timer = tuple[int, int, TimerCall, tuple[str, ...]]
+"""Like `StoredTimer`, with the value of `TimerQueue.armed_count` when the timer was armed."""
+
+_decode_array: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_map: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 _last: Final = itemgetter(-1)
 
@@ -68,8 +81,12 @@ class TimerQueue:
         the replicas, but their order is the same."""
         self._blocks: list[list[_Timer]] = []  # no block is empty
 
-    def __iter__(self) -> Iterator[StoredTimer]:
-        return ((due, call) for block in self._blocks for due, _, call in block)
+    def __iter__(self) -> Iterator[tuple[int, TimerCall]]:
+        return ((due, call) for due, call, _ in self.stored())
+
+    def stored(self) -> Iterator[StoredTimer]:
+        """Yield the timers for a snapshot."""
+        return ((due, call, left_out) for each in self._blocks for due, _, call, left_out in each)
 
     @property
     def next_due(self) -> int | None:
@@ -84,13 +101,13 @@ class TimerQueue:
         """
         if not self._blocks:
             return None
-        due, number, call = self._blocks[0][0]
+        due, number, call, _ = self._blocks[0][0]
         return call if due <= now and number < armed_count else None
 
-    def put(self, due: int, call: TimerCall) -> None:
+    def put(self, due: int, call: TimerCall, left_out: tuple[str, ...] = ()) -> None:
         """Add a timer, or change its due time if it is already pending."""
         self.remove(call)
-        timer = self.pending[call] = due, self.armed_count, call
+        timer = self.pending[call] = due, self.armed_count, call, left_out
         self.armed_count += 1
         self.size_bytes += len(call[2])
         blocks = self._blocks
@@ -115,6 +132,19 @@ class TimerQueue:
         if not block:
             del self._blocks[place]
         return True
+
+
+def _by_name(codec: ArgumentsCodec, ordered: msgspec.Raw | bytes) -> bytes:
+    """Return the arguments of a `TimerCall` for an encoded array; raises `InvalidArgument`."""
+    # Decoding checks the types now instead of when the timer runs. Encoding the result again
+    # normalizes the arguments, so that 1 and 1.0 for a float parameter identify the same timer.
+    values = _decode_array(codec.encode(codec.decode(ordered, _field_check(codec).check)))
+    return encode(dict(zip(codec.names, values, strict=True)))
+
+
+@cache
+def _field_check(codec: ArgumentsCodec) -> FieldCheck:
+    return FieldCheck(codec.hint, is_snapshot=False)
 
 
 class Timers:
@@ -143,7 +173,7 @@ class Timers:
         if call not in self.queue.pending:
             self._check_space(call)
         due = now + round(seconds * MICROSECONDS)
-        self.queue.put(due, call)
+        self.queue.put(due, call, self._signature(*call[:2]).arguments.names[len(arguments) :])
         if due == self.queue.next_due:
             self.on_first_armed()
 
@@ -156,19 +186,37 @@ class Timers:
         name, method, arguments = call
         signature = self._signature(name, method)
         bound = getattr(self._objects[name], method)
-        return signature.prepare(bound, signature.arguments.decode(arguments))
+        ordered = encode(list(_decode_map(arguments).values()))
+        return signature.prepare(bound, signature.arguments.decode(ordered))
 
-    def check_callable(self, queue: TimerQueue) -> None:
-        """Raise `ConfigurationError` unless the hosted classes can run all timers of a snapshot."""
-        for name, method, arguments in queue.pending:
+    def restored(
+        self, stored: Iterable[StoredTimer], former_names: Mapping[str, str], active: Container[str]
+    ) -> TimerQueue:
+        """Return the timers of a snapshot as the hosted classes would arm them.
+
+        `active` has the objects whose class is the active one of the snapshot. Raises
+        `ConfigurationError` unless the classes can run all timers.
+        """
+        queue = TimerQueue()
+        for due, (stored_name, method, arguments), left_out in stored:
+            name = former_names.get(stored_name, stored_name)
+            if not name:
+                continue  # the object is removed
+            given = {key: raw for key, raw in _decode_map(arguments).items() if key not in left_out}
             try:
-                self._signature(name, method).arguments.decode(arguments)
+                codec = self._signature(name, method).arguments
+                # The active class drops what it does not know. A higher version that imitates it
+                # has written these parameters and fields, with their defaults.
+                ordered = codec.in_order(encode(given), may_drop=name in active)
+                call = name, method, _by_name(codec, ordered)
             except (InterfaceError, InvalidArgument) as error:
                 raise ConfigurationError(
                     f"the snapshot has a pending timer for {name}.{method}, which this node cannot"
                     f" call ({error}). Nothing was loaded. Keep the method and its parameters in"
                     " the class until all of its timers have run or were cancelled"
                 ) from error
+            queue.put(due, call, tuple(key for key in codec.names if key not in given))
+        return queue
 
     def _check_space(self, call: TimerCall) -> None:
         name, method, arguments = call
@@ -192,11 +240,7 @@ class Timers:
             names = self._names_of(method)
             signature = self._signature(*names)
             codec = signature.arguments
-            # Decoding checks the types now instead of when the timer runs. Encoding the result
-            # again normalizes the arguments, so that 1 and 1.0 for a float parameter identify the
-            # same timer.
-            decoded = codec.decode(codec.encode(signature.flatten(arguments, {})))
-            return *names, bytes(codec.encode(decoded))
+            return *names, _by_name(codec, codec.encode(signature.flatten(arguments, {})))
         except TypeError as error:  # includes `InterfaceError` and `InvalidArgument`
             raise InvalidArgument(f"invalid timer: {error}. {_UNCHANGED}") from error
 

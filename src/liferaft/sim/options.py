@@ -31,9 +31,10 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     calm runs and runs of a user's class have none.
 
     `keep` lists the steps of the fault schedule that are executed; None means all. `changes`
-    selects the runs that include membership changes, leadership transfers and upgrades: "no"
-    (none), "some" (chosen by the seed) or "all". `target`, `workload` and `invariants` name a
-    user's own class and functions as `module:name`; if empty, the built-in ones are used.
+    selects the runs that include membership changes, leadership transfers, upgrades and changes of
+    the hosted code: "no" (none), "some" (chosen by the seed) or "all". `target`, `workload` and
+    `invariants` name a user's own class and functions as `module:name`; if empty, the built-in ones
+    are used.
     """
 
     nodes: int = 3

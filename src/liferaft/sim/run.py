@@ -23,15 +23,17 @@ from liferaft.raft.events import Event
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
+from liferaft.sim.checks.releases import TALLY
 from liferaft.sim.checks.replicas import compare_replicas
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
+from liferaft.sim.faults.deployments import draw_deployments, finish_deployment
 from liferaft.sim.faults.membership import draw_changes
 from liferaft.sim.faults.schedule import FaultInjector, draw_schedule
 from liferaft.sim.faults.upgrades import draw_upgrades
 from liferaft.sim.options import FaultStep, SimulationOptions, checked
 from liferaft.sim.report.events import TurnObserver
-from liferaft.sim.workloads import BuiltinWorkload, Client, Workload, user_workload
+from liferaft.sim.workloads import BuiltinWorkload, Client, Workload, add_to_tally, user_workload
 from liferaft.sim.world import World
 
 
@@ -135,6 +137,8 @@ NEW_SESSION_PROBABILITY: Final = 0.01
 """Probability that a client starts a new session before its next call. This exercises the expiry of
 abandoned sessions."""
 
+TALLY_PROBABILITY: Final = 0.3
+"""Probability that a client's next step calls the `Tally`, in runs that host one."""
 
 GARBAGE_THRESHOLD: Final = 100_000
 """Allocations between two garbage collections. The value is high because a run creates millions of
@@ -209,6 +213,9 @@ class Simulation:
         changes = draw_changes(seed, options, len(faults))
         upgrades = draw_upgrades(seed, options, len(faults) + len(changes))
         schedule = [*faults, *changes, *upgrades]
+        deployments = draw_deployments(seed, options, len(schedule))
+        self._has_releases = bool(deployments)
+        schedule += deployments
         self.schedule = options.kept(sorted(schedule, key=lambda step: step.at))
 
     @property
@@ -235,6 +242,7 @@ class Simulation:
             self._observers,
             self._fault_log,
             compares_each_command=bool(options.target),
+            has_releases=self._has_releases,
         )
         self._marks.watch(world.cores)
         world.marks = self._marks
@@ -246,6 +254,8 @@ class Simulation:
         await FaultInjector(world, self.schedule).run(options.seconds)
         self._is_over = True
         await asyncio.gather(watcher, *client_tasks)
+        if world.releases is not None:
+            await finish_deployment(world)
         _raise_first(world)
         judge = Client(world, "judge", timeout=PROGRESS_SECONDS)
         await self._check_end(world, judge)
@@ -267,7 +277,9 @@ class Simulation:
             if client.random.random() < NEW_SESSION_PROBABILITY:
                 await client.leave()  # the next call opens a new session
             try:
-                if burst == 1:
+                if world.releases is not None and client.random.random() < TALLY_PROBABILITY:
+                    await add_to_tally(client, world.releases)
+                elif burst == 1:
                     await workload.step(client)
                 else:
                     await asyncio.gather(*(workload.step(client) for _ in range(burst)))
@@ -277,6 +289,7 @@ class Simulation:
     async def _watch(self, world: World) -> None:
         """Call `Workload.check_now` at regular intervals to check the replicas."""
         while not self._is_over and not world.violations:
+            world.check_equal()
             try:
                 self._workload.check_now(world)
             except InvariantViolated as violation:
@@ -318,7 +331,7 @@ class Simulation:
     async def _check_replicas(self, world: World) -> None:
         """Wait until every node has applied all entries, and compare their states."""
         deadline = running_loop().true_time + PROGRESS_SECONDS
-        while late := behind(world):
+        while late := behind(world) or _unhealed(world):
             _raise_first(world)
             if running_loop().true_time > deadline:
                 raise InvariantViolated(
@@ -331,6 +344,9 @@ class Simulation:
         digests = {node_id: node.digest() for node_id, node in sorted(world.nodes.items())}
         if len({state.digest for state in digests.values()}) != 1:
             raise compare_replicas({node_id: world.instances[node_id] for node_id in digests})
+        world.check_equal()
+        if world.releases is not None:
+            world.releases.check_final(world.instances[min(digests)][TALLY])
 
     def _result(self, world: World) -> SimulationResult:
         counts = {**world.counts, **_network_counts(world), **_disk_counts(world)}
@@ -361,6 +377,13 @@ def _is_behind(world: World, node_id: NodeId) -> bool:
     if node is None or not node.is_running:
         return True
     return node.driver.applied_index < len(world.safety.applied)
+
+
+def _unhealed(world: World) -> list[NodeId]:
+    """Return all nodes while a fault makes their states differ."""
+    if world.may_differ and len({node.digest() for node in world.nodes.values()}) > 1:
+        return list(world.nodes)
+    return []
 
 
 def _removed(world: World) -> list[NodeId]:

@@ -48,11 +48,14 @@ from liferaft.errors import (
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import Item, NoSuchItem, Todo, TodoList
 from liferaft.replicated.loader import find_named, load_objects
+from liferaft.replicated.versions.determinism import check_deterministic
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
+from liferaft.sim.checks.releases import TALLY, Releases
 from liferaft.sim.environment.loop import running_loop
+from liferaft.sim.tally import Tally
 from liferaft.sim.world import World
 
 CALL_TIMEOUT: Final = 3.0
@@ -364,6 +367,15 @@ class BuiltinWorkload:
         )
 
 
+async def add_to_tally(client: Client, releases: Releases) -> None:
+    """Call the `Tally`, and record the result for `Releases.check_final`."""
+    key = f"{client.name} at {client.now}"
+    try:
+        releases.receipts[key] = await client.stub(TALLY, Tally).add(key)
+    except LiferaftError as error:
+        client.failed(error)
+
+
 def _key(number: int) -> bytes:
     return b"k%d" % number
 
@@ -488,11 +500,13 @@ class UserWorkload:
 def user_workload(target: str, workload: str, invariants: Sequence[str]) -> Callable[[], Workload]:
     """Return a function that creates the workload. Each argument has the form `module:name`.
 
-    Raises `ConfigurationError` if a named class or function does not exist or has the wrong type.
+    Raises `ConfigurationError` if a named class or function does not exist or has the wrong type,
+    and `InterfaceError` for a class that a node would refuse as not deterministic.
     """
     found = find_named(target)
     if not isinstance(found, type):
         raise ConfigurationError(f"{target} is not a class")
+    check_deterministic(found)
     if not workload:
         raise ConfigurationError(f"{target} needs a workload: use --workload module:name")
     step = find_named(workload)

@@ -31,7 +31,6 @@ from liferaft.errors import (
     InvariantViolated,
     LiferaftError,
     Removed,
-    ReplicaDiverged,
     StorageError,
 )
 from liferaft.raft.config import RaftConfig
@@ -46,6 +45,7 @@ from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.membership import MembershipTracker, Programs
+from liferaft.sim.checks.releases import TALLY, ReleasedMachine, Releases
 from liferaft.sim.checks.replicas import CheckedMachine, ReplicaChecker
 from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
@@ -130,7 +130,8 @@ class World:
 
     `node_ids` are the existing nodes, including non-members and stopped nodes. The tuple is
     replaced whenever a machine is added or a node is retired. `objects` creates the objects that
-    one node serves, in their initial state.
+    one node serves, in their initial state. With `has_releases`, the nodes also serve a `Tally`,
+    whose class and environment change during the run.
     """
 
     def __init__(
@@ -144,6 +145,7 @@ class World:
         settings: Settings | None = None,
         lease_clock_error: float | None = None,
         compares_each_command: bool = False,
+        has_releases: bool = False,
     ) -> None:
         self.seed: Final = seed
         self.network: Final = SimulatedNetwork(self.random("network"))
@@ -156,7 +158,12 @@ class World:
         self.disk_latency_max: Final[dict[NodeId, float]] = {}
         self.disks: Final[dict[NodeId, FaultyDisk]] = {}
         settings = settings or draw_settings(self.random)
+        if has_releases:
+            settings = replace(settings, compare_interval=2.0)
         self.settings: Final = settings.with_leases(lease_clock_error)
+        self.releases: Final = Releases(self.violate) if has_releases else None
+        self.may_differ = False
+        """Whether a fault has made a replica differ. Otherwise `check_equal` finds a violation."""
         self._objects = objects
         self._replicas = ReplicaChecker(self.violate) if compares_each_command else None
         self.instances: Final[dict[NodeId, Mapping[str, object]]] = {}
@@ -164,6 +171,8 @@ class World:
         """The versions of Python and of libraries that each node reports from its next start on.
         Nodes write these versions to the Raft log. With the real versions, the same seed would give
         different runs on different computers."""
+        self.former_names: Final[dict[str, str]] = {}
+        """`NodeConfig.former_names` for the nodes that start from now on."""
         self.marks = Coverage()
         self._observers = observers
         self.programs: Final = Programs(self._hit)
@@ -282,7 +291,12 @@ class World:
         objects, loop = self._objects(), running_loop()
         machine: Callable[..., ReplicatedMachine] = ReplicatedMachine
         if self._replicas is not None:
-            machine = partial(CheckedMachine, self._replicas, node_id)
+            machine = partial(CheckedMachine, self._replicas)
+        if self.releases is not None:
+            release = self.releases.started(node_id)
+            objects = {**objects, TALLY: release.cls()}
+            self.environments[node_id] = release.described_environment
+            machine = partial(ReleasedMachine, self.releases)
         node = replicated_node(
             NodeConfig(
                 node_id=node_id,
@@ -293,6 +307,7 @@ class World:
                 segment_bytes=self.settings.segment_bytes,
                 snapshots=self.settings.snapshots,
                 compare_interval=self.settings.compare_interval,
+                former_names=dict(self.former_names),
             ),
             objects,
             network=self.network.host(node_id, self.machines[node_id]),
@@ -418,8 +433,6 @@ class World:
             self.marks.hit("a node detects that its disk is outdated, and ends")
         elif isinstance(failure, Removed) and node_id in self.members.committed.retired:
             self.marks.hit("a removed node is notified, and ends")
-        elif isinstance(failure, ReplicaDiverged):
-            self.violate(InvariantViolated(f"equal replicas: {failure}"))
         else:
             self.violate(failure)
 
@@ -466,6 +479,12 @@ class World:
                 else:
                     self.marks.hit("a removed node never restarts")
                     self.retire(node_id)
+
+    def check_equal(self) -> None:
+        """Record a violation if a running node has found that the replicas differ."""
+        for node in () if self.may_differ or self.violations else self.nodes.values():
+            if node.is_running and node.comparison.difference:
+                self.violate(InvariantViolated(f"equal replicas: {node.comparison.difference}"))
 
     def violate(self, violation: Exception) -> None:
         """Record a violation. The run ends and reports the first one."""

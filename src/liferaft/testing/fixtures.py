@@ -24,8 +24,9 @@ def simulated_cluster() -> "Iterator[SimulatedClusterFactory]":
 
     `cluster = simulated_cluster(Bank, size=3, seed=7)` starts three nodes. Write the test as a
     plain `def` and pass coroutines to `cluster.run`. At the end of the test the cluster is stopped.
-    The test fails if a safety property is violated, or if a command changes the result of a waiting
-    query without calling `liferaft.changed`.
+    The test fails if a safety property is violated, if the class has a mistake that
+    `SimulatedCluster` checks for, or if a command changes the result of a waiting query without
+    calling `liferaft.changed`.
     """
     from liferaft.testing.simulated import SimulatedClusterFactory  # noqa: PLC0415 - not at load
 
@@ -41,7 +42,8 @@ def local_cluster(
 
     `cluster = local_cluster(Bank, size=3)` starts three nodes. Their data and logs are in the
     test's `tmp_path`. They are stopped at the end of the test. If a command changes the result of a
-    waiting query without calling `liferaft.changed`, the node exits and the test fails.
+    waiting query without calling `liferaft.changed`, the node exits and the test fails. It also
+    fails if the replicas differ at its end, or if their state cannot be stored.
     """
     from liferaft.replicated.serving.waiting import CHECK_VARIABLE  # noqa: PLC0415 - not at load
     from liferaft.testing.local import LocalClusterFactory  # noqa: PLC0415 - not at load

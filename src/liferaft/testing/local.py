@@ -58,6 +58,8 @@ class RunningCluster:
         try:
             for stub in self._stubs:
                 api.close(stub)
+            if error is None:
+                self._run(self._check_equal())
         finally:
             try:
                 self._run(self.local.__aexit__(kind, error, traceback))
@@ -125,6 +127,20 @@ class RunningCluster:
         """Reconnect a node that `cut` has disconnected."""
         self._run(self.local.heal(node))
 
+    async def _check_equal(self) -> None:
+        """Raise `InvariantViolated` if nodes at the same entry have different states."""
+        found: dict[int, tuple[NodeId, str]] = {}
+        for status in await self.local.statuses():
+            if status.difference:
+                raise InvariantViolated(f"equal replicas: {status.difference}")
+            state = await (await self.local.admin(status.node_id)).digest()
+            first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
+            if digest != state.digest:
+                raise InvariantViolated(
+                    f"equal replicas: {first} and {status.node_id} have different states after"
+                    f" entry {state.applied_index}. A test with `simulated_cluster` names the call"
+                )
+
     def _run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         try:
             asyncio.get_running_loop()
@@ -170,11 +186,13 @@ class LocalClusterFactory:
         )
 
     def check(self) -> None:
-        """Raise `InvariantViolated` if a node has logged a missing call of `liferaft.changed`."""
+        """Raise `InvariantViolated` if a node has logged a mistake of a hosted class."""
         for log in sorted(self._directory.glob("cluster-*/*.log")):
-            _, found, rest = log.read_text(errors="replace").partition(FORGOTTEN_CHANGED)
-            if found:
-                raise InvariantViolated(found + rest.partition("\n")[0])
+            text = log.read_text(errors="replace")
+            for mistake in (FORGOTTEN_CHANGED, "the replicas differ", "no snapshot could be taken"):
+                _, found, rest = text.partition(mistake)
+                if found:
+                    raise InvariantViolated(found + rest.partition("\n")[0])
 
 
 def object_options(objects: Objects) -> list[str]:

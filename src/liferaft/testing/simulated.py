@@ -50,8 +50,14 @@ class SimulatedCluster:
         seed: int = 0,
         lease_clock_error: float | None = None,
         settings: Settings | None = None,
+        checks_class: bool = True,
     ) -> None:
-        """Create the nodes. If `settings` is None, random settings are derived from `seed`."""
+        """Create the nodes. If `settings` is None, random settings are derived from `seed`.
+
+        With `checks_class`, `run` raises `InvariantViolated` as soon as a command has different
+        effects or results on two nodes, a query changes the state, a result depends on the order of
+        a set, or the state cannot be stored. These checks copy the state at each call.
+        """
         if not 1 <= size <= 15:
             raise ConfigurationError(f"a cluster of {size} nodes is not possible: use 1 to 15")
         factories = {objects.__name__: objects} if isinstance(objects, type) else dict(objects)
@@ -68,6 +74,7 @@ class SimulatedCluster:
             lambda: {name: make() for name, make in factories.items()},
             settings=settings,
             lease_clock_error=lease_clock_error,
+            compares_each_command=checks_class,
         )
         """The underlying `World`. Use it to inject faults that this class has no method for."""
 
@@ -122,6 +129,7 @@ class SimulatedCluster:
 
     def check(self) -> None:
         """Raise the first violated safety property or unhandled exception, if there is one."""
+        self.world.check_equal()
         for violation in self.world.violations:
             raise violation
         unhandled, self._loop.unhandled[:] = list(self._loop.unhandled), []

@@ -232,31 +232,42 @@ async def test_a_snapshot_that_was_damaged_on_disk_is_replaced() -> None:
     assert f"{names[-1]}.damaged" in after
 
 
-async def test_a_request_from_another_cluster_gets_no_snapshot() -> None:
-    disk = FaultyDisk(Random(1))
-    store = await open_snapshots(disk, "/data", "blue")
-
-    async def take() -> Snapshot:
-        return Snapshot(5, 1, Configuration(("n1",)))
-
-    shelf = SnapshotProvider(store, lambda: "blue", applied_index=lambda: 5, take=take)
-
-    assert await shelf.read("green", 1, 1, 0, 10) is None
-    assert await shelf.read("blue", 1, 1, -1, 10) is None
-    assert await shelf.read("blue", 1, 1, 0, 0) is None
-    assert await shelf.offer("green", 5) is None
-
-
-async def test_a_node_offers_a_state_that_includes_an_entry_or_nothing() -> None:
+async def provider_after(command_index: int) -> SnapshotProvider:
+    """Return the provider of a node that has applied 7 entries, and has a snapshot of 3."""
     store = await open_snapshots(FaultyDisk(Random(1)), "/data", "blue")
+    configuration = Configuration(("n1",))
+    await store.take(3, 1, configuration, [b"state"])
 
     async def take() -> Snapshot:
-        return Snapshot(5, 1, Configuration(("n1",)))
+        return Snapshot(7, 1, configuration)
 
-    shelf = SnapshotProvider(store, lambda: "blue", applied_index=lambda: 5, take=take)
+    return SnapshotProvider(
+        store,
+        lambda: "blue",
+        applied_index=lambda: 7,
+        command_index=lambda: command_index,
+        take=take,
+    )
 
-    assert await shelf.offer("blue", 6) is None
-    assert await shelf.offer("blue", 5) == await take()
+
+async def test_a_request_from_another_cluster_gets_no_snapshot() -> None:
+    shelf = await provider_after(5)
+
+    assert await shelf.read("green", 3, 1, 0, 10) is None
+    assert await shelf.read("blue", 3, 1, -1, 10) is None
+    assert await shelf.read("blue", 3, 1, 0, 0) is None
+    assert await shelf.offer("green", 5) is None
+    assert 0 == await shelf.applied_index("green")
+
+
+@pytest.mark.parametrize(("command_index", "asked", "offered"), [(5, 9, 7), (5, 3, 3), (3, 9, 3)])
+async def test_a_node_takes_a_snapshot_for_another_only_if_its_newest_lacks_a_command(
+    command_index: int, asked: int, offered: int
+) -> None:
+    snapshot = await (await provider_after(command_index)).offer("blue", asked)
+
+    assert snapshot is not None
+    assert offered == snapshot.index
 
 
 async def test_a_damaged_snapshot_is_replaced_by_the_previous_one() -> None:

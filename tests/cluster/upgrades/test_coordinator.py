@@ -11,10 +11,11 @@ from liferaft.cluster.admin.interface import VersionStatus
 from liferaft.cluster.admin.service import Admin
 from liferaft.errors import ChangeRefused, ConfigurationError, NoSuchObject
 from liferaft.raft.core import RaftCore
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
-from tests.replicated.tills import Edited, Hasty, Second, Third, Till, deploy
+from tests.replicated.tills import Edited, Hasty, Second, Third, Till, Undeclared, deploy
 
 
 @pytest.fixture
@@ -90,7 +91,7 @@ def test_the_first_client_of_a_single_restarted_node_gets_the_new_version(seed: 
 
 def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -> None:
     with SimulatedCluster({"Till": Till, "Other": Till}, size=1) as single:
-        single.run(single.stub(Till).sell_later(0.0, 1))  # due at the next entry
+        single.run(single.stub(Till).sell_later(1.0, 1))
         single.run(single.world.shut_down("n1"))
         single.world._objects = lambda: {"Till": Edited(), "Other": Second()}
         single.run(single.restart("n1"))
@@ -136,6 +137,51 @@ def test_a_lower_version_does_not_start_even_after_a_crash(cluster: SimulatedClu
         cluster.run(deploy(cluster, Till, "n1"))
 
 
+def test_a_version_without_a_declaration_executes_no_old_entry_and_is_migrated(
+    cluster: SimulatedCluster,
+) -> None:
+    roll(cluster, Undeclared, "n1")
+    assert 200 == sell(cluster)
+    assert 100 == cluster.replica("n1").sum
+    roll(cluster, Undeclared, "n2")
+    assert 310 == sell(cluster)
+    cluster.sleep(2.0)
+
+    assert [[(2, 200)]] * 2 == [cluster.replica(each).upgrades for each in ("n1", "n2")]
+    assert "Till version 2" in cluster.world.nodes["n3"].status().problem, "n3 keeps running"
+
+
+def test_after_a_crash_a_version_without_a_declaration_replays_nothing(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.kill(*cluster.nodes)
+    roll(cluster, Undeclared)
+    assert [0, 0, 0] == [cluster.replica(each).sum for each in cluster.nodes]
+
+    roll(cluster, Till, "n2")
+    assert 210 == sell(cluster)
+
+
+def test_a_declaration_that_names_another_version_counts_for_nothing(
+    cluster: SimulatedCluster,
+) -> None:
+    """`Third` behaves like version 2, but version 1 is active."""
+    roll(cluster, Third, "n1")
+    assert 200 == sell(cluster)
+
+    assert 100 == cluster.replica("n1").sum
+
+
+def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster) -> None:
+    """The old class would refuse the new attribute after the rollback."""
+    roll(cluster, Undeclared, "n1")
+    cluster.run(cluster.stub(Till).version())  # n1 applies the entry that opens the session.
+    cluster.sleep(0.5)
+    roll(cluster, Till, "n1")
+
+    assert 100 == cluster.replica("n1").sum
+
+
 def test_a_new_member_needs_the_active_version_or_a_higher_one(cluster: SimulatedCluster) -> None:
     roll(cluster, Second)
     # This class would add the fee to the first sale, so the node must not execute that entry.
@@ -149,6 +195,7 @@ def test_a_new_member_needs_the_active_version_or_a_higher_one(cluster: Simulate
 def test_a_new_attribute_that_changes_too_early_stops_no_node(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
+    cluster.world._replicas = None  # The check of the class would report the mistake.
     hold(cluster, is_held=True)
     for node_id in cluster.nodes:
         roll(cluster, Hasty, node_id)
@@ -185,6 +232,84 @@ def test_states_are_compared_more_often_while_the_environments_differ(
     assert comparisons() <= 2
 
 
+def set_python(cluster: SimulatedCluster, version: str, *node_ids: str) -> None:
+    environment = {"python": version} if version else {}
+    cluster.world.environments.update(dict.fromkeys(node_ids or cluster.nodes, environment))
+
+
+@pytest.mark.parametrize("is_one_stopped_earlier", [False, True])
+def test_after_a_crash_no_entry_is_replayed_in_a_new_environment(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, *, is_one_stopped_earlier: bool
+) -> None:
+    """A node that stopped earlier has no entry to replay, but would get some from the leader."""
+    if is_one_stopped_earlier:
+        cluster.run(cluster.world.shut_down("n1"))
+    assert 200 == sell(cluster)
+    cluster.kill(*cluster.world.nodes)
+    set_python(cluster, "9.0")
+    roll(cluster, Till)
+    cluster.sleep(5.0)
+    assert all(cluster.replica(each).sum < 200 for each in cluster.nodes)
+    assert "another environment than this node has (it differs in python)" in caplog.text
+
+    set_python(cluster, "", "n2")
+    roll(cluster, Till, "n2")
+    assert 300 == sell(cluster)
+
+
+def test_after_an_orderly_stop_all_nodes_may_start_in_a_new_environment(
+    cluster: SimulatedCluster,
+) -> None:
+    for node_id in cluster.nodes:
+        cluster.run(cluster.world.shut_down(node_id))
+    set_python(cluster, "9.0")
+    roll(cluster, Till)
+
+    assert 200 == sell(cluster)
+    cluster.run(cluster.wait_equal)
+
+
+def host(cluster: SimulatedCluster, former_names: dict[str, str], **classes: type) -> None:
+    """Restart the nodes one after the other with these objects."""
+    cluster.world.former_names.clear()
+    cluster.world.former_names.update(former_names)
+    cluster.world._objects = lambda: {name: cls() for name, cls in classes.items()}
+    for node_id in cluster.nodes:
+        cluster.run(cluster.world.shut_down(node_id))
+        cluster.run(cluster.restart(node_id))
+        cluster.sleep(2.0)
+
+
+def test_an_object_is_renamed_with_its_state_its_timers_and_its_version(
+    cluster: SimulatedCluster,
+) -> None:
+    cluster.run(cluster.stub(Till).sell_later(20.0, 1))
+    host(cluster, {"Till": "Register"}, Register=Undeclared)
+    host(cluster, {}, Register=Undeclared)
+    cluster.sleep(20.0)
+
+    assert 111 == cluster.run(cluster.stub(Till, "Register").sell(-10))
+    assert [(2, 100)] == cluster.replica("n1", "Register").upgrades
+
+
+def test_an_object_is_removed_only_on_request(cluster: SimulatedCluster) -> None:
+    host(cluster, {}, Till=Till, Other=Till)
+    cluster.run(cluster.stub(Till, "Other").sell_later(20.0, 1))
+    with pytest.raises(ConfigurationError, match="--remove-object Other"):
+        host(cluster, {}, Till=Till)
+    host(cluster, {"Other": ""}, Till=Till)
+    host(cluster, {}, Till=Till)
+
+    assert 200 == sell(cluster)
+    assert 0 == cluster.world.nodes["n1"].status().pending_timers
+
+
+@pytest.mark.parametrize("former_names", [{"Till": ""}, {"Old": "Missing"}])
+def test_a_removed_name_must_not_be_hosted_and_a_new_one_must(former_names: dict[str, str]) -> None:
+    with pytest.raises(ConfigurationError, match="to remove or rename"):
+        ReplicatedMachine({"Till": Till()}, former_names=former_names)
+
+
 def pretend_joint(patch: pytest.MonkeyPatch, core: RaftCore) -> None:
     """Show a joint configuration whose outgoing voters lack a majority, but not to Raft itself."""
     joint = replace(core.configuration, voters_outgoing=("n1", "n8", "n9"))
@@ -206,17 +331,17 @@ def test_changed_code_is_not_accepted_without_a_majority_of_the_outgoing_voters(
 ) -> None:
     """They may have executed the command."""
 
-    async def has_applied(_reach: object, node_id: str, *_: object) -> bool | None:
-        return False if node_id in cluster.nodes else None
+    async def applied_index_of(_reach: object, node_id: str, *_: object) -> int | None:
+        return 0 if node_id in cluster.nodes else None
 
     cluster.kill(*cluster.nodes)
     roll(cluster, Edited)
     node = cluster.world.nodes["n1"]
-    machine_of(cluster, "n1")._accepts_changed_code = True
+    machine_of(cluster, "n1").accepts_changed_code = True
     assert node.driver.halt is not None
     with monkeypatch.context() as patch:
         pretend_joint(patch, node.driver.core)
-        patch.setattr("liferaft.cluster.upgrades.state_transfer.has_applied", has_applied)
+        patch.setattr("liferaft.cluster.upgrades.state_transfer.applied_index_of", applied_index_of)
         assert not cluster.run(node._state_transfer._end(node.driver.halt, may_override=True))
 
     assert 220 == sell(cluster)

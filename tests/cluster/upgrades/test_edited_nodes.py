@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 import liferaft
-from liferaft.cli.status import summarize
+from liferaft.cli.status import ClusterStatus, summarize
 from liferaft.cluster.admin.service import Admin
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.world import Settings
@@ -100,14 +100,25 @@ def test_a_repeating_timer_and_a_waiting_query_survive_an_edit(cluster: Simulate
     assert all(cluster.replica(each).sum > 100 for each in cluster.nodes)
 
 
-def health(cluster: SimulatedCluster) -> str:
-    found: list[str] = []
+def cluster_status(cluster: SimulatedCluster) -> ClusterStatus:
+    """Return what `liferaft status` would show."""
+    found: list[ClusterStatus] = []
+    statuses = {
+        node_id: cluster.world.machines[node_id].context.run(node.status)
+        for node_id, node in cluster.world.nodes.items()
+    }
 
     async def ask(admin: Admin) -> None:
-        found.append(summarize(await admin.status(), await admin.members(), []).health)
+        leader = await admin.status()
+        followers = [each for each in statuses.values() if each.node_id != leader.node_id]
+        found.append(summarize(leader, await admin.members(), followers))
 
     administer(cluster, ask)
     return found[0]
+
+
+def health(cluster: SimulatedCluster) -> str:
+    return cluster_status(cluster).health
 
 
 def test_the_health_of_an_idle_cluster_shows_edited_nodes(cluster: SimulatedCluster) -> None:

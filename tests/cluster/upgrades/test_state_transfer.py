@@ -156,7 +156,7 @@ def test_an_operator_can_accept_changed_code(cluster: SimulatedCluster) -> None:
     async def start_all() -> None:
         for node_id in cluster.nodes:
             await cluster.restart(node_id)
-        machine(cluster, "n3")._accepts_changed_code = True
+        machine(cluster, "n3").accepts_changed_code = True
 
     cluster.run(start_all)
     till = cluster.stub(Till, "Till", timeout=30.0)
@@ -373,7 +373,7 @@ def test_the_decision_of_an_operator_survives_a_crash(single: SimulatedCluster) 
     single.kill("n1")
     deploy(single, NewTill)
     single.run(single.restart("n1"))
-    machine(single, "n1")._accepts_changed_code = True
+    machine(single, "n1").accepts_changed_code = True
     single.sleep(10.0)
     single.kill("n1")
     single.run(single.restart("n1"))
@@ -448,7 +448,7 @@ def test_changed_code_is_not_accepted_while_another_node_has_the_state(
         patch.setattr(StateTransfer, "_take_state", failing)
         for node_id in ("n2", "n3"):
             cluster.run(cluster.restart(node_id))
-            machine(cluster, node_id)._accepts_changed_code = True
+            machine(cluster, node_id).accepts_changed_code = True
         cluster.sleep(30.0)
     cluster.sleep(10.0)
 

@@ -184,25 +184,55 @@ MUTANTS = (
     ),
     Mutant(
         "continue_with_a_different_state",
+        Edit("ReplicatedMachine._apply_verdict", "self._node_id not in verdict.nodes", "False"),
+        failure=46,
+        test="test_a_follower_that_differs_copies_the_state_and_the_status_names_the_attribute",
+    ),
+    Mutant(
+        "let_one_leader_overwrite_two_equal_replicas",
+        Edit("Comparison._decide", "self._node_id not in right", "not (right := own)"),
+        failure=46,
+        test="test_a_leader_that_differs_from_a_majority_hands_over_and_copies",
+    ),
+    Mutant(
+        "decide_without_the_digest_of_a_slow_member",
+        Edit("Comparison._collect", "None not in fetched", "True"),
+        failure=46,
+        test="test_a_leader_waits_for_the_digest_of_a_slow_member",
+    ),
+    Mutant(
+        "decide_before_the_earlier_verdict_is_applied",
         Edit(
-            "Comparison._conclude",
-            "found.verdict in (Verdict.DIFFERS, Verdict.SPLIT)",
-            "found.verdict is Verdict.SPLIT",
+            "Comparison._settle",
+            'core.role == "leader" and is_current and driver.halt is None',
+            'core.role == "leader"',
         ),
         failure=46,
-        test="test_a_replica_with_another_state_stops_and_the_others_continue",
+        test="test_a_new_leader_appends_no_verdict_before_it_has_applied_the_earlier_one",
     ),
     Mutant(
-        "continue_without_a_majority_for_one_state",
-        Edit("verdict", "Verdict.UNDECIDED if is_open else Verdict.SPLIT", "Verdict.UNDECIDED"),
+        "trust_every_higher_version",
+        Edit(
+            "ClassId.imitates",
+            "self.behaves_like == other.version < self.version",
+            "other.version < self.version",
+        ),
         failure=46,
-        test="test_without_a_majority_for_one_state_all_nodes_stop",
+        test="test_a_version_without_a_declaration_executes_no_old_entry_and_is_migrated",
     ),
     Mutant(
-        "compare_results_from_before_a_snapshot",
-        Edit("Checkpoints.begin", "self._has_all_results = index == 0", "pass"),
+        "replay_in_a_new_environment",
+        Edit(
+            "VersionGate.difference", "self.report.environment not in active.environments", "False"
+        ),
         failure=46,
-        test="test_a_replica_that_starts_with_a_snapshot_finds_the_same_checkpoints",
+        test="test_after_a_crash_no_entry_is_replayed_in_a_new_environment",
+    ),
+    Mutant(
+        "store_the_state_with_an_inactive_class",
+        Edit("ReplicatedMachine._activate", "self.versions.is_inactive", "False"),
+        failure=46,
+        test="test_a_class_that_is_not_active_stores_no_snapshot",
     ),
     Mutant(
         "give_each_replica_its_own_time",
@@ -228,7 +258,11 @@ MUTANTS = (
     ),
     Mutant(
         "reuse_a_fencing_token",
-        Edit("LeaseLock.acquire", "self._last_token += 1", "self._last_token = 1"),
+        Edit(
+            "LeaseLock.acquire",
+            "self._last_token = max(self._last_token + 1, generation())",
+            "self._last_token = 1",
+        ),
         failure=48,
         test="test_a_released_lock_is_free_and_its_next_token_is_greater",
     ),

@@ -112,12 +112,15 @@ with liferaft.Node(app.Counter, data="data") as node:
         assert "2\n" == output(tmp_path, program, "-c", again)
 
 
-def test_a_blocked_node_ends_with_its_application(tmp_path: Path) -> None:
-    program = """
+@pytest.mark.parametrize(
+    "block", ["signal.pause()", "sum(range(10**15))"], ids=["idle", "holds the GIL"]
+)
+def test_a_blocked_node_ends_with_its_application(tmp_path: Path, block: str) -> None:
+    program = f"""
 class Blocked:
     def __init__(self) -> None:
         os.kill(os.getppid(), signal.SIGKILL)
-        signal.pause()
+        {block}
 
 if __name__ == "__main__":
     liferaft.Node(Blocked).start()

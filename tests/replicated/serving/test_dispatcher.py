@@ -270,6 +270,7 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
         dispatcher = connection._protocol.bound["TodoList"]
         dispatcher._command_bytes_max = 2000
         before = node.driver.core.last_index
+        node._machine.checkpoints.next_time = float("inf")  # A comparison needs an entry.
 
         for calls in reads:
             connection.frames_received(list(map(encode, calls)))

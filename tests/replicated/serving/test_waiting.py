@@ -20,6 +20,7 @@ from liferaft.sim.environment.network import Conditions
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
+from tests.replicated.tills import Till
 
 
 @pytest.fixture
@@ -418,3 +419,14 @@ def test_queries_leave_a_follower_whose_disk_is_full(
     cluster.run(board.put("a", "x"))
 
     assert "x" == cluster.run(calls[0] if is_waiting else reader.text("a"))
+
+
+def test_a_watch_that_reaches_no_node_logs_it(caplog: pytest.LogCaptureFixture) -> None:
+    with SimulatedCluster(Till, size=1) as cluster:
+        versions = liferaft.watch(cluster.stub(Till).version)
+        cluster.run(anext(versions))
+        cluster.kill("n1")
+        with pytest.raises(TimeoutError):
+            cluster.run(asyncio.wait_for(anext(versions), 8.0))
+
+    assert 1 == caplog.text.count("a watch of Till reaches no node")

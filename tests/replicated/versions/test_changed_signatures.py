@@ -44,6 +44,7 @@ class Till:
 
 class Newer:
     liferaft_version = 2
+    liferaft_behaves_like = 1
 
     def __init__(self) -> None:
         self.sales: list[tuple[int, int, int]] = []
@@ -62,6 +63,7 @@ class Newer:
 
 class Stricter(Till):
     liferaft_version = 2
+    liferaft_behaves_like = 1
 
     def narrow(self, price: Annotated[int, msgspec.Meta(gt=0)]) -> None:
         super().narrow(price)
@@ -69,6 +71,7 @@ class Stricter(Till):
 
 class Edited(Newer):
     liferaft_version = 1
+    liferaft_behaves_like = 0
 
 
 @pytest.fixture
@@ -188,6 +191,7 @@ def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() ->
             count: int = {0}
         class Till:
             liferaft_version = {0}
+            liferaft_behaves_like = {0} - 1
             def __init__(self) -> None:
                 self.sum = 0
             def sell(self, sale: Sale) -> None:

@@ -16,12 +16,13 @@ import liferaft
 from liferaft.cluster.upgrades.active_code import can_execute
 from liferaft.recipes.lock import LeaseLock
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import (
+    Walk,
     _definitions,
     _statements,
     _tree_of,
     class_fingerprint,
-    environment_of,
 )
 
 SHOP = '''
@@ -221,7 +222,7 @@ def test_the_environment_has_python_and_the_distributions_that_the_class_uses() 
             return msgspec.json.encode(os.sep), evolve, liferaft.now()
 
     assert environment_of([User]) == {
-        "python": platform.python_version(),
+        "python": ".".join(platform.python_version_tuple()[:2]),
         "attrs": importlib.metadata.version("attrs"),
         "msgspec": msgspec.__version__,
     }
@@ -252,6 +253,5 @@ def test_liferaft_itself_does_not_count_for_classes_of_users(
     module = importlib.import_module("uses_liferaft")
     before = class_fingerprint(module.A)
     monkeypatch.setattr("liferaft.now", liferaft.random)
-    monkeypatch.setattr("liferaft.replicated.versions.fingerprint._summaries", {})
 
-    assert class_fingerprint(module.A) == before
+    assert Walk(module.A).fingerprint == before

@@ -15,7 +15,7 @@ from liferaft.cluster.upgrades.active_code import ActiveCode, with_classes
 from liferaft.errors import CannotApply, ConfigurationError, InterfaceError
 from liferaft.replicated.command import CommandKind
 from liferaft.replicated.machine import ReplicatedMachine
-from tests.replicated.commands import ALICE, Log
+from tests.replicated.commands import ALICE, Log, result_of
 from tests.replicated.tills import Edited, Failing, Hasty, Second, Third, Till
 
 
@@ -130,7 +130,7 @@ def test_a_rise_that_was_written_without_knowing_a_hold_has_no_effect() -> None:
 
 @pytest.mark.parametrize(
     ("cls", "error", "text"),
-    [(Till, ConfigurationError, "liferaft_version = 2"), (Hasty, CannotApply, "liferaft_upgrade")],
+    [(Till, CannotApply, "Till version 2"), (Hasty, CannotApply, "liferaft_upgrade")],
 )
 def test_only_the_new_class_applies_a_rise(cls: type, error: type[Exception], text: str) -> None:
     history = History()
@@ -167,13 +167,13 @@ def test_an_edited_class_becomes_active_although_a_timer_is_due() -> None:
     assert 11 == till.sum
 
 
-def test_a_rise_runs_the_due_timers_first_and_wakes_all_queries() -> None:
+def test_a_rise_runs_no_timer_and_wakes_all_queries() -> None:
     history, till = History(), Second()
     history.call("sell_later", 1.0, 1)
     history.change(Second, clock=102.0)
 
     assert history.replay(till).wakeups.wakes_all
-    assert [(2, 1)] == till.upgrades
+    assert (0, [(2, 0)]) == (till.sum, till.upgrades)
 
 
 def test_a_rise_advances_log_time() -> None:
@@ -244,11 +244,43 @@ def test_the_old_class_reads_a_snapshot_of_the_new_class() -> None:
         list(history.replay(Hasty()).snapshot())
 
 
-def test_a_snapshot_has_no_object_that_is_not_active_yet() -> None:
-    history = History()
-    larger = history.apply(ReplicatedMachine({"Till": Till(), "Other": Till()}))
+def test_a_node_with_an_object_that_is_not_active_yet_takes_no_snapshot() -> None:
+    larger = History().apply(ReplicatedMachine({"Till": Till(), "Other": Till()}))
 
-    assert 1 == history.replay(Till(), larger).applied_index
+    assert not larger.can_snapshot
+
+
+def test_the_replaced_class_may_still_store_the_state_that_it_has_computed() -> None:
+    """A node with the new class may need that state, if the leader fails."""
+    history = History()
+    history.call("sell", 1)
+    history.change(Edited)
+
+    assert history.replay(Till()).can_snapshot
+
+
+@pytest.mark.parametrize("declared", [2, 3, -1, "1", True])
+def test_a_declaration_must_name_a_lower_version(declared: object) -> None:
+    with pytest.raises(InterfaceError, match="name a version below"):
+        ReplicatedMachine({"Till": type("Bad", (Second,), {"liferaft_behaves_like": declared})()})
+
+
+class Generations:
+    def read(self) -> int:
+        return liferaft.generation()
+
+
+@pytest.mark.parametrize(("before", "after"), [(0, 100_000_000), (10**15, 10**15 + 1)])
+def test_the_generation_rises_with_the_identity_of_the_cluster_even_if_the_clock_is_behind(
+    before: int, after: int
+) -> None:
+    history = History(Generations)
+    history.write(replace(history.active, generation=before))
+    assert before == history.replay(Generations()).versions.active.generation
+    history.write(replace(history.active, cluster="restored"))
+    machine = history.replay(Generations(), history.replay(Generations()))
+
+    assert after == result_of(machine.apply(history.log.call(ALICE, 1, "read", object_name="Till")))
 
 
 def record(kind: str, **defaults: int) -> Any:
@@ -264,6 +296,7 @@ def record(kind: str, **defaults: int) -> Any:
 def book(sale: Any, version: int) -> Any:
     class Book:
         liferaft_version = version
+        liferaft_behaves_like = version - 1
         sales: dict[str, list[sale]]
 
         def __init__(self) -> None:
@@ -305,6 +338,7 @@ def test_snapshot_and_restore_see_the_active_version() -> None:
 
     class Newer(Custom):
         liferaft_version = 2
+        liferaft_behaves_like = 1
 
     history = History(Custom)
     history.replay(till := Newer(), history.replay(Newer()))

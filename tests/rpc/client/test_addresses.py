@@ -219,3 +219,20 @@ def test_redirects_cannot_grow_the_list_forever() -> None:
 
     assert ADDRESSES_MAX == len(book.addresses)
     assert A == book.addresses[0]
+
+
+def hosts_after(*lists: str, is_pinned: bool) -> str:
+    """Return the hosts that a client knows which was given `a`, and then got lists of members."""
+    book = AddressBook([Address("memory", "a")], Random(1))
+    for each in lists:
+        book.learn([Address("memory", host) for host in each], is_pinned=is_pinned)
+    return "".join(each.host for each in book.addresses)
+
+
+def test_a_client_adds_the_members_of_its_cluster_and_drops_those_that_have_left() -> None:
+    assert "acd" == hosts_after("abc", "abcd", "cd", is_pinned=False)
+
+
+def test_a_connection_of_a_balanced_stub_stays_with_its_node_until_that_leaves() -> None:
+    assert "a" == hosts_after("abc", "abd", is_pinned=True)
+    assert "abd" == hosts_after("abc", "bd", is_pinned=True)

@@ -36,7 +36,7 @@ GOLDEN: list[tuple[wire.Frame, str]] = [
     (wire.Hello("liferaft", 1, b"s"), "9501a86c6966657261667401c40173a0"),
     (wire.Welcome(1, b"i", 9), "940201c4016909"),
     (wire.Bind("o", {"m": "m()"}, is_resumed=True), "9503a16f81a16da36d2829c3a0"),
-    (wire.Bound("", "o", is_durable=False), "9604a0a16fc200c400"),
+    (wire.Bound("", "o", is_durable=False), "9704a0a16fc200c400a0"),
     (wire.Unbound("o", "expired", "m"), "9405a16fa765787069726564a16d"),
     (wire.Call(7, 3, "o", "m", 1.5, RAW), "98060703a16fa16dcb3ff8000000000000c0c0"),
     (wire.Reply(7, RAW), "930707c0"),
@@ -49,6 +49,7 @@ GOLDEN: list[tuple[wire.Frame, str]] = [
     (wire.Pong(), "920e90"),
     (wire.Goodbye("r", is_final=True), "930fa172c3"),
     (wire.Leaving(), "9110"),
+    (wire.Members(("a",)), "921191a161"),
     (wire.Chunk(7, 1, 3, [RAW, RAW], is_last=True), "961207010392c0c0c3"),
     (wire.Credit(7, 1, 5, 1000, is_closed=False), "9613070105cd03e8c2"),
 ]

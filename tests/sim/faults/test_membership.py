@@ -148,25 +148,21 @@ def test_a_node_removed_while_down_learns_of_its_removal_from_an_unknown_leader(
     told(story)
 
 
-def test_a_client_that_knows_only_removed_nodes_cannot_find_the_cluster() -> None:
-    """As long as one of them is left, that node tells the client the addresses of the others."""
-
+def test_a_connected_client_follows_the_replacement_of_all_members() -> None:
     async def story(told: Scenario) -> None:
         client = Client(told.world, "client")
         # The leader is removed last. Otherwise the client could be redirected to a new node.
         await told.lead("n3")
-        client.stub("TodoList", Todo)
-        for _ in range(3):
-            await told.add()
-        for name in ("n1", "n2"):
+        todo = client.stub("TodoList", Todo)
+        await todo.add("salt")
+        added = [await told.add() for _ in range(3)]
+        for name in ("n1", "n2", "n3"):
             await told.remove(name)
-        was_lost = client.is_lost
-        await told.remove("n3")
-        is_lost = client.is_lost
-        await client.leave()
-        item = await client.stub("TodoList", Todo).add("milk")
+        item = await todo.add("milk")
+        known = {each.host for each in client.connections["TodoList"].addresses}
         await client.leave()
 
-        assert (False, True, "milk") == (was_lost, is_lost, item.text)
+        assert "milk" == item.text
+        assert set(added) <= known <= {*added, "n3"}
 
     told(story)

@@ -21,7 +21,8 @@ class VersionStatus(msgspec.Struct, frozen=True):
     - `held_back_by`: the members that keep the version from rising, because they are unreachable
       or do not run the newest class. Only the leader knows them.
     - `is_held`: whether `liferaft upgrade --hold` keeps the version from rising.
-    - `environment`: this node's versions of Python and of the distributions that the classes use.
+    - `environment`: this node's versions of Python and of the distributions that the classes use,
+      and the checksums of their constants.
     - `is_environment_mixed`: whether the environments of the members differ.
     """
 
@@ -47,6 +48,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `pending_timers`: the number of timers that have neither run nor been cancelled.
     - `waiting_queries`: the number of waiting and watched queries on this node.
     - `disk_problem`: why the node does not store new entries, empty while it does.
+    - `snapshot_problem`: why the node's last snapshot has failed, empty if it has not.
+    - `difference`: the attributes in which the replicas differed recently, empty if they did not.
     """
 
     node_id: NodeId
@@ -65,6 +68,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     reach: str = ""
     disk_problem: str = ""
+    snapshot_problem: str = ""
+    difference: str = ""
     log_time: float = 0.0
     pending_timers: int = 0
     waiting_queries: int = 0
@@ -125,7 +130,8 @@ class Member(msgspec.Struct, frozen=True):
 
     `state` is one of:
 
-    - "up to date": the member's log lags only slightly behind the leader's, if at all;
+    - "up to date": the member's log lags only slightly behind the leader's, if at all. `problem`
+      is not empty if its last snapshot has failed;
     - "behind": it answers, and `match_index` is well below the leader's `commit_index`, or its
       disk is full or slow, in which case `problem` says so;
     - "stopped applying": its log is complete, and it cannot apply an entry; `problem` says why;

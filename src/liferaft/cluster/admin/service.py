@@ -343,6 +343,8 @@ class Admin:
                 problems[node] = "stopped applying", status.problem
             elif status.disk_problem:
                 problems[node] = "behind", status.disk_problem
+            elif status.snapshot_problem:
+                problems[node] = "up to date", status.snapshot_problem
 
         await asyncio.gather(*map(ask, sorted(_up_to_date(member_states(core, now)))))
         return problems

@@ -167,6 +167,9 @@ class Driver:
         self._observer = observer
         self.after_applying: Callable[[], None] | None = None
         """Called in each turn after the state may have changed, and before reads are answered."""
+        self.record_time: Callable[[], None] = lambda: None
+        """Lets a leader propose an entry with its clock. Call it before the term ends in an orderly
+        way, because log time omits the time after the last entry of a term."""
         self._changes = Changes()
         self._snapshots = snapshots(self.post, self._position, self.wait_between_entries)
         self._loop = asyncio.get_running_loop()
@@ -239,7 +242,7 @@ class Driver:
         """
         self._check_running()
         changed = self._changes.ask_change()
-        self.post(ChangeAsked(target))
+        self._post_after_time(ChangeAsked(target))  # The change may remove this node.
         await changed
 
     async def transfer(self, target: NodeId | None) -> None:
@@ -249,13 +252,18 @@ class Driver:
         """
         self._check_running()
         transferred = self._changes.ask_transfer(target)
-        self.post(TransferAsked(target))
+        self._post_after_time(TransferAsked(target))
         await transferred
+
+    def _post_after_time(self, event: Event) -> None:
+        self.record_time()
+        self._executor.queue_proposals()
+        self.post(event)
 
     async def take_snapshot(self) -> Snapshot:
         """Return a stored snapshot of the present state, and take one if there is none.
 
-        Raises `OSError` if it cannot be stored, and `ChangeRefused` if the state is incomplete.
+        Raises `OSError` if it cannot be stored, and `ChangeRefused` if it must not be stored.
         """
         self._check_running()
         self._check_state_complete()
@@ -421,8 +429,7 @@ class Driver:
             self._wake_leader_waiters()
         if self._applied_waiters:
             self._wake_applied_waiters()
-        may_take = self.halt is None
-        self._snapshots.after_turn(self.applied_index, self._log.written_bytes, may_take=may_take)
+        self._snapshots.after_turn(self.applied_index, self._log.written_bytes)
         if self._applying:
             self._schedule()
         self._arm_timer(self.core.deadline)

@@ -89,10 +89,8 @@ class Executor:
 
     def run_turn(self, now: float) -> tuple[Sequence[Event], Sequence[Effect]]:
         """Pass all queued work to the core and execute the effects; return events and effects."""
+        self.queue_proposals()
         events, self.events = self.events, []
-        commands = self.proposals.take()
-        if commands:
-            events.append(Proposed(commands))
         events.extend(self.reads.take(now))
         core, handlers = self._core, self._handlers
         for event in events:
@@ -102,6 +100,11 @@ class Executor:
         for effect in effects:
             handlers[type(effect)](effect)
         return events, effects
+
+    def queue_proposals(self) -> None:
+        """Turn the waiting commands into an event, which precedes all events that come later."""
+        if commands := self.proposals.take():
+            self.events.append(Proposed(commands))
 
     def stored(self, mark: int) -> None:
         """Release the messages that waited for the writes up to `mark`, and inform the core."""

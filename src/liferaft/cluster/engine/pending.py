@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.errors import ChangeRefused, InvariantViolated, OutcomeUnknown
+from liferaft.errors import ChangeRefused, InvariantViolated, LiferaftError, OutcomeUnknown
 from liferaft.raft.effects import (
     Accepted,
     ChangeAccepted,
@@ -45,6 +45,36 @@ class Proposal(Protocol):
 
     def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
         """Handle a rejection: the command was not appended to the log and will not be applied."""
+
+
+class AwaitedEntry:
+    """A `Proposal` for an entry that the node itself appends, and waits for."""
+
+    def __init__(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._error: Final[asyncio.Future[LiferaftError | None]] = loop.create_future()
+
+    async def wait(self) -> None:
+        """Return when the entry is applied; raises `ChangeRefused` and `OutcomeUnknown`."""
+        if error := await asyncio.shield(self._error):
+            raise error
+
+    def applied(self, outcome: bytes) -> None:
+        """See `Proposal`."""
+        del outcome
+        self._error.set_result(None)
+
+    def lost(self, leader: NodeId | None) -> None:
+        """See `Proposal`."""
+        del leader
+        text = "the leader changed before the setting was committed: repeat the command"
+        self._error.set_result(OutcomeUnknown(text))
+
+    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
+        """See `Proposal`."""
+        del leader, is_overloaded
+        text = "this node takes no commands at present, so nothing was changed: try again"
+        self._error.set_result(ChangeRefused(text))
 
 
 class Proposals:

@@ -89,8 +89,8 @@ between two pieces costs little, and small enough that a piece does not occupy t
 long."""
 
 ANSWER_SECONDS_MAX: Final = 1.0
-"""The timeout in seconds for a `has_applied` request. It is short, so that a stopped node does not
-delay the caller."""
+"""The timeout in seconds for an `applied_index` request. It is short, so that a stopped node does
+not delay the caller."""
 
 PIECE_SECONDS_MAX: Final = 5.0
 """The timeout in seconds for fetching one piece of a snapshot, including retries."""
@@ -105,22 +105,23 @@ class SnapshotSource(Protocol):
     ) -> bytes | None:
         """Return a piece of the file of this snapshot, None if the node no longer has it."""
 
-    async def has_applied(self, cluster: str, index: int) -> bool:
-        """Return whether the state of this node includes the entry at `index`."""
+    async def applied_index(self, cluster: str) -> int:
+        """Return the index of the last entry that the state of this node includes."""
 
     async def offer(self, cluster: str, index: int) -> Snapshot | None:
-        """Return a snapshot that includes the entry at `index`.
+        """Return a snapshot with all commands through `index` that this node has applied.
 
-        The node takes a new snapshot if no stored snapshot includes the entry. Returns None if this
-        node has not applied the entry.
+        The node takes a new snapshot if no stored one has them. If it must not take one, it returns
+        its newest snapshot, or None.
         """
 
 
 class SnapshotProvider:
     """Implements `SnapshotSource` for one node.
 
-    `cluster` returns the identity of the node's cluster, empty if it has none. `take` takes a
-    snapshot of the present state.
+    `cluster` returns the identity of the node's cluster, empty if it has none. `command_index`
+    returns the index of the last applied entry that is a command. `take` takes a snapshot of the
+    present state.
     """
 
     def __init__(
@@ -129,28 +130,27 @@ class SnapshotProvider:
         cluster: Callable[[], str],
         *,
         applied_index: Callable[[], int],
+        command_index: Callable[[], int],
         take: Callable[[], Awaitable[Snapshot]],
     ) -> None:
         self._store = store
         self._cluster = cluster
         self._applied_index = applied_index
+        self._command_index = command_index
         self._take = take
 
-    async def has_applied(self, cluster: str, index: int) -> bool:
-        """Return whether the state of this node includes the entry at `index`."""
-        return cluster == self._cluster() != "" and self._applied_index() >= index
+    async def applied_index(self, cluster: str) -> int:
+        """See `SnapshotSource`."""
+        return self._applied_index() if cluster == self._cluster() != "" else 0
 
     async def offer(self, cluster: str, index: int) -> Snapshot | None:
-        """Return a snapshot that includes the entry at `index`, or None."""
-        if not await self.has_applied(cluster, index):
+        """See `SnapshotSource`."""
+        if not await self.applied_index(cluster):
             return None
-        newest = self._store.newest
-        if newest is not None and newest.index >= index:
-            return newest
-        # Taking a snapshot is refused if the node is stopping or its state is incomplete.
-        with contextlib.suppress(ChangeRefused):
-            return await self._take()
-        return None
+        if self._store.base.index < min(index, self._command_index()):
+            with contextlib.suppress(ChangeRefused):
+                return await self._take()
+        return self._store.newest
 
     async def read(
         self, cluster: str, index: int, term: int, offset: int, length: int
@@ -171,12 +171,12 @@ Reach = Callable[[NodeId], AbstractAsyncContextManager[SnapshotSource]]
 """Connects to the `SnapshotSource` of a node."""
 
 
-async def has_applied(reach: Reach, node: NodeId, cluster: str, index: int) -> bool | None:
-    """Ask a node whether its state includes an entry; return None if it does not answer."""
+async def applied_index_of(reach: Reach, node: NodeId, cluster: str) -> int | None:
+    """Ask a node for the last entry that it has applied; return None if it does not answer."""
     try:
         with deadline(ANSWER_SECONDS_MAX):
             async with reach(node) as stub:
-                return await stub.has_applied(cluster, index)
+                return await stub.applied_index(cluster)
     except (LiferaftError, OSError):
         return None
 
@@ -233,6 +233,10 @@ class Prepared(Protocol):
 class SnapshotMachine(Protocol):
     """A state machine that can write and restore its whole state."""
 
+    @property
+    def can_snapshot(self) -> bool:
+        """Whether the present state may be stored."""
+
     def snapshot(self) -> Iterator[bytes]:
         """Yield the whole state in chunks, which are made on demand; changes nothing."""
 
@@ -288,7 +292,7 @@ class Snapshots:
 
     # Taking a snapshot.
 
-    def after_turn(self, applied_index: int, log_bytes: int, *, may_take: bool = True) -> None:
+    def after_turn(self, applied_index: int, log_bytes: int) -> None:
         """Start to take a snapshot if the policy requires one.
 
         `log_bytes` is the number of bytes written to the log so far. This method also frees the
@@ -297,43 +301,48 @@ class Snapshots:
         """
         if self._is_fetch_reported:
             self._fetched, self._is_fetch_reported = None, False
-        if not may_take:
-            return
         newest = self.store.newest
         index, size_bytes = (0, 0) if newest is None else (newest.index, newest.size_bytes)
         grown_bytes = log_bytes - self._log_bytes_at_last
         if not self._policy.is_due(applied_index - index, grown_bytes, size_bytes):
             return
-        # A newly added node first applies entries that precede any configuration in its log. A
-        # snapshot at such an entry would list no members.
-        if not self._position().configuration.voters:
-            return
-        if self._taking is None and self._loop.time() >= self._take_after:
+        if self._taking is None and self._loop.time() >= self._take_after and self._may_take():
             self._log_bytes_at_last = log_bytes
-            self._begin()
+            self._begin(is_awaited=False)
 
     async def take(self) -> Snapshot:
         """Return a snapshot that includes every entry applied before this call.
 
-        Raises `OSError` if it cannot be stored.
+        Raises `OSError` if it cannot be stored, and `ChangeRefused` if it must not be stored.
         """
+        index = self._position().index
         if self._taking is not None:
             # The snapshot in progress may have begun before the latest entries were applied.
             await asyncio.wait([self._taking])
         newest = self.store.newest
-        if newest is not None and newest.index >= self._position().index:
+        if newest is not None and newest.index >= index:
             return newest
+        if not self._may_take():
+            raise ChangeRefused("this node is joining, differs, or has inactive code: try again")
         return await asyncio.shield(self._begin())
 
-    def _begin(self) -> "asyncio.Task[Snapshot]":
+    def _may_take(self) -> bool:
+        # A newly added node first applies entries that precede any configuration in its log. A
+        # snapshot at such an entry would list no members.
+        return self._machine.can_snapshot and bool(self._position().configuration.voters)
+
+    def _begin(self, *, is_awaited: bool = True) -> "asyncio.Task[Snapshot]":
         if self._taking is None:
-            self._taking = self._loop.create_task(self._take())
+            self._taking = self._loop.create_task(self._take(is_awaited=is_awaited))
             self._taking.add_done_callback(self._taken)
         return self._taking
 
-    async def _take(self) -> Snapshot:
+    async def _take(self, *, is_awaited: bool) -> Snapshot:
         began = self._loop.time()
-        await self._disk.prepare_background_write()
+        if not is_awaited:
+            # This saves milliseconds of the event loop, but takes seconds, in which a cluster that
+            # waits for the snapshot would stand still.
+            await self._disk.prepare_background_write()
         await self._wait_between_entries()
         at = self._position()
         state = self._machine.snapshot()

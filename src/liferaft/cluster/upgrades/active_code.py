@@ -4,12 +4,16 @@
 compares each of its own classes with the active one:
 
 - A class with the active fingerprint executes the entries.
-- A class with a higher version executes them too, and must behave like the active version.
-- A class with the active version but a different fingerprint executes no entries.
-- A class with a lower version makes the node exit with an error.
+- A class with a higher version executes them too, if it declares that it behaves like the active
+  version.
+- Any other class executes no entries. It gets the state from a node that has executed them.
 
-This module has the data types and these rules, without I/O. `upgrade_coordinator` decides when the
-active code changes, and `replicated.versions.gate` applies the change.
+The active code also lists the environments of the members, and a node whose environment is not
+listed executes no entries. A new environment is listed from a later entry on. So it never replays
+an entry that was executed before it existed.
+
+This module has the data types and these rules, without I/O. `coordinator` decides when the active
+code changes, and `replicated.versions.gate` applies the change.
 """
 
 from collections.abc import Mapping
@@ -22,10 +26,18 @@ from liferaft.errors import ConfigurationError
 
 
 class ClassId(msgspec.Struct, frozen=True, array_like=True):
-    """The `liferaft_version` of a class and its fingerprint (`replicated.versions.fingerprint`)."""
+    """The `liferaft_version` of a class and its fingerprint (`replicated.versions.fingerprint`).
+
+    `behaves_like` is its `liferaft_behaves_like`, or 0.
+    """
 
     version: int
     fingerprint: str
+    behaves_like: int = 0
+
+    def imitates(self, other: "ClassId") -> bool:
+        """Return whether this is a higher version that may execute the entries of `other`."""
+        return self.behaves_like == other.version < self.version
 
 
 ClassIds: TypeAlias = Mapping[str, ClassId]
@@ -58,17 +70,22 @@ class ActiveCode(msgspec.Struct, frozen=True, array_like=True):
 
     - `revision`: how often the active code has changed. It is 0 until the first client session is
       opened.
-    - `environment`: the versions of Python and of imported distributions at the last time when they
-      were equal on all members.
-    - `is_mixed`: whether the environments of the members differ now.
+    - `environments`: the checksums of the members' environments.
+    - `environment`: the environment of the leader that wrote this code, for error messages.
     - `is_held`: whether an operator keeps the versions from rising.
+    - `cluster`: the identity of the cluster. It changes when a backup is restored.
+    - `generation`: the value of `liferaft.generation()`.
+    - `since`: the log time in seconds at which this code became active.
     """
 
     revision: int = 0
     classes: dict[str, ClassCode] = {}
+    environments: tuple[int, ...] = ()
     environment: dict[str, str] = {}
-    is_mixed: bool = False
     is_held: bool = False
+    cluster: str = ""
+    generation: int = 0
+    since: float = 0.0
 
 
 class CodeReport(msgspec.Struct, frozen=True, array_like=True):
@@ -93,7 +110,7 @@ def ids_of(classes: Mapping[str, ClassCode]) -> dict[str, ClassId]:
 def can_execute(own: ClassIds, active: ClassIds) -> bool:
     """Return whether a node with the classes `own` may execute entries for the active classes."""
     return own.keys() == active.keys() and all(
-        own[name] == each or own[name].version > each.version for name, each in active.items()
+        own[name] == each or own[name].imitates(each) for name, each in active.items()
     )
 
 
@@ -111,14 +128,14 @@ def check_not_lower(own: ClassIds, active: ClassIds) -> None:
 def with_classes(active: ActiveCode, own: Mapping[str, ClassCode], *, may_rise: bool) -> ActiveCode:
     """Return a copy of `active` whose classes are replaced by those in `own`.
 
-    A class with a higher version replaces the active class only if `may_rise` is true.
+    A class that imitates the active class replaces it only if `may_rise` is true.
     """
     classes: dict[str, ClassCode] = {}
     for name, new in own.items():
         old = active.classes.get(name)
         if old is None:
             classes[name] = new
-        elif old.id == new.id or (new.id.version > old.id.version and not may_rise):
+        elif old.id == new.id or (new.id.imitates(old.id) and not may_rise):
             classes[name] = old
         else:
             classes[name] = replace(new, replaced=old.id.fingerprint)

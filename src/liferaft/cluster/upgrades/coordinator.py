@@ -4,12 +4,13 @@ Each member reports its classes with all its Raft messages. The leader acts on t
 
 - It accepts commands only while it can execute the active code, and a quorum of the voters can too.
   Otherwise it transfers leadership to a voter that runs the same code as a quorum.
-- If a quorum runs a class that was edited without a new version, the leader appends an entry that
+- If a quorum runs a class that cannot execute the active code, the leader appends an entry that
   makes this class active. The leader's state must include all earlier entries first; see
   `state_transfer`.
-- If every member runs a class with a higher version, the leader appends an entry that raises the
-  version, unless an operator has run `liferaft upgrade --hold`.
-- It records in the log whether the members have different versions of Python or of libraries.
+- If every member runs a higher version that imitates the active one, the leader appends an entry
+  that raises the version, unless an operator has run `liferaft upgrade --hold`.
+- It records the environments of the members in the log. After a restore it records the new identity
+  of the cluster, before it accepts commands.
 
 `active_code` has the data types, and the rules for one node.
 """
@@ -26,13 +27,14 @@ from msgspec.structs import replace
 from liferaft.cluster.admin.interface import VersionStatus
 from liferaft.cluster.admin.service import member_states
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.engine.pending import Proposal
+from liferaft.cluster.engine.pending import AwaitedEntry, Proposal
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.cluster.upgrades.active_code import (
     ActiveCode,
     ClassCode,
     CodeReport,
     can_execute,
+    check_not_lower,
     with_classes,
 )
 from liferaft.errors import ChangeRefused, ConfigurationError, LiferaftError, OutcomeUnknown
@@ -62,38 +64,23 @@ class HostedCode(Protocol):
     is_inactive: bool
     on_change: Callable[[], None]
     propose: Callable[[ActiveCode, Proposal], None]
+    cluster: Callable[[], str]
 
     def note_report(self, report: CodeReport, /) -> None:
-        """Record a member's report. Raises `ConfigurationError` if this node's class is too old."""
+        """Record a member's report."""
 
+    def own_code(self) -> ActiveCode:
+        """Return the code with which this node would begin a cluster."""
 
-class _Change:
-    """Waits for an entry that changes the active code. On success, `error` resolves to None."""
-
-    def __init__(self) -> None:
-        loop = asyncio.get_running_loop()
-        self.error: Final[asyncio.Future[LiferaftError | None]] = loop.create_future()
-
-    def applied(self, outcome: bytes) -> None:
-        del outcome
-        self.error.set_result(None)
-
-    def lost(self, leader: NodeId | None) -> None:
-        del leader
-        text = "the leader changed before the setting was committed: repeat the command"
-        self.error.set_result(OutcomeUnknown(text))
-
-    def rejected(self, leader: NodeId | None, *, is_overloaded: bool) -> None:
-        del leader, is_overloaded
-        text = "this node takes no commands at present, so nothing was changed: try again"
-        self.error.set_result(ChangeRefused(text))
+    def difference(self, active: ActiveCode, /) -> str:
+        """Return how `active` differs from this node's code, or "" if this node may execute it."""
 
 
 class UpgradeCoordinator:
     """Tracks the code of the members. On the leader, it also changes the active code.
 
     `announce` sets the encoded `CodeReport` for this node's envelopes. `is_initial` returns True
-    until the first command has run.
+    until the first command has run. `cluster` returns the identity of the node's cluster.
     """
 
     def __init__(
@@ -103,6 +90,7 @@ class UpgradeCoordinator:
         *,
         announce: Callable[[bytes], None],
         is_initial: Callable[[], bool],
+        cluster: Callable[[], str],
     ) -> None:
         self._node_id = driver.core.state.node_id
         self._driver = driver
@@ -116,7 +104,7 @@ class UpgradeCoordinator:
         self._storing: list[asyncio.Task[None]] = []
         self._hand_over_after = 0.0
         self._explained_at = float("-inf")
-        code.on_change = self._active_changed
+        code.on_change, code.cluster = self._active_changed, cluster
         announce(msgspec.msgpack.encode(code.report))
 
     async def stop(self) -> None:
@@ -135,9 +123,14 @@ class UpgradeCoordinator:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             _log.warning("the report of %r about its code cannot be read: %s", node_id, error)
             report = CodeReport()
+        is_first_report = len(self._reports) == 1
         self._reports[node_id] = report
+        self._code.note_report(report)
         try:
-            self._code.note_report(report)
+            # A node that was started with an outdated version ends. A node that was running when
+            # the version rose only stops applying, because the cluster may need its vote.
+            if is_first_report:
+                check_not_lower(self._code.report.own, report.active)
         except ConfigurationError as error:
             self._driver.fail(error)
         self.check()
@@ -174,13 +167,11 @@ class UpgradeCoordinator:
 
     async def _store_state(self) -> None:
         """Take a snapshot, so that no later start needs the code that was just replaced."""
-        # A snapshot of the initial state would keep the values of the old `__init__`. A snapshot of
-        # a new member that has not applied a configuration yet would list no members.
-        driver = self._driver
-        if self._is_initial() or not driver.core.configuration_at(driver.applied_index).voters:
-            return
+        if self._is_initial():
+            return  # The snapshot would keep the values of the old `__init__`.
         try:
-            await driver.take_snapshot()
+            with contextlib.suppress(ChangeRefused):  # a joining node must not take one
+                await self._driver.take_snapshot()
         except (LiferaftError, OSError) as error:
             _log.warning("node %s stored no snapshot after the change: %s", self._node_id, error)
 
@@ -194,7 +185,7 @@ class UpgradeCoordinator:
     def problem(self) -> str:
         """Return why this node's code could not execute the next command, or "" if it could."""
         if self._code.is_inactive:
-            return "the cluster runs other code of the hosted classes than this node has"
+            return f"the cluster runs {self._code.difference(self._code.active)}"
         is_first_leader = self._driver.core.role == "leader" and not self._code.latest.revision
         if is_first_leader and not self._takes_commands():
             return "no majority of the voters runs the same code of the hosted classes as this node"
@@ -222,7 +213,7 @@ class UpgradeCoordinator:
             held_back_by=held_back_by,
             is_held=code.active.is_held,
             environment=code.environment,
-            is_environment_mixed=code.active.is_mixed,
+            is_environment_mixed=len(code.active.environments) > 1,
         )
 
     def _member_reports(self) -> dict[NodeId, CodeReport]:
@@ -254,7 +245,10 @@ class UpgradeCoordinator:
         return is_quorum(nodes, self._driver.core.configuration)
 
     def _takes_commands(self) -> bool:
-        able = self._able()
+        able, code = self._able(), self._code
+        is_listed = code.report.environment in code.active.environments
+        if code.active.revision and not (is_listed and code.active.cluster == code.cluster()):
+            return False
         return self._node_id in able and self._is_quorum(able)
 
     # The work of the leader.
@@ -266,9 +260,7 @@ class UpgradeCoordinator:
         """
         code = self._code
         while code.active.is_held != is_held:
-            active = code.active
-            if not active.revision:
-                active = ActiveCode(0, dict(code.own), code.environment)
+            active = code.active if code.active.revision else code.own_code()
             # The entry has no effect if another change precedes it in the log. In that case the
             # loop proposes the entry again.
             await self._propose(replace(active, is_held=is_held))
@@ -287,14 +279,15 @@ class UpgradeCoordinator:
         active, everyone = code.active, set(members(self._driver.core.configuration))
         if not active.revision:
             return active
-        if any(each.environment != code.report.environment for each in reports.values()):
-            active = replace(active, is_mixed=True)
-        elif everyone <= reports.keys():
-            active = replace(active, is_mixed=False, environment=code.environment)
-        is_unanimous = everyone <= set(self._like(self._node_id)) & set(trusted)
-        # The entry that raises a version also runs the due timers, which needs the active code. So
-        # if another class was edited, a separate entry must make that class active first.
-        may_rise = is_unanimous and can_execute(code.report.own, code.report.active)
+        listed = {each.environment for each in reports.values()}
+        if not everyone <= reports.keys():
+            listed |= set(active.environments)
+        if listed != set(active.environments):
+            active = replace(
+                active, environments=tuple(sorted(listed)), environment=code.environment
+            )
+        active = replace(active, cluster=code.cluster())
+        may_rise = everyone <= set(self._like(self._node_id)) & set(trusted)
         return with_classes(active, code.own, may_rise=may_rise and not active.is_held)
 
     async def _lead(self) -> None:
@@ -339,15 +332,13 @@ class UpgradeCoordinator:
         return next(filter(self._is_quorum, groups), [])
 
     async def _propose(self, wanted: ActiveCode) -> None:
-        change, proposal = replace(wanted, revision=wanted.revision + 1), _Change()
+        change, proposal = replace(wanted, revision=wanted.revision + 1), AwaitedEntry()
         # Stop refusing commands for this one entry: the leader may be refusing them only because
         # its code is not active yet. `check` then decides again.
         self._driver.refuse_commands(_OTHER_CODE, is_active=False)
         self._code.propose(change, proposal)
         self.check()
-        error = await asyncio.shield(proposal.error)
-        if error is not None:
-            raise error
+        await proposal.wait()
 
     async def _hand_over(self, preferred: list[NodeId]) -> None:
         core = self._driver.core

@@ -1,9 +1,9 @@
 """Fetches the state of another member when this node cannot apply an entry of the log.
 
-A node cannot apply an entry if the entry was written for a different version of the hosted classes,
-or if there was too little memory for its command. A member that has applied the entry has the
-resulting state, so this node installs a snapshot from that member and continues with the entries
-after the snapshot.
+A node cannot apply an entry if the entry was written for other code or another environment, if
+there was too little memory for its command, or if the entry says that this node's state differs
+(`cluster.divergence`). A member that has applied the entry has the resulting state, so this node
+installs a snapshot from that member and continues with the entries after the snapshot.
 
 If no member has applied the entry, an operator must decide how to continue: see
 `OverridableMachine`. This node acts on the decision only after a majority, itself included, has
@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 from liferaft.cluster.engine.apply_queue import Halt
 from liferaft.cluster.engine.driver import Driver
-from liferaft.cluster.engine.snapshots import Reach, has_applied
+from liferaft.cluster.engine.snapshots import Reach, applied_index_of
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
@@ -28,6 +28,10 @@ from liferaft.rpc.context.deadline import deadline
 
 ASK_INTERVAL: Final = 1.0
 """The interval in seconds at which a halted node asks the members if they applied the entry."""
+
+CODE_INTERVAL: Final = 0.05
+"""The interval in seconds at which a halted node checks whether its code is the leader's now. The
+cluster takes no commands from that moment until the node has the state."""
 
 DECIDE_AFTER: Final = 3.0
 """Seconds to wait for another member to apply the entry before an operator's override is used."""
@@ -76,7 +80,7 @@ class StateTransfer:
         self._can_use_leaders_state = can_use_leaders_state
         self._task: asyncio.Task[None] | None = None
         self._storing: list[asyncio.Task[None]] = []
-        self._explained: tuple[int, float] = (0, 0.0)
+        self._explained = 0, "", 0.0
 
     def begin(self) -> None:
         """Start the task that recovers from a halt, unless that task is already running."""
@@ -91,38 +95,47 @@ class StateTransfer:
         loop = asyncio.get_running_loop()
         since = loop.time()
         while (halt := self._driver.halt) is not None:
-            if halt.error.is_code and not self._can_use_leaders_state():
+            if not self._can_use_leaders_state():
                 # Do not fetch a state yet. This node would halt again at the leader's next command,
                 # and its code might not be able to decode the state.
                 self._explain(
                     halt,
                     "During a rolling restart with changed code this is expected: restart the next"
                     " node. Otherwise restart this node with the code that the other nodes run.",
+                    logging.WARNING,
                 )
+                await asyncio.sleep(CODE_INTERVAL)
+                since = loop.time()
             elif await self._end(halt, may_override=loop.time() >= since + DECIDE_AFTER):
                 since = loop.time()
-                continue
-            await asyncio.sleep(ASK_INTERVAL)
+            else:
+                await asyncio.sleep(ASK_INTERVAL)
 
     async def _end(self, halt: Halt, *, may_override: bool) -> bool:
         """Try to get past the entry that cannot be applied; return True on success."""
         configuration = self._driver.core.configuration
         others = [each for each in members(configuration) if each != self._node_id]
-        cluster = self._cluster()
         answers = await asyncio.gather(
-            *(has_applied(self._reach, each, cluster, halt.index) for each in others)
+            *(applied_index_of(self._reach, each, self._cluster()) for each in others)
         )
-        for source, answer in zip(others, answers, strict=True):
-            if answer and await self._take_state(source, halt):
+        applied = {node: at for node, at in zip(others, answers, strict=True) if at is not None}
+        sources = [node for node, index in applied.items() if index >= halt.index]
+        # Ask the most advanced member first. After an older state, this node would halt again.
+        for source in sorted(sources, key=applied.__getitem__, reverse=True):
+            if await self._take_state(source, halt):
                 return True
-        if any(answers):
+        if sources:
             # A member has applied the entry, but fetching its state failed. Retry the fetch later,
             # because executing the entry on this node could give a different state.
+            self._explain(
+                halt,
+                f"It could not copy the state of {' or '.join(sources)} yet. Keep them running, and"
+                " see `liferaft status` and their logs.",
+            )
             return False
         if not may_override:
             return False  # another node may apply the entry in a moment
-        lacking = {self._node_id}
-        lacking |= {each for each, answer in zip(others, answers, strict=True) if answer is False}
+        lacking = {self._node_id, *applied}
         if not is_quorum(lacking, configuration):
             self._explain(halt, "It waits until a majority of the nodes can be asked.")
         elif self._machine.override(halt, self._driver.core.last_index):
@@ -137,18 +150,8 @@ class StateTransfer:
             self._driver.resume()
             self._storing.append(asyncio.create_task(self._store_decision()))
             return True
-        elif halt.error.is_code:
-            self._explain(
-                halt,
-                "No other node has executed it either. Start one node with the old code, or restart"
-                " one with --accept-changed-code to execute it with the present code.",
-            )
         else:
-            self._explain(
-                halt,
-                "No other node has executed it either. Restart the nodes with more memory, or one"
-                f" of them with --skip-entry {halt.index} to leave it out.",
-            )
+            self._explain(halt, f"No other node has executed it either. {halt.error.advice}")
         return False
 
     async def _store_decision(self) -> None:
@@ -169,13 +172,14 @@ class StateTransfer:
         try:
             with deadline(OFFER_SECONDS_MAX):
                 async with self._reach(source) as stub:
-                    snapshot = await stub.offer(self._cluster(), halt.index)
+                    snapshot = await stub.offer(self._cluster(), self._driver.core.commit_index)
         except (LiferaftError, OSError) as error:
-            _log.warning("node %s did not offer its state: %s", source, error)
+            _log.debug("node %s did not offer its state: %s", source, error)
             return False
-        if snapshot is not None:
-            await self._driver.take_state(source, snapshot)
-        if snapshot is None or self._driver.halt is halt:
+        if snapshot is None or snapshot.index < halt.index:
+            return False
+        await self._driver.take_state(source, snapshot)
+        if self._driver.halt is halt:
             return False
         _log.info(
             "node %s took the state up to entry %d from %s and continues from there",
@@ -185,12 +189,13 @@ class StateTransfer:
         )
         return True
 
-    def _explain(self, halt: Halt, next_step: str) -> None:
+    def _explain(self, halt: Halt, next_step: str, level: int = logging.ERROR) -> None:
         now = asyncio.get_running_loop().time()
-        index, at = self._explained
-        if index != halt.index or now >= at + EXPLAIN_INTERVAL:
-            self._explained = halt.index, now
-            _log.error(
+        index, step, at = self._explained
+        if (index, step) != (halt.index, next_step) or now >= at + EXPLAIN_INTERVAL:
+            self._explained = halt.index, next_step, now
+            _log.log(
+                level,
                 "node %s takes no commands and applies none: %s. %s",
                 self._node_id,
                 halt.error,

@@ -8,6 +8,8 @@ import contextlib
 import logging
 import os
 import queue
+import select
+import signal
 import socket
 import sys
 import threading
@@ -21,6 +23,7 @@ from typing_extensions import override
 
 from liferaft import errors
 from liferaft.errors import ConfigurationError, DataDirectoryError, NodeExited
+from liferaft.operating_system import end_descriptor
 from liferaft.ops.embedded.classes import load_class
 from liferaft.ops.embedded.messages import (
     Failed,
@@ -177,8 +180,6 @@ class _Program:
         while os.getppid() == self._start.application_pid:
             time.sleep(POLL_INTERVAL)
         self._node.request_stop()
-        time.sleep(ORPHAN_STOP_TIMEOUT)
-        self._exit(1)
 
     def _exit(self, status: int) -> NoReturn:
         """Exit without waiting for threads, and without the exit handlers of imported modules."""
@@ -186,6 +187,34 @@ class _Program:
             remove_socket(self._start.socket_path)
         finally:
             os._exit(status)
+
+
+def _start_guard(start: Start, control: socket.socket) -> None:
+    """Fork a process that kills this one `ORPHAN_STOP_TIMEOUT` after the application has ended.
+
+    A thread could not do that while a command holds the GIL. Call this before any thread starts.
+    """
+    node = os.getpid()
+    node_ended, node_runs = os.pipe()
+    if os.fork():
+        os.close(node_ended)
+        return
+    try:
+        control.close()
+        os.close(node_runs)
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        application_ended = end_descriptor(start.application_pid)
+        watched = [each for each in (node_ended, application_ended) if each is not None]
+        # Without such a descriptor, an application counts as running until its parent reaps it.
+        with contextlib.suppress(ProcessLookupError):
+            while not select.select(watched, [], [], POLL_INTERVAL)[0]:
+                os.kill(start.application_pid, 0)
+        if not select.select([node_ended], [], [], ORPHAN_STOP_TIMEOUT)[0]:
+            remove_socket(start.socket_path)
+            if os.getppid() == node:
+                os.kill(node, signal.SIGKILL)
+    finally:
+        os._exit(0)
 
 
 def _failed(error: Exception) -> Failed:
@@ -209,7 +238,9 @@ def main() -> None:
     with control.makefile("rb", buffering=0) as lines:
         line = lines.readline()
     if line.endswith(b"\n"):  # an incomplete line means that the application has exited
-        _Program(control, decode(line, Start)).run()
+        start = decode(line, Start)
+        _start_guard(start, control)
+        _Program(control, start).run()
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import msgspec
 
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Proposal
-from liferaft.cluster.upgrades.active_code import ActiveCode
+from liferaft.raft.configuration import is_outranked
 from liferaft.raft.types import NodeId
 from liferaft.replicated.command import LARGE_COMMAND_BYTES, NO_SESSION, CommandKind, pack_batch
 from liferaft.replicated.log_time import MICROSECONDS, LeaderClock
@@ -22,7 +22,8 @@ RunInThread = Callable[[Callable[[], bytes]], Awaitable[bytes]]
 TIME_ENTRY_INTERVAL: Final = 5 * MICROSECONDS
 """The interval, in microseconds, at which an idle leader appends a *time entry*: an entry that only
 advances log time. When the leader fails, the time since its last entry is not added to log time, so
-this interval limits that loss."""
+this interval limits that loss. The interval is shorter in a young term: at most the age of the
+term. So each leader counts half of its time or more, however often leaders fail."""
 
 TIMER_RESOLUTION: Final = 0.01
 """The minimum interval, in seconds, between two entries that the leader appends only to run timers.
@@ -56,9 +57,12 @@ class Proposer:
         self._run_in_thread = run_in_thread
         self._large_proposals: set[asyncio.Task[None]] = set()
         self._tick_at(self._loop.time() + self._tick_interval)
-        machine.versions.propose = self._propose_code
+        self._elected_at = 0  # the reading of the clock at the last change of the role
+        machine.versions.propose = partial(self._propose_encoded, CommandKind.CODE)
+        machine.propose_verdict = partial(self._propose_encoded, CommandKind.VERDICT)
         machine.timers.on_first_armed = self._tick_at_next_timer
-        driver.role_listeners.append(lambda _: self._tick_at_next_timer())
+        driver.role_listeners.append(self._role_changed)
+        driver.record_time = self._record_time
 
     def propose(
         self,
@@ -94,8 +98,8 @@ class Proposer:
             frames=frames,
         )
 
-    def _propose_code(self, change: ActiveCode, proposal: Proposal) -> None:
-        self.propose(CommandKind.CODE, proposal, frame=msgspec.msgpack.encode(change))
+    def _propose_encoded(self, kind: CommandKind, value: object, proposal: Proposal) -> None:
+        self.propose(kind, proposal, frame=msgspec.msgpack.encode(value))
 
     async def _propose_large(
         self, header: bytes, frame: bytes, proposal: Proposal, term: int
@@ -127,20 +131,39 @@ class Proposer:
         # lost. Without time entries, a 24 h lease would last 47 h if the cluster were idle for 23 h
         # and then held an election. A new leader also writes a time entry, because log time resumes
         # only at its first entry.
-        is_due = (
-            log_time.term != core.current_term
-            or reading - log_time.reading > TIME_ENTRY_INTERVAL - self._tick_interval * MICROSECONDS
+        interval = min(TIME_ENTRY_INTERVAL, log_time.reading - self._elected_at)
+        if is_outranked(core.configuration, core.state.node_id):
+            interval = 0  # The core may transfer the leadership at any moment.
+        next_tick = reading + self._tick_interval * MICROSECONDS
+        is_late = log_time.term != core.current_term or next_tick > log_time.reading + interval
+        now, next_due = log_time.at(core.current_term, reading), self._machine.timers.queue.next_due
+        # Replicas are compared at entries, so the last commands of a cluster that has become idle
+        # need one more entry.
+        checkpoints = self._machine.checkpoints
+        is_uncompared = checkpoints.has_changes and (
+            log_time.term != core.current_term or checkpoints.next_time <= now / MICROSECONDS
         )
-        next_due = self._machine.timers.queue.next_due
-        if next_due is None:
-            is_due &= log_time.is_used
-        else:
-            is_due |= next_due <= log_time.at(core.current_term, reading)
-        if is_due:
-            self._is_time_entry_pending = True
-            self.propose(CommandKind.TIME, _TimeEntry(self._time_entry_done))
+        is_timer_due = next_due is not None and next_due <= now
+        if (is_late and self._needs_time()) or is_timer_due or is_uncompared:
+            self._propose_time()
         else:
             self._tick_at_next_timer()
+
+    def _needs_time(self) -> bool:
+        return self._machine.log_time.is_used or self._machine.timers.queue.next_due is not None
+
+    def _record_time(self) -> None:
+        """See `Driver.record_time`."""
+        if self._driver.core.role == "leader" and self._needs_time():
+            self._propose_time()
+
+    def _propose_time(self) -> None:
+        self._is_time_entry_pending = True
+        self.propose(CommandKind.TIME, _TimeEntry(self._time_entry_done))
+
+    def _role_changed(self, _: object) -> None:
+        self._elected_at = self._clock.read(self._loop.time())
+        self._tick_at_next_timer()
 
     def _tick_at_next_timer(self) -> None:
         """On the leader, move the next `_tick` earlier if a timer is due before that tick."""

@@ -90,13 +90,15 @@ def encoded_sessions(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:
         )
 
 
-def encoded_timers(timers: TimerQueue) -> Iterator[bytes]:
-    """Yield the encoded timers in pieces.
+def encoded_timers(timers: TimerQueue) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the encoded timers in pieces: their times and methods, and apart their arguments.
 
     An empty queue yields one piece too. Otherwise it would not be compared with other replicas.
     """
-    yield _encode(len(timers.pending))
-    yield from map(_encode, _batches(timers))
+    yield _encode(len(timers.pending)), b""
+    for batch in _batches(timers):
+        methods = [(due, call[:2]) for due, call in batch]
+        yield _encode(methods), _encode([call[2] for _, call in batch])
 
 
 def _pieces(value: Any) -> Iterator[bytes]:

@@ -10,10 +10,12 @@ Invariant: a restored object has the same pieces in the same order as the origin
 
 import functools
 import inspect
+import sys
 import zlib
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from types import SimpleNamespace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, get_origin
 
 import msgspec
 
@@ -39,6 +41,11 @@ Pieces: TypeAlias = dict[str, object]
 
 CUSTOM_STATE: Final = "snapshot()"
 """The name of the only piece of a class with `snapshot()` and `restore()`."""
+
+PIECE_ITEMS: Final = 2048
+"""A larger dict or list in an attribute is stored as several pieces with the same name. Decoding
+holds the GIL, so one huge piece would block the event loop until the followers elect a new leader.
+Small pieces also stay in the processor's cache while they are checked."""
 
 _NUMBER: Final = bool | int | float
 _TYPE_OF_FIRST_VALUE: Final[dict[type, object]] = {
@@ -73,19 +80,24 @@ class PlainState:
         """Maps each attribute name to a short hash of its type."""
         self.hints: Final = tuple(self._hints.values())
         self.old_layout: OldLayout | None = None
-        """Set while the cluster's active class differs from this node's class. It keeps this node's
+        """Set while this node's class imitates the cluster's active class. It keeps this node's
         snapshots readable for nodes that run the active class."""
         self.first: Final = _encode_initial_state(self)
 
-    def names(self) -> tuple[str, ...]:
-        """Return the names of the pieces, in their order."""
-        attributes, old = vars(self._instance), self.old_layout
-        if old is None:
-            return tuple(attributes)
-        changed = self._changed_new_attributes()
-        if changed and old.is_strict:
-            raise old.refusal(f"{self.class_name}.{changed[0]}")
-        return tuple(n for n in attributes if n in changed or n not in old.new_attributes)
+    def names(self, items_max: int = PIECE_ITEMS) -> tuple[str, ...]:
+        """Return the names of the pieces, in their order; see `PIECE_ITEMS`."""
+        if self.old_layout is not None and (changed := self._changed_new_attributes()):
+            raise self.old_layout.refusal(f"{self.class_name}.{changed[0]}")
+        return tuple(
+            name
+            for name, value in vars(self._instance).items()
+            if name not in self.new_attributes
+            for _ in range(0, len(value) if self._is_split(name, items_max) else 1, items_max)
+        )
+
+    def _is_split(self, name: str, items_max: int) -> bool:
+        value, declared = vars(self._instance)[name], get_origin(self._hints.get(name))
+        return declared in (dict, list) and type(value) is declared and len(value) > items_max
 
     @property
     def new_attributes(self) -> Sequence[str]:
@@ -120,13 +132,15 @@ class PlainState:
         """Return the names of the declared attributes that do not exist at present."""
         return tuple(sorted(self._codecs.keys() - vars(self._instance).keys()))
 
-    def pieces(self, encoding_check: EncodingCheck) -> Iterator[bytes]:
+    def pieces(
+        self, encoding_check: EncodingCheck, items_max: int = PIECE_ITEMS
+    ) -> Iterator[bytes]:
         """Yield the encoded pieces in the order of `names`.
 
         Raises `ConfigurationError` if a piece could not be restored.
         """
         encoding_check.note(self._instance, self.class_name)
-        for name in self.names():
+        for name in dict.fromkeys(self.names()):
             value, where = vars(self._instance)[name], f"{self.class_name}.{name}"
             codec = self._codecs.get(name)
             if codec is None:
@@ -134,9 +148,11 @@ class PlainState:
                     f"{where} was added after the object was made, and has no declared type: "
                     f"{RESTORE_ADVICE}"
                 )
-            body = _encode_checked(value, codec, where, encoding_check)
-            yield _in_old_layout(self.old_layout, body, value, codec, where)
-            del body  # Free this piece before the next one is encoded.
+            is_split = self._is_split(name, items_max)
+            for part, at in _parts(value, where, encoding_check) if is_split else [(value, where)]:
+                body = _encode_checked(part, codec, at, encoding_check)
+                yield _in_old_layout(self.old_layout, body, part, codec, at)
+                del body  # Free this piece before the next one is encoded.
 
     def decode(self, name: str, body: bytes) -> object:
         """Return a decoded piece; raises `ConfigurationError` if the class has no such piece."""
@@ -184,7 +200,7 @@ class CustomState:
         self.first: Final = _encode_initial_state(self)
         self._try_to_restore()
 
-    def names(self) -> tuple[str, ...]:
+    def names(self, _items_max: int = 0) -> tuple[str, ...]:
         """Return the name of the only piece."""
         return (CUSTOM_STATE,)
 
@@ -196,7 +212,7 @@ class CustomState:
         """Return an empty tuple, because the result of `snapshot()` is never absent."""
         return ()
 
-    def pieces(self, encoding_check: EncodingCheck) -> Iterator[bytes]:
+    def pieces(self, encoding_check: EncodingCheck, _items_max: int = 0) -> Iterator[bytes]:
         """Yield the encoded result of `snapshot()`.
 
         Raises `ConfigurationError` if it could not be restored.
@@ -256,7 +272,18 @@ def state_of(instance: object) -> ObjectState:
 
 
 def _encode_initial_state(state: ObjectState) -> dict[str, bytes]:
-    return dict(zip(state.names(), state.pieces(EncodingCheck()), strict=True))
+    whole = sys.maxsize
+    return dict(zip(state.names(whole), state.pieces(EncodingCheck(), whole), strict=True))
+
+
+def _parts(value: Any, where: str, check: EncodingCheck) -> Iterator[tuple[object, str]]:
+    """Yield a large dict or list in parts, each with its place for error messages."""
+    check.note(value, where)
+    items = iter(value.items() if type(value) is dict else value)
+    for start in range(0, len(value), PIECE_ITEMS):
+        part = type(value)(islice(items, PIECE_ITEMS))
+        yield part, f"{where}[{start}:]" if start and type(value) is list else where
+        check.forget(part)
 
 
 def _codec_for(where: str, hint: Any) -> ValueCodec:
@@ -327,17 +354,15 @@ def _in_old_layout(
         reduced = encode(old.without_new_fields(codec.hint, body))
         restored = restore_ints(*codec.decode(reduced))
     except (msgspec.MsgspecError, TypeError, ValueError) as error:
-        if old.is_strict:
-            raise ConfigurationError(
-                f"{where} has the new field {' and '.join(fields)}, which cannot be left out for"
-                f" nodes with the old class: {error}. No snapshot is written until the version"
-                " rises. A new field needs a default, in a record that is not stored by position"
-            ) from error
-        return body
+        raise ConfigurationError(
+            f"{where} has the new field {' and '.join(fields)}, which cannot be left out for nodes"
+            f" with the old class: {error}. No snapshot is written until the version rises. A new"
+            " field needs a default, in a record that is not stored by position"
+        ) from error
     before, after = (encoded_state(where, SimpleNamespace(v=each)) for each in (value, restored))
-    if before != after and old.is_strict:
+    if before != after:
         raise old.refusal(f"{' or '.join(fields)} in {where}")
-    return reduced if before == after else body
+    return reduced
 
 
 @functools.lru_cache

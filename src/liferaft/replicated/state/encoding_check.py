@@ -122,6 +122,10 @@ class EncodingCheck:
             )
         self._seen.add(id(value))
 
+    def forget(self, value: object) -> None:
+        """Undo `note` for a temporary value, because another value may get its `id`."""
+        self._seen.discard(id(value))
+
     def check_dicts(
         self, before: dict[object, object], after: dict[object, object], place: Place
     ) -> None:

@@ -1,8 +1,9 @@
 """Keeps snapshots readable for the active class, on a node that runs newer code.
 
-During an upgrade, a node with the old class may have to catch up from the snapshot of a node with
-the new class. The old class refuses attributes and fields that it does not know. So the new class
-leaves its new attributes and fields out of snapshots while they have their initial values.
+During an upgrade without a pause, a node with the old class may have to catch up from the
+snapshot of a node with the new class. The old class refuses attributes and fields that it does not
+know. So the new class leaves its new attributes and fields out of snapshots while they have their
+initial values.
 """
 
 from collections.abc import Iterable
@@ -37,10 +38,6 @@ class OldLayout:
 
     def __init__(self, active: ClassCode, own: ClassCode) -> None:
         self._versions = active.id.version, own.id.version
-        self.is_strict: Final = own.id.version > active.id.version
-        """Whether it is an error if a newly added attribute no longer has its initial value. Such a
-        change is allowed for a class that was edited without a new version: before such a class is
-        active, it executes commands only with `--accept-changed-code`."""
         self.new_attributes: Final = sorted(own.attributes.keys() - active.attributes.keys())
         self._records = active.records
 

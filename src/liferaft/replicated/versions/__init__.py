@@ -2,4 +2,5 @@
 
 - `gate`: whether the classes of this node may execute an entry; also `liferaft.version`
 - `fingerprint`: whether the code of a class has changed
+- `determinism`: the environment of a class, and the functions that its commands must not call
 """

@@ -2,7 +2,7 @@
 
 The log holds commands, not their effects. A command that is executed again by changed code may
 produce a different state, so the log names the fingerprint of the code that may execute its
-commands (`version_gate`).
+commands (`gate`).
 
 The fingerprint covers the class, its bases, and the functions, classes and constants that they use,
 recursively, as far as they belong to the application: to the top-level package of the class, or to
@@ -15,8 +15,9 @@ If it is unclear whether a statement affects the class, the fingerprint includes
 change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
 misses could alter results that clients have already received.
 
-Code of liferaft is excluded, except that a recipe's fingerprint covers `liferaft.recipes`.
-Otherwise each new release of liferaft would change the fingerprint of every class.
+Code of liferaft is excluded, except that a recipe's fingerprint covers `liferaft.recipes`, and that
+of another class of liferaft covers its module. Otherwise each new release of liferaft would change
+the fingerprint of every class.
 """
 
 import ast
@@ -28,11 +29,9 @@ import enum
 import fractions
 import functools
 import hashlib
-import importlib.metadata
 import importlib.util
 import inspect
 import logging
-import platform
 import re
 import sys
 import sysconfig
@@ -65,76 +64,52 @@ _PRINTED: Final = (
 """Types whose `repr` is the whole value, and the same in every Python version."""
 
 
-_summaries: Final[dict[type, tuple[str, set[str]]]] = {}
-"""The fingerprint of each class, and the libraries that it uses. The cache helps because a
-simulated cluster makes many objects of one class."""
-
-
-def _summary_of(cls: type) -> tuple[str, set[str]]:
-    if cls not in _summaries:
-        walk = _Walk(cls)
-        text = "\n".join(walk.described())
-        digest = hashlib.blake2b(text.encode(), digest_size=FINGERPRINT_BYTES)
-        _summaries[cls] = digest.hexdigest(), walk.libraries
-    return _summaries[cls]
+@functools.cache  # a simulated cluster makes many objects of one class
+def walk_of(cls: type) -> "Walk":
+    """Return the code that a class uses."""
+    return Walk(cls)
 
 
 def class_fingerprint(cls: type) -> str:
     """Return the fingerprint of one class, as hexadecimal digits."""
-    return _summary_of(cls)[0]
+    return walk_of(cls).fingerprint
 
 
-def environment_of(classes: Iterable[type]) -> dict[str, str]:
-    """Return the versions of Python and of the installed distributions that the classes use.
-
-    The fingerprint ignores these versions, although they too can change the effect of a command.
-    """
-    found = {"python": platform.python_version()}
-    libraries = {name for cls in classes for name in _summary_of(cls)[1]}
-    for package in sorted(libraries - sys.stdlib_module_names - {"", "liferaft"}):
-        found |= _distributions_of(package)
-    return found
-
-
-@functools.cache
-def _distributions_of(package: str) -> dict[str, str]:
-    try:
-        return {package: importlib.metadata.version(package)}
-    except importlib.metadata.PackageNotFoundError:
-        # The distribution has a different name than the package. `packages_distributions` is only
-        # the fallback, because it reads every installed distribution.
-        names = importlib.metadata.packages_distributions().get(package, ())
-        return {name: importlib.metadata.version(name) for name in sorted(names)}
-
-
-def sources_of(cls: type) -> list[ast.AST]:
-    """Return the syntax trees of the classes and functions that the fingerprint covers."""
-    return _Walk(cls).sources
-
-
-class _Walk:
+class Walk:
     """Finds the dependencies of a class, and describes each class, function and constant once."""
 
     def __init__(self, root: type) -> None:
         self._package: Final = root.__module__.partition(".")[0]
-        self._is_recipe: Final = _is_inside(root.__module__, _RECIPES)
+        self._shipped: Final = (
+            _RECIPES if _is_inside(root.__module__, _RECIPES) else root.__module__
+        )
         self._described: Final[dict[str, str]] = {}
         self._waiting: Final[list[type | types.FunctionType]] = []
         self._seen: Final[set[int]] = set()
         self.sources: Final[list[ast.AST]] = []
+        """The syntax trees of the classes and functions that the fingerprint covers."""
+        self.definitions: Final[list[type | types.FunctionType]] = []
+        """The covered classes, and the covered functions outside of classes."""
         self.libraries: Final[set[str]] = set()
         """The top-level packages that the class uses and the fingerprint does not cover."""
+        self.variables: Final[dict[str, object]] = {}
+        """The values of the covered variables of modules and classes, by their qualified names.
+        Those that have the value of a literal in the source are left out."""
         self._find(root)
         while self._waiting:
             self._describe(self._waiting.pop())
+        # Sort the descriptions, so that the traversal order has no effect.
+        text = "\n".join(f"{name} {text}" for name, text in sorted(self._described.items()))
+        self.fingerprint: Final = hashlib.blake2b(
+            text.encode(), digest_size=FINGERPRINT_BYTES
+        ).hexdigest()
 
-    def described(self) -> list[str]:
-        """Return the descriptions sorted by name, so that the traversal order has no effect."""
-        return [f"{name} {text}" for name, text in sorted(self._described.items())]
-
-    def _is_covered(self, module_name: str) -> bool:
-        if self._is_recipe or _is_inside(module_name, "liferaft"):
-            return self._is_recipe and _is_inside(module_name, _RECIPES)
+    def is_covered(self, module_name: str) -> bool:
+        """Return whether a module is part of the application."""
+        if self._package == "liferaft":
+            return _is_inside(module_name, self._shipped)
+        if _is_inside(module_name, "liferaft"):
+            return False
         if module_name.partition(".")[0] == self._package:
             return True
         file = getattr(sys.modules.get(module_name), "__file__", None)
@@ -155,19 +130,20 @@ class _Walk:
             _log.debug("%s is not part of the fingerprint: %r", module_name, error)
 
     def _note_library(self, module_name: str) -> None:
-        if not self._is_covered(module_name):
+        if not self.is_covered(module_name):
             self.libraries.add(module_name.partition(".")[0])
 
     def _find(self, found: type | types.FunctionType) -> None:
         """Queue a class or function, unless it was seen or is not application code."""
-        if id(found) not in self._seen and self._is_covered(found.__module__ or ""):
+        if id(found) not in self._seen and self.is_covered(found.__module__ or ""):
             self._seen.add(id(found))
             self._waiting.append(found)
 
     def _describe(self, found: type | types.FunctionType) -> None:
         name = f"{found.__module__}.{found.__qualname__}"
-        nodes = _nodes_of(found.__module__, found.__qualname__)
+        nodes = nodes_of(found.__module__, found.__qualname__)
         self.sources.extend(nodes)
+        self.definitions.append(found)
         if nodes:
             text = " ".join(_text_of(node) for node in nodes)
         else:
@@ -175,9 +151,12 @@ class _Walk:
         # Append to any earlier description: classes from the same factory function share a name.
         self._described[name] = f"{self._described.get(name, '')}{text}"
         if isinstance(found, type):
+            body = [each for node in nodes for each in ast.iter_child_nodes(node)]
+            for key, value in vars(found).items():
+                self._note_variable(name, key, value, body)
             for base in found.__mro__[1:]:
                 self._find(base)
-        scope = _Scope(found.__module__, found)
+        scope = Scope(found.__module__, found)
         for node in nodes:
             for each in ast.walk(node):
                 if isinstance(each, ast.ImportFrom | ast.Import):
@@ -187,32 +166,49 @@ class _Walk:
                     scope.add_import(each)
             self._follow(node, scope)
         # Also include statements that change the class after its definition, like `Shop.FEE = 10`.
-        self._describe_variable(_Used(found.__module__, found.__qualname__, found))
+        self._describe_variable(Used(found.__module__, found.__qualname__, found))
 
-    def _follow(self, tree: ast.AST, scope: "_Scope") -> None:
+    def _note_variable(
+        self, owner: str, name: str, value: object, statements: Sequence[ast.AST]
+    ) -> None:
+        for each in statements:
+            if isinstance(each, ast.ImportFrom):
+                return  # The module that defines the variable has its own entry.
+            if (
+                isinstance(each, ast.Assign | ast.AnnAssign)
+                and each.value
+                and name in _names_in(each)
+            ):
+                with contextlib.suppress(ValueError, TypeError):  # not a literal
+                    if ast.literal_eval(each.value) == value:
+                        return
+        self.variables[f"{owner}.{name}"] = value
+
+    def _follow(self, tree: ast.AST, scope: "Scope") -> None:
         """Find the classes, functions and variables that the names in `tree` refer to."""
         for node in ast.walk(tree):
-            path = _dotted(node)
+            path = dotted(node)
             for used in () if path is None else scope.resolve(path):
                 self._describe_variable(used)
 
-    def _describe_variable(self, used: "_Used") -> None:
+    def _describe_variable(self, used: "Used") -> None:
         """Describe a variable by the statements that assign or change it.
 
         The classes, functions and variables that those statements use are described too.
         """
         name = f"{used.module}.{used.name} ="
-        definition = _definition_of(used.value)
+        definition = definition_of(used.value)
         self._find(definition or type(used.value))
         self._note_library(used.module)
-        if name in self._described or not self._is_covered(used.module):
+        if name in self._described or not self.is_covered(used.module):
             return
         # Mark the variable as visited first, because its own statements refer to it again.
         self._described[name] = ""
         for registered in _registered(used.value):
             self._find(registered)
-        scope, texts = _Scope(used.module), list[str]()
+        scope, texts = Scope(used.module), list[str]()
         statements = _statements(used.module).get(used.name, [])
+        self._note_variable(used.module, used.name, used.value, statements)
         for statement in statements:
             for node in _executed_nodes(statement):
                 if isinstance(node, ast.ImportFrom):
@@ -227,11 +223,11 @@ class _Walk:
         if not statements and definition is None:
             # No top-level statement defines this variable, so describe its value instead. It is a
             # closure variable or comes from `import *`.
-            texts.append(_constant(used.value) or type(used.value).__qualname__)
+            texts.append(constant_text(used.value) or type(used.value).__qualname__)
         self._described[name] = " ".join(texts)
 
 
-class _Used(NamedTuple):
+class Used(NamedTuple):
     """A value that code uses, with the module and the name under which it is defined."""
 
     module: str
@@ -239,20 +235,20 @@ class _Used(NamedTuple):
     value: object
 
 
-class _Scope:
+class Scope:
     """Finds the values of the names in the code of a module, or of a class or function in it."""
 
     def __init__(self, module: str, found: type | types.FunctionType | None = None) -> None:
         self._module: Final = module
-        self._names: Final[dict[str, _Used]] = {}
+        self._names: Final[dict[str, Used]] = {}
         for name, value in list(vars(sys.modules[module]).items()) if module in sys.modules else ():
-            self._names[name] = _Used(module, name, value)
-        functions = [found] if isinstance(found, types.FunctionType) else _functions_of(found)
+            self._names[name] = Used(module, name, value)
+        functions = [found] if isinstance(found, types.FunctionType) else functions_of(found)
         for function in functions:
             cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=False)
             for name, cell in cells:
                 with contextlib.suppress(ValueError):  # the closure variable is not assigned yet
-                    self._names[name] = _Used(
+                    self._names[name] = Used(
                         module, f"{function.__qualname__}.{name}", cell.cell_contents
                     )
 
@@ -263,7 +259,7 @@ class _Scope:
                 found = alias.name if alias.asname else alias.name.partition(".")[0]
                 if found in sys.modules:
                     name = alias.asname or found
-                    self._names.setdefault(name, _Used(found, "", sys.modules[found]))
+                    self._names.setdefault(name, Used(found, "", sys.modules[found]))
             return
         for alias in node.names:
             for used in self.imported(node, alias.asname or alias.name):
@@ -284,17 +280,17 @@ class _Scope:
             package = ".".join(parts[: len(parts) - node.level + is_package])
         return ".".join(filter(None, (package, node.module)))
 
-    def imported(self, node: ast.ImportFrom, name: str) -> list[_Used]:
+    def imported(self, node: ast.ImportFrom, name: str) -> list[Used]:
         """Return the value that `from ... import` binds to a name, if the module is loaded."""
         source = self._source_of(node)
         originals = [alias.name for alias in node.names if name == (alias.asname or alias.name)]
         return [
-            _Used(source, original, getattr(sys.modules[source], original))
+            Used(source, original, getattr(sys.modules[source], original))
             for original in originals
             if source in sys.modules and hasattr(sys.modules[source], original)
         ]
 
-    def resolve(self, path: list[str]) -> Iterator[_Used]:
+    def resolve(self, path: list[str]) -> Iterator[Used]:
         """Resolve a name like `a.b.c` from the left, and yield the first non-module value."""
         if path[0] not in self._names:
             # The name is a local variable or a builtin, or is imported only for type checking.
@@ -306,7 +302,7 @@ class _Scope:
                 break
             if not isinstance(used.value, types.ModuleType) or not hasattr(used.value, name):
                 break
-            used = _Used(used.value.__name__, name, getattr(used.value, name))
+            used = Used(used.value.__name__, name, getattr(used.value, name))
         yield used
 
 
@@ -332,13 +328,13 @@ def _registered(value: object) -> Iterator[type | types.FunctionType]:
             waiting += value.values()
         elif isinstance(value, list | tuple | set | frozenset):
             waiting += value
-        elif (definition := _definition_of(value)) is not None:
+        elif (definition := definition_of(value)) is not None:
             yield definition
             # A `functools.singledispatch` function keeps its implementations in `registry`.
             waiting.append(getattr(value, "registry", None))
 
 
-def _definition_of(value: object) -> type | types.FunctionType | None:
+def definition_of(value: object) -> type | types.FunctionType | None:
     """Return the class or function that a value is or wraps, None for other values."""
     while True:
         if isinstance(value, type | types.FunctionType) and not hasattr(value, "__wrapped__"):
@@ -353,15 +349,16 @@ def _definition_of(value: object) -> type | types.FunctionType | None:
             return None
 
 
-def _functions_of(cls: type | None) -> Iterator[types.FunctionType]:
+def functions_of(cls: type | None) -> Iterator[types.FunctionType]:
+    """Yield the functions behind the methods and properties that a class itself defines."""
     for member in () if cls is None else vars(cls).values():
         found = getattr(member, "__func__", getattr(member, "fget", member))
-        function = _definition_of(found)
+        function = definition_of(found)
         if isinstance(function, types.FunctionType):
             yield function
 
 
-def _dotted(node: ast.AST) -> list[str] | None:
+def dotted(node: ast.AST) -> list[str] | None:
     """Return ["a", "b"] for the expression a.b, None for other kinds of expressions."""
     path: list[str] = []
     while isinstance(node, ast.Attribute):
@@ -448,11 +445,12 @@ def _reachable_names(tree: ast.AST, module_name: str) -> set[str]:
     while waiting:
         for name in _names_in(waiting.pop()) - names:
             names.add(name)
-            waiting += _nodes_of(module_name, name)
+            waiting += nodes_of(module_name, name)
     return names
 
 
-def _nodes_of(module_name: str, qualname: str) -> list[ast.AST]:
+def nodes_of(module_name: str, qualname: str) -> list[ast.AST]:
+    """Return the syntax trees of the classes or functions with this name."""
     return _definitions(module_name).get(qualname, [])
 
 
@@ -480,7 +478,7 @@ def _is_without_effect(node: object) -> bool:
 
 def _text_of_code(found: type | types.FunctionType) -> Iterable[str]:
     """Describe code without source by its bytecode, which depends on the Python version."""
-    functions = [found] if isinstance(found, types.FunctionType) else list(_functions_of(found))
+    functions = [found] if isinstance(found, types.FunctionType) else list(functions_of(found))
     codes = [function.__code__ for function in functions]
     if not codes:
         file = getattr(sys.modules.get(found.__module__), "__file__", None)
@@ -491,10 +489,10 @@ def _text_of_code(found: type | types.FunctionType) -> Iterable[str]:
         constants = [each for each in code.co_consts if not isinstance(each, types.CodeType)]
         codes += [each for each in code.co_consts if isinstance(each, types.CodeType)]
         yield f"{sys.version_info[:2]}{code.co_code.hex()}{code.co_names}"
-        yield " ".join(filter(None, map(_constant, constants)))
+        yield " ".join(filter(None, map(constant_text, constants)))
 
 
-def _constant(value: object) -> str | None:
+def constant_text(value: object) -> str | None:
     """Return a constant as text; None for an object whose text could differ between processes."""
     if isinstance(value, enum.Enum):
         return f"{type(value).__qualname__}.{value.name}"
@@ -504,13 +502,13 @@ def _constant(value: object) -> str | None:
         return f"{value.pattern!r}{value.flags}"
     parts: Sequence[str | None]
     if isinstance(value, Mapping):
-        parts = [part for item in value.items() for part in map(_constant, item)]
+        parts = [part for item in value.items() for part in map(constant_text, item)]
     elif isinstance(value, set | frozenset):
-        parts = sorted(filter(None, map(_constant, value)))
+        parts = sorted(filter(None, map(constant_text, value)))
     elif isinstance(value, list | tuple):
-        parts = [*map(_constant, value)]
+        parts = [*map(constant_text, value)]
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
-        parts = [_constant(getattr(value, each.name)) for each in dataclasses.fields(value)]
+        parts = [constant_text(getattr(value, each.name)) for each in dataclasses.fields(value)]
     else:
         return None
     return f"{type(value).__qualname__}({','.join(part or '?' for part in parts)})"

@@ -1,8 +1,8 @@
 """Decides whether the classes of this node may execute an entry. Also has `liferaft.version()`.
 
 `VersionGate` compares the classes of this node with the active code (`cluster.upgrades`), and
-tells the machine whether it may execute an entry. A class with a higher `liferaft_version` may
-execute entries for the active class. Until the version rises, its new commands are refused and its
+tells the machine whether it may execute an entry. A class that declares `liferaft_behaves_like` may
+execute the entries of that version. Until the version rises, its new commands are refused and its
 new attributes stay out of snapshots, so nodes with the old class keep the same state.
 
 Invariant: the arguments in an entry are valid for the active class, and have all its parameters. A
@@ -40,7 +40,8 @@ from liferaft.replicated.object_api import running
 from liferaft.replicated.state.digest import encoded_pieces
 from liferaft.replicated.state.encoding import ObjectState
 from liferaft.replicated.state.old_layout import OldLayout, record_fields
-from liferaft.replicated.versions.fingerprint import class_fingerprint, environment_of
+from liferaft.replicated.versions.determinism import environment_of
+from liferaft.replicated.versions.fingerprint import class_fingerprint
 from liferaft.rpc.context.reads import READ_MODE_MARK
 from liferaft.rpc.schema.compatibility import Adapter, adapters_for, encoded_description
 from liferaft.rpc.schema.interface import Interface
@@ -53,6 +54,7 @@ VERSION_MAX: Final = 10_000
 `liferaft_upgrade` once for every version up to the new one."""
 
 _VERSION_ATTRIBUTE: Final = "liferaft_version"
+_BEHAVES_LIKE_ATTRIBUTE: Final = "liferaft_behaves_like"
 
 
 class HostedObject(Protocol):
@@ -87,9 +89,9 @@ _hosted: Final[weakref.WeakValueDictionary[int, HostedObject]] = weakref.WeakVal
 def version() -> int:
     """Return the active version of the class whose method is running.
 
-    In a cluster, this is the previous `liferaft_version` until every member runs the new class. In
-    an object that is not replicated, and in `__init__`, it is the class's own `liferaft_version`,
-    which is 1 by default.
+    For a class with `liferaft_behaves_like`, this is that previous version until every member runs
+    the new class. In an object that is not replicated, and in `__init__`, it is the class's own
+    `liferaft_version`, which is 1 by default.
     """
     # The object is found on the call stack. A context that the machine sets for each command would
     # slow down all classes, and would be missing in `snapshot()` and in unit tests of the class.
@@ -118,6 +120,17 @@ def declared_version(instance: object) -> int:
     return found
 
 
+def _id_of(instance: object) -> ClassId:
+    """Return the identity of an object's class; raises `InterfaceError`."""
+    own, behaves_like = declared_version(instance), getattr(instance, _BEHAVES_LIKE_ATTRIBUTE, 0)
+    if type(behaves_like) is not int or not 0 <= behaves_like < own:
+        raise InterfaceError(
+            f"{type(instance).__qualname__}.{_BEHAVES_LIKE_ATTRIBUTE} is {behaves_like!r}: name a"
+            f" version below its {_VERSION_ATTRIBUTE}, which is {own}, or remove the attribute"
+        )
+    return ClassId(own, class_fingerprint(type(instance)), behaves_like)
+
+
 def _check_upgrade_method(instance: object) -> None:
     method = getattr(instance, UPGRADE_METHOD, None)
     if method is None:
@@ -143,7 +156,7 @@ def _code_of(name: str, hosted: HostedObject) -> ClassCode:
         attribute = part.removeprefix(f"{name}.").removesuffix("#")
         attributes[attribute] = zlib.crc32(piece, attributes[attribute])
     return ClassCode(
-        id=ClassId(declared_version(hosted.instance), class_fingerprint(cls)),
+        id=_id_of(hosted.instance),
         path=f"{cls.__module__}:{cls.__qualname__}",
         commands={
             method: zlib.crc32(signature.text.encode())
@@ -172,8 +185,9 @@ def change_in(frame: bytes | memoryview, active: ActiveCode) -> ActiveCode | Non
 class VersionGate:
     """The classes of one machine, and the active code in its state.
 
-    `environment` replaces the versions of Python and of the distributions; the simulator passes it.
-    Raises `InterfaceError` for an invalid `liferaft_version` or `liferaft_upgrade`.
+    `environment` replaces the result of `environment_of`; the simulator passes it. For
+    `former_names`, see `NodeConfig`. Raises `InterfaceError` for an invalid `liferaft_version`,
+    `liferaft_behaves_like` or `liferaft_upgrade`.
     """
 
     active: ActiveCode
@@ -184,17 +198,24 @@ class VersionGate:
     propose: Callable[[ActiveCode, Proposal], None]
     """Appends a change of the active code to the log. The node's `Proposer` sets it."""
 
+    cluster: Callable[[], str] = staticmethod(str)
+    """Returns the identity of the node's cluster. The node's `UpgradeCoordinator` sets it."""
+
     differs: bool
-    """Whether any class of this node differs from the cluster's active class. If none differs,
-    entries are applied without a compatibility check."""
+    """Whether any class of this node differs from the cluster's active class, or its environment is
+    not listed. Otherwise entries are applied without a compatibility check."""
 
     is_inactive: bool
-    """Whether this node's classes are incompatible with the cluster's active code. The node then
+    """Whether this node may not execute the entries of the cluster's active code. The node then
     answers no queries, and its objects are not compared with those of other nodes."""
 
     def __init__(
-        self, objects: Mapping[str, HostedObject], environment: dict[str, str] | None = None
+        self,
+        objects: Mapping[str, HostedObject],
+        environment: dict[str, str] | None = None,
+        former_names: Mapping[str, str] | None = None,
     ) -> None:
+        self.former_names: Final = former_names or {}
         self._objects = objects
         self.own: Mapping[str, ClassCode] = {
             name: _code_of(name, objects[name]) for name in sorted(objects)
@@ -219,25 +240,31 @@ class VersionGate:
             active=ids_of(active.classes),
             replaced={name: e.replaced for name, e in active.classes.items() if e.replaced},
         )
-        self.differs = active.revision > 0 and self.report.own != self.report.active
+        is_listed = self.report.environment in active.environments
+        self.differs = active.revision > 0 and not (
+            is_listed and self.report.own == self.report.active
+        )
         self.note_report(self.report)
         for name, hosted in self._objects.items():
             own = self.own[name]
-            old = active.classes.get(name, own)
+            old = self._renamed(active).get(name, own)
             hosted.version = old.id.version
-            hosted.state.old_layout = None if old.id == own.id else OldLayout(old, own)
+            hosted.state.old_layout = OldLayout(old, own) if own.id.imitates(old.id) else None
         self.on_change()
 
+    def _renamed(self, active: ActiveCode) -> dict[str, ClassCode]:
+        """Return the active classes under the names that their objects have on this node."""
+        return {self.former_names.get(name, name): each for name, each in active.classes.items()}
+
     def note_report(self, report: CodeReport) -> None:
-        """Record a member's report. Raises `ConfigurationError` if this node's class is too old."""
-        check_not_lower(self.report.own, report.active)
+        """Record a member's report."""
         if report.revision > self.latest.revision:
             self.latest = report
-        self.is_inactive = self.differs and not self._can_execute(self.active)
+        self.is_inactive = self.differs and bool(self.difference(self.active))
 
     def check_not_lower(self, active: ActiveCode) -> None:
         """Raise `ConfigurationError` if a class of this node is older than that in `active`."""
-        check_not_lower(self.report.own, ids_of(active.classes))
+        check_not_lower(self.report.own, ids_of(self._renamed(active)))
 
     # Entries that change the active code.
 
@@ -251,20 +278,35 @@ class VersionGate:
         """
         if self.active.revision:
             return b""
-        return msgspec.msgpack.encode(ActiveCode(1, dict(self.own), self.environment))
+        return msgspec.msgpack.encode(replace(self.own_code(), revision=1))
 
-    def rises_in(self, change: ActiveCode | None) -> dict[str, range]:
+    def own_code(self) -> ActiveCode:
+        """Return the code with which this node would begin a cluster."""
+        listed = (self.report.environment,)
+        return ActiveCode(0, dict(self.own), listed, self.environment, cluster=self.cluster())
+
+    def rises_in(self, change: ActiveCode) -> dict[str, range]:
         """Return the new versions of each hosted object whose version `change` raises."""
-        old = self.report.active
+        old = ids_of(self._renamed(self.active))
         return {
             name: range(old[name].version + 1, new.version + 1)
-            for name, new in ids_of({} if change is None else change.classes).items()
+            for name, new in ids_of(change.classes).items()
             if name in old and new.version > old[name].version
         }
 
     # Which entries this node may execute.
 
-    def _can_execute(self, active: ActiveCode) -> bool:
+    def difference(self, active: ActiveCode) -> str:
+        """Return how `active` differs from this node's code, or "" if this node may execute it."""
+        if not self._behaves_like(active):
+            needed = ", ".join(f"{n} version {e.id.version}" for n, e in active.classes.items())
+            return f"other code of the hosted classes than this node has ({needed})"
+        if self.report.environment not in active.environments:
+            names = sorted(dict(self.environment.items() ^ active.environment.items()))
+            return f"another environment than this node has (it differs in {', '.join(names)})"
+        return ""
+
+    def _behaves_like(self, active: ActiveCode) -> bool:
         """Return whether this node's classes behave like the classes in `active`."""
         own, classes, latest = self.report.own, ids_of(active.classes), self.latest
         if not can_execute(own, classes):
@@ -292,8 +334,8 @@ class VersionGate:
             or hasattr(hosted.instance, method)
         ):
             return "which this node does not have: it needs the class that the other nodes run"
-        if self.is_inactive if active is self.active else not self._can_execute(active):
-            return "and was written for other code of the hosted classes than this node has"
+        if self.is_inactive if active is self.active else self.difference(active):
+            return f"and was written for {self.difference(active)}"
         if is_initial and not all(
             each.id == self.own[key].id
             or each.attributes.items() <= self.own[key].attributes.items()
@@ -306,6 +348,8 @@ class VersionGate:
         """Return a command of the log for this node's class, and an `obstacle` to executing it."""
         name, method = call.object, call.method
         found = self.obstacle(self.active, name, method, is_initial=is_initial)
+        if name in self.former_names:
+            return replace(call, object=self.former_names[name]), found
         if not self._is_changed(name, method):
             return call, found
         if method not in self.active.classes[name].commands.keys() & self.own[name].commands:

@@ -62,6 +62,7 @@ class AddressBook:
         self._servers = [_Server(address) for address in addresses]
         self._current = self._servers[0]
         self._named: _Server | None = None
+        self._members: Sequence[Address] = ()
         self._redirects = 0
         self._is_seeking = False
         self._random = random
@@ -98,6 +99,23 @@ class AddressBook:
             self._servers.remove(next(h for h in reversed(self._servers) if h is not self._current))
         self._named = _Server(address)
         self._servers.append(self._named)
+
+    def learn(self, members: Sequence[Address], *, is_pinned: bool) -> None:
+        """Add the addresses of a cluster's nodes, and drop those of nodes that have left it.
+
+        With `is_pinned`, nothing is added until the current node leaves: the stub has one
+        connection for each node, and they must not gather at one of them.
+        """
+        gone = set(self._members) - set(members)
+        self._members = members
+        if is_pinned and len(self._servers) == 1 and self.current not in gone:
+            return
+        kept = [each for each in self._servers if each is self._current or each.address not in gone]
+        known = {each.address for each in kept}
+        new = [_Server(each) for each in members if each not in known]
+        self._servers = kept + new[: max(0, ADDRESSES_MAX - len(kept))]
+        if self._named not in self._servers:
+            self._named = None
 
     def succeeded(self) -> None:
         """Record that the current server works, which resets all backoffs."""

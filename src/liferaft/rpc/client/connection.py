@@ -24,15 +24,17 @@ from liferaft.errors import (
     Unreachable,
 )
 from liferaft.operating_system import after_fork, suspended_seconds
-from liferaft.rpc.client.addresses import AddressBook
+from liferaft.rpc.client.addresses import ADDRESSES_MAX, AddressBook
 from liferaft.rpc.client.inquiry import PING_WITHIN, PINGS, find_server, is_silent
 from liferaft.rpc.client.thread_calls import SocketLender, ThreadCall
 from liferaft.rpc.context import call_chain
 from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.protocol.core import RpcProtocol, Side
 from liferaft.rpc.protocol.effects import (
     Connected,
     Disconnect,
+    MembersChanged,
     Outcome,
     ReferencesLost,
     ServerLeaving,
@@ -60,6 +62,10 @@ logger = logging.getLogger("liferaft.rpc")
 
 SETTLED_AFTER: Final = 1.0
 """A connection that lasted this many seconds resets the reconnect backoff."""
+
+WARN_AFTER: Final = 5.0
+WARN_INTERVAL: Final = 60.0
+"""A watch without a server logs a warning after `WARN_AFTER` seconds, and then at this interval."""
 
 
 _open: "weakref.WeakSet[ClientConnection]" = weakref.WeakSet()
@@ -110,6 +116,8 @@ class ClientConnection(CallDriver):
         """
         self._book = AddressBook(addresses, random)
         self._random = random
+        self._is_balanced = is_balanced
+        self._warned_at = float("-inf")
         self._owner: Owner | None = None
         calls: OutgoingCalls[Waiter] = OutgoingCalls(
             Handshake(interface, object, token),
@@ -142,7 +150,7 @@ class ClientConnection(CallDriver):
 
     @property
     def addresses(self) -> list[Address]:
-        """All known addresses: the configured ones and those from redirects."""
+        """All known addresses: the configured ones, and those that servers have named."""
         return self._book.addresses
 
     @property
@@ -354,11 +362,15 @@ class ClientConnection(CallDriver):
         super()._answered(call, outcome)
 
     @override
-    def _connection_changed(self, effect: Connected | ServerLeaving | Disconnect) -> None:
+    def _connection_changed(
+        self, effect: Connected | MembersChanged | ServerLeaving | Disconnect
+    ) -> None:
         if isinstance(effect, ServerLeaving):
             self._start_draining()
         elif isinstance(effect, Connected):
             self._connected()
+        elif isinstance(effect, MembersChanged):
+            self._members_changed(effect.addresses)
         else:
             if effect.is_permanent:
                 self._finish_wait_bound(copy_error(effect.reason))
@@ -399,6 +411,16 @@ class ClientConnection(CallDriver):
         is_gone = disconnect.address is None and not isinstance(disconnect.reason, Refused)
         self._events.end(disconnect.reason, is_gone=is_gone, stays=disconnect.stays)
 
+    def _members_changed(self, texts: Sequence[str]) -> None:
+        try:
+            members = [parse_address(each) for each in texts[:ADDRESSES_MAX]]
+        except AddressError as error:
+            logger.warning(
+                "%s names a member with an invalid address: %s", self.address_text, error
+            )
+        else:
+            self._book.learn(members, is_pinned=self._is_balanced)
+
     def _redirected(self, text: str) -> None:
         try:
             self._book.redirected(parse_address(text))
@@ -408,6 +430,7 @@ class ClientConnection(CallDriver):
     async def _keep_connected(self) -> None:
         while not self._is_drained():
             self._check_lease()
+            self._check_watches()
             address, is_gone, stays = self._book.current, True, False
             timeout = self._book.connect_timeout
             try:
@@ -493,6 +516,15 @@ class ClientConnection(CallDriver):
         if self._has_references and self._loop.time() - calls.received_at > CLIENT_LEASE:
             calls.start_new_session(f"nothing was received from the server for {CLIENT_LEASE:g} s")
             self._flush()
+
+    def _check_watches(self) -> None:
+        """Log that watches reach no node. They have no deadline, so they would wait in silence."""
+        calls, now = self._calls, self._loop.time()
+        if now < max(calls.received_at + WARN_AFTER, self._warned_at + WARN_INTERVAL):
+            return
+        if any(each.method.name.endswith(WATCH_MARK) for each in calls.session.pending.values()):
+            self._warned_at = now
+            logger.warning("a watch of %s reaches no node: %s", self.interface.name, calls.failure)
 
     @override
     def _time_passed(self) -> None:

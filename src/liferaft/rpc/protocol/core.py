@@ -51,6 +51,7 @@ _SENT_ONLY_BY: Final[dict[type, Side]] = {
         (wire.Welcome, wire.Bound, wire.Unbound, wire.Redirect, wire.Pong, wire.Leaving),
         Side.SERVER,
     ),
+    wire.Members: Side.SERVER,
 }
 
 FrameHandler = Callable[[wire.Frame, float], None]

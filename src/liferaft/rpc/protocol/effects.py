@@ -38,6 +38,12 @@ class Connected(msgspec.Struct, frozen=True):
     """The handshake is complete."""
 
 
+class MembersChanged(msgspec.Struct, frozen=True):
+    """The server has named the addresses of all nodes of its cluster."""
+
+    addresses: tuple[str, ...]
+
+
 class ServerLeaving(msgspec.Struct, frozen=True):
     """The server is about to stop. It answers its running calls; new calls must go elsewhere."""
 
@@ -59,5 +65,14 @@ class Disconnect(msgspec.Struct, frozen=True):
     stays: bool = False
 
 
-Effect = CallFrame | Answered | Progressed | ReferencesLost | Connected | ServerLeaving | Disconnect
+Effect = (
+    CallFrame
+    | Answered
+    | Progressed
+    | ReferencesLost
+    | Connected
+    | ServerLeaving
+    | MembersChanged
+    | Disconnect
+)
 """A `CallFrame` is a frame to send."""

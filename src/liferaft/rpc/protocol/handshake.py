@@ -25,6 +25,8 @@ class Handshake:
         """Whether the session is valid on every node of a cluster; None before the first answer."""
         self.adapters = Adapters(interface)
         """The conversions for the methods that differ on the present server."""
+        self.cluster = ""
+        """The identity of the cluster that answered last; empty for other servers."""
         self.due = 0.0
         """When the last frame must be sent again."""
         self._interface = interface

@@ -27,6 +27,7 @@ from typing import Final, Generic
 import msgspec
 
 from liferaft.errors import (
+    ClusterReplaced,
     ConnectionLost,
     DeadlineExceeded,
     InvalidArgument,
@@ -43,6 +44,7 @@ from liferaft.rpc.protocol.effects import (
     Connected,
     Disconnect,
     Effect,
+    MembersChanged,
     Outcome,
     Progressed,
     ReferencesLost,
@@ -87,6 +89,12 @@ GONE_AFTER: Final = 10.0
 """Seconds of silence after which a stopping server is considered gone. By then the server no
 longer waits for clients that lost their connection. See
 `liferaft.rpc.server.server.RETURN_WITHIN`."""
+
+
+_CLUSTER_REPLACED: Final = (
+    "the cluster was restored or replaced, and did not execute this call. Earlier writes may be"
+    " missing, and locks are lost: read the state again. The next call goes to the new cluster"
+)
 
 
 class State(enum.Enum):
@@ -191,6 +199,8 @@ class OutgoingCalls(Generic[WaiterT]):
         # Whether a server may already have opened the session.
         self._has_greeted = False
         self._is_draining = False
+        # Whether the cluster has another identity than before, and no call has raised that yet.
+        self._is_cluster_replaced = False
 
     @property
     def received_at(self) -> float:
@@ -233,6 +243,9 @@ class OutgoingCalls(Generic[WaiterT]):
         """
         if self.is_failure_permanent:
             raise copy_error(self.failure)
+        if self._is_cluster_replaced:
+            self._is_cluster_replaced = False
+            raise copy_error(ClusterReplaced(_CLUSTER_REPLACED))
         if self.metadata is not None:
             metadata = {**metadata, **self.metadata} if metadata else self.metadata
         session = self.session
@@ -308,7 +321,7 @@ class OutgoingCalls(Generic[WaiterT]):
         is_idle = self.state is _BOUND and not self.session.pending and not self.waiting.calls
         if is_idle:
             self._suspended_before = self._suspended()
-        return is_idle and not self.handshake.adapters.calls
+        return is_idle and not (self.handshake.adapters.calls or self._is_cluster_replaced)
 
     def end_loan(self, next_number: int, now: float) -> None:
         """Continue after `try_lend`. The server has answered the calls below `next_number`."""
@@ -686,12 +699,12 @@ class OutgoingCalls(Generic[WaiterT]):
         """Record that the server has forgotten all references.
 
         Calls that were not sent yet continue if they refer only to objects of this side. A sent
-        call with references ends: the server may have received and dropped them, or may still need
-        them, and its reply would not tell which.
+        call with references in its arguments ends: the server may have received and dropped them,
+        or may still need them, and its reply would not tell which.
         """
         self.epoch += 1
         for call in list(self.session.pending.values()):
-            if call.sent_count and call.exported is not None and not call.may_run_twice:
+            if call.sent_count and call.exported:
                 text = f"{call.method.name} may have been executed, and its references have expired"
                 self.answer(call, OutcomeUnknown(text))
             elif not call.sent_count and call.uses_peer_reference:
@@ -752,6 +765,13 @@ class OutgoingCalls(Generic[WaiterT]):
             return
         if self.handshake.bound(frame):
             self.lose_references()
+        if frame.cluster:
+            self._is_cluster_replaced |= self.handshake.cluster not in ("", frame.cluster)
+            self.handshake.cluster = frame.cluster
+        if self._is_cluster_replaced and self.session.pending:
+            self._is_cluster_replaced = False
+            for call in list(self.session.pending.values()):
+                self.answer(call, ClusterReplaced(_CLUSTER_REPLACED))
         self.state = State.LEAVING if self._is_draining else State.BOUND
         self.is_failure_permanent = False
         self.failure = Unreachable("the connection was lost")
@@ -831,6 +851,9 @@ class OutgoingCalls(Generic[WaiterT]):
                 Disconnect(Unreachable(f"redirected to {frame.address}"), frame.address)
             )
 
+    def _members_changed(self, frame: wire.Members, _now: float) -> None:
+        self._effects.append(MembersChanged(frame.addresses))
+
     def _goodbye(self, frame: wire.Goodbye, _now: float) -> None:
         kind: type[LiferaftError] = ConnectionLost if self.state.is_bound else Unreachable
         error = ProtocolError if frame.is_final else kind
@@ -878,6 +901,7 @@ _HANDLERS: Final[dict[type, Callable[..., None]]] = {
     wire.Working: OutgoingCalls._working,  # noqa: SLF001
     wire.Chunk: OutgoingCalls._streamed,  # noqa: SLF001
     wire.Credit: OutgoingCalls._streamed,  # noqa: SLF001
+    wire.Members: OutgoingCalls._members_changed,  # noqa: SLF001
     wire.Pong: OutgoingCalls._pong,  # noqa: SLF001
     wire.Goodbye: OutgoingCalls._goodbye,  # noqa: SLF001
     wire.Leaving: OutgoingCalls._server_stopping,  # noqa: SLF001

@@ -20,6 +20,7 @@ from liferaft.rpc.protocol.effects import (
     Answered,
     Connected,
     Disconnect,
+    MembersChanged,
     Outcome,
     Progressed,
     ReferencesLost,
@@ -317,7 +318,9 @@ class CallDriver(Connection):
         if self._references is not None:
             self._references.table.clear(effect.kept)
 
-    def _connection_changed(self, effect: Connected | ServerLeaving | Disconnect) -> None:
+    def _connection_changed(
+        self, effect: Connected | MembersChanged | ServerLeaving | Disconnect
+    ) -> None:
         """Handle an effect that only the end that makes the connection can carry out."""
 
     def _time_passed(self) -> None:

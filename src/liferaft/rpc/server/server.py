@@ -120,12 +120,17 @@ class Server:
         limits: Limits | None = None,
         tokens: Tokens | None = None,
         redirect_reason: Callable[[], str] = str,
+        cluster: Callable[[], str] = str,
     ) -> None:
         """Create the server. With `tokens`, only clients that have one of them are accepted.
 
         `redirect_reason` returns the explanation that a client gets if a dispatcher redirects it
-        but knows no address, for example because there is no leader.
+        but knows no address, for example because there is no leader. `cluster` returns the identity
+        of the cluster that this server is a node of.
         """
+        self.cluster = cluster
+        self.members = b""
+        """The encoded `Members` frame, if the server is a node of a cluster."""
         self.redirect_reason = redirect_reason
         self.tokens = tokens
         self.limits = limits or Limits()
@@ -346,6 +351,12 @@ class Server:
         timer = self._ending.pop(session, None)
         if timer is not None:
             timer.cancel()
+
+    def announce_members(self, addresses: tuple[str, ...]) -> None:
+        """Tell the present and future clients at which addresses the cluster's nodes are."""
+        self.members = encode(wire.Members(addresses))
+        for served in list(self._clients):
+            served.send(self.members)
 
     def count_client(self, served: "ServedConnection", name: str) -> None:
         """Count the connection towards the client limit, unless the object `name` is reserved.
@@ -634,9 +645,11 @@ class ServedConnection:
             self._protocol.bind(name, dispatcher)
             self._handshake_timer.cancel()
             epoch = self._server.bound(self, session, dispatcher)
-            if dispatcher.is_durable:
+            is_durable, cluster = dispatcher.is_durable, ""
+            if is_durable:
                 self.transport.use_large_batches()
-            answer: wire.Frame = wire.Bound(asked, name, dispatcher.is_durable, epoch, description)
+                cluster = self._server.cluster()
+            answer: wire.Frame = wire.Bound(asked, name, is_durable, epoch, description, cluster)
         except InterfaceMismatch as error:
             answer = wire.Unbound(asked, "mismatch", str(error))
         except Redirected as elsewhere:
@@ -651,6 +664,8 @@ class ServedConnection:
             self._binding.discard(asked)
             self._server.not_bound(self)
         self.send(encode(answer))
+        if isinstance(answer, wire.Bound) and answer.cluster:
+            self.send(self._server.members)
         if self._server.is_draining:
             self.send(encode(wire.Leaving()))
 

@@ -97,7 +97,7 @@ class ArgumentsCodec:
     ) -> None:
         self._method = method
         self._defaults = defaults or {}
-        self._names = tuple(names)
+        self.names = tuple(names)
         self._types = tuple(types)
         self.hint: Any = tuple.__class_getitem__(tuple(types))
         self._codec = ValueCodec(self.hint)
@@ -147,15 +147,18 @@ class ArgumentsCodec:
             raise InvalidArgument(f"{self._method}: {text_of(error)}") from error
         return arguments
 
-    def in_order(self, data: msgspec.Raw | bytes) -> msgspec.Raw:
+    def in_order(self, data: msgspec.Raw | bytes, *, may_drop: bool = False) -> msgspec.Raw:
         """Convert arguments by name to the array, with defaults; raises `InvalidArgument`.
 
-        A parameter or field that this interface lacks is refused, because its value would be lost.
+        A parameter or field that this interface lacks is refused, because its value would be lost,
+        unless `may_drop` is set.
         """
         try:
             given = _decode_by_name(data)
-            items = [self._item(place, given) for place in range(len(self._names))]
+            items = [self._item(place, given) for place in range(len(self.names))]
             ordered = msgspec.Raw(encode(items))
+            if may_drop:
+                return ordered
             self._strict_decoder.decode(ordered)
         except ENCODING_ERRORS as error:
             raise InvalidArgument(self._with_parameter_name(str(error))) from error
@@ -164,7 +167,7 @@ class ArgumentsCodec:
         return ordered
 
     def _item(self, place: int, given: dict[str, msgspec.Raw]) -> Any:
-        name = self._names[place]
+        name = self.names[place]
         if name in given:
             return given.pop(name)
         if name not in self._defaults:
@@ -181,7 +184,7 @@ class ArgumentsCodec:
         if isinstance(cause, converters.Mismatch):
             return mark_as_call_error(InvalidArgument(self._with_parameter_name(str(cause))))
         # The encoder does not say which argument failed, so encode them one by one.
-        for name, hint, argument in zip(self._names, self._types, arguments, strict=True):
+        for name, hint, argument in zip(self.names, self._types, arguments, strict=True):
             try:
                 encode(ValueCodec(hint).pack(argument))
             except ENCODING_ERRORS as error:
@@ -195,7 +198,7 @@ class ArgumentsCodec:
         if found is None:
             return f"{self._method}: {text}"
         rest = f" - at `{found[3].lstrip('.')}`" if found[3] else ""
-        return f"{self._method}({self._names[int(found[2])]}): {found[1]}{rest}"
+        return f"{self._method}({self.names[int(found[2])]}): {found[1]}{rest}"
 
 
 class ResultCodec(ValueCodec):

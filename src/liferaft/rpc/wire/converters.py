@@ -20,6 +20,7 @@ import types
 import typing
 from collections import abc
 from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import is_dataclass
 from decimal import Decimal
 from itertools import chain, repeat
 from operator import attrgetter
@@ -445,6 +446,7 @@ class _Record(Converter):
         # `__post_init__` are exempt, because that code may recreate the attributes at the receiver.
         # For such classes, the sender decodes the value once and compares the attributes.
         self._has_dict = bool(layout.cls.__dictoffset__) and not layout.runs_user_code
+        self._may_lack_fields = bool(layout.cls.__dictoffset__) and is_dataclass(layout.cls)
         # Register this converter before compiling the fields, which may refer to their own class.
         compiler.records[hint] = self
         self.parts = [compiler.compile_field(hint, f.name, f.hint) for f in layout.fields]
@@ -461,6 +463,8 @@ class _Record(Converter):
             self._refuse_undeclared(value)
         elif self._has_dict and not self._names.issuperset(value.__dict__):
             self._refuse_undeclared(attributes_of(value))
+        if self._may_lack_fields and len(value.__dict__) < len(self._names):
+            self._complete(value)
         read = layout.read
         converted = {}
         for name, plain, pack, is_required in self._fields:
@@ -477,6 +481,15 @@ class _Record(Converter):
                 if packed is not item:
                     converted[name] = packed
         return value if self.is_native and not converted else self._as_struct(value, converted)
+
+    def _complete(self, value: Any) -> None:
+        """Copy defaults from the class to a dataclass that was decoded without these fields.
+
+        msgspec would leave them out again, and a receiver with other defaults would get others.
+        """
+        for name in self._names.difference(value.__dict__):
+            if hasattr(value, name):
+                value.__dict__[name] = getattr(value, name)
 
     def _as_struct(self, value: Any, converted: dict[str, Any]) -> Any:
         """Return the wire Struct of a record, with the `converted` values in place of its own."""
@@ -516,6 +529,9 @@ class _Record(Converter):
             return False
         if self._has_dict and not all(map(self._names.issuperset, map(vars, values))):
             return False
+        if self._may_lack_fields and {*map(len, map(vars, values))} != {len(self._names)}:
+            for value in values:
+                self._complete(value)
         try:
             return all(
                 part.are_plain(list(map(attrgetter(field.name), values)))

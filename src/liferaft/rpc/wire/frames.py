@@ -71,6 +71,7 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
     to any server that has the object. `epoch` counts how often the server has released the streams
     and references of this session. If a signature of the `Bind` differs from the server's,
     `description` is the encoded `Description` of the object, to which the client adapts its calls.
+    `cluster` is the identity of the server's cluster, if the object is durable.
     """
 
     asked: str
@@ -78,6 +79,13 @@ class Bound(msgspec.Struct, frozen=True, array_like=True, tag=4):
     is_durable: bool
     epoch: int = 0
     description: bytes = b""
+    cluster: str = ""
+
+
+class Members(msgspec.Struct, frozen=True, array_like=True, tag=17):
+    """The addresses of the nodes of a cluster; sent after `Bound`, and whenever they change."""
+
+    addresses: tuple[str, ...]
 
 
 EXPIRED: Final = "expired"
@@ -265,6 +273,7 @@ Frame = (
     | Pong
     | Goodbye
     | Leaving
+    | Members
     | Chunk
     | Credit
 )

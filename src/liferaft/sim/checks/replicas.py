@@ -3,6 +3,10 @@
 Real nodes compare digests once a minute, which is cheap but reveals only which attribute differs. A
 simulation has all replicas in one process. So it keeps a copy of the state before and after each
 command, and compares it with the state of each other node that executes the command.
+
+`CheckedMachine` also finds mistakes that make real nodes differ or fail only later: a query that
+changes the state, a result that depends on the order of a set (`set_order`), and a state that
+cannot be stored.
 """
 
 import dataclasses
@@ -16,22 +20,33 @@ import msgspec
 from typing_extensions import override
 
 from liferaft.cluster.engine.executor import EntryUnfinished
-from liferaft.errors import InvariantViolated
+from liferaft.errors import ConfigurationError, InvariantViolated
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.replicated.timers import TimerCall
-from liferaft.rpc.wire.frames import Call
+from liferaft.rpc.context.reads import READ_MODE_MARK
+from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.codec import decode_frame
+from liferaft.rpc.wire.frames import Call, Reply
+from liferaft.sim.checks.set_order import SetOrder
+from liferaft.transport.frames import joined
 
 COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
 """If the stored state copies exceed this size, the oldest are dropped. The replicas are still
 compared at the end of the run."""
 
+CHECKED_BYTES_MAX: Final = 128 * 1024 * 1024
+"""Each check copies the state. After this many bytes, only every `SPARSE`th entry is checked."""
+
+SPARSE: Final = 128
+
 SHOWN_MAX: Final = 200
 """Maximum number of characters of a value in a report."""
 
 _MISSING: Final = object()
+_RUNNING_CODE: Final = (CommandKind.CALL, CommandKind.CODE)
 
 
 class Moment(Enum):
@@ -78,90 +93,174 @@ def compare_replicas(replicas: Mapping[NodeId, Mapping[str, object]]) -> Invaria
 
 
 class ReplicaChecker:
-    """Compares the nodes at each command, and passes the first difference to `violate`."""
+    """Compares the nodes at each command, and passes the first problem to `violate`."""
 
     def __init__(self, violate: Callable[[Exception], None]) -> None:
         self._violate = violate
-        self._copies: dict[tuple[int, Moment], tuple[NodeId, bytes]] = {}
+        self._copies: dict[object, tuple[NodeId, bytes]] = {}
         self._copies_bytes = 0
+        self._checked_bytes = 0
         self._has_failed = False
 
-    def check(
-        self,
-        node_id: NodeId,
-        entry: Entry,
-        moment: Moment,
-        state: Mapping[str, object],
-        timers: Sequence[TimerCall] = (),
-    ) -> None:
-        """Compare a node's state with the copy saved by the first node to apply the same entry.
+    def is_checked(self, number: int) -> bool:
+        """Return whether the entry or the query with this number is to be checked."""
+        is_affordable = self._checked_bytes < CHECKED_BYTES_MAX or number % SPARSE == 0
+        return is_affordable and not self._has_failed
 
-        `moment` says whether `state` is from before or after the entry. `timers` are the timers
-        that ran while the entry was applied.
-        """
-        if self._has_failed:
-            return
+    def fail(self, text: str) -> None:
+        """Report a violation, if it is the first one."""
+        if not self._has_failed:
+            self._has_failed = True
+            self._violate(InvariantViolated(text))
+
+    def copy(self, state: object) -> bytes | None:
+        """Return a copy of a state; None if it has none, for example with a custom codec."""
         try:
             copy = pickle.dumps(state)  # a fast deep copy; these bytes never leave the process
-        except (pickle.PicklingError, TypeError, AttributeError):
-            # A class with a custom codec may not support pickling. Skip this check; the replicas
-            # are still compared at the end of the run.
-            return
-        if (entry.index, moment) not in self._copies:
-            self._copies[entry.index, moment] = node_id, copy
+        except (pickle.PicklingError, TypeError, AttributeError, RecursionError):
+            return None  # The replicas are still compared by their digests.
+        self._checked_bytes += len(copy)
+        return copy
+
+    def compare(
+        self,
+        node_id: NodeId,
+        key: object,
+        state: Mapping[str, object],
+        when: Callable[[], str],
+        advice: str,
+    ) -> bool:
+        """Compare a node's state with the first one for the same `key`; return True if it is that.
+
+        `when` and `advice` are for the report.
+        """
+        copy = self.copy(state)
+        if copy is None:
+            return False
+        if key not in self._copies:
+            self._copies[key] = node_id, copy
             self._copies_bytes += len(copy)
             while self._copies_bytes > COPIES_BYTES_MAX:
                 self._copies_bytes -= len(self._copies.pop(next(iter(self._copies)))[1])
-            return
-        first, expected = self._copies[entry.index, moment]
+            return True
+        first, expected = self._copies[key]
         if copy != expected and (found := _difference("", pickle.loads(expected), state)):  # noqa: S301
-            self._has_failed = True
             nodes = first, f"{node_id} after a restart" if node_id == first else node_id
-            when = f" {moment.name.lower()} {_entry_text(entry, timers)}"
-            self._violate(InvariantViolated(f"{found.report(nodes, when)}\n{moment.value}"))
+            self.fail(f"{found.report(nodes, when())}\n{advice}")
+        return False
 
 
 class CheckedMachine(ReplicatedMachine):
     """A state machine that passes its state to a `ReplicaChecker` before and after each command."""
 
     def __init__(
-        self,
-        checker: ReplicaChecker,
-        node_id: NodeId,
-        objects: Mapping[str, object],
-        **options: Any,
+        self, checker: ReplicaChecker, objects: Mapping[str, object], **options: Any
     ) -> None:
         super().__init__(objects, **options)
         self._checker = checker
-        self._checked_node = node_id
         self._instances = objects
         self._unfinished: Entry | None = None
         self._timers_run: list[TimerCall] = []
+        self._query_count = 0
+        self._set_order = SetOrder(map(type, objects.values()))
+        # Nodes with different classes may differ in their attributes and in the form of results.
+        self._classes = tuple(self.versions.report.own.items())
 
     @override
     def apply(self, entry: Entry) -> bytes:
         _, first_timer = next(iter(self.timers.queue), (0, None))
+        kind = unpack(entry.data).kind
+        is_checked = self._checker.is_checked(entry.index) and not self.versions.is_inactive
         if entry is not self._unfinished:
-            if first_timer is None and unpack(entry.data).kind != CommandKind.CALL:
+            if not is_checked or (first_timer is None and kind not in _RUNNING_CODE):
                 return super().apply(entry)
             self._timers_run.clear()
             self._compare(entry, Moment.BEFORE)
         try:
-            reply = super().apply(entry)
+            # The nodes n2, n4 and so on have the changed order.
+            with self._set_order.applied(is_changed=self._node_id[-1] in "02468"):
+                reply = super().apply(entry)
         except EntryUnfinished:
             assert first_timer is not None
             self._unfinished = entry
             self._timers_run.append(first_timer)
             raise
-        self._compare(entry, Moment.AFTER)
+        if self._compare(entry, Moment.AFTER, reply):
+            self._check_storable(entry)
         return reply
 
-    def _compare(self, entry: Entry, moment: Moment) -> None:
+    def _compare(self, entry: Entry, moment: Moment, reply: bytes = b"") -> bool:
         state = _state_of(self._instances)
         state["the due time in microseconds of the timers"] = {
             call: due for due, call in self.timers.queue
         }
-        self._checker.check(self._checked_node, entry, moment, state, self._timers_run)
+        state["the result"] = _result_in(reply) if reply else None
+        return self._checker.compare(
+            self._node_id,
+            (entry.index, moment, self._classes),
+            state,
+            lambda: f" {moment.name.lower()} {_entry_text(entry, self._timers_run)}",
+            moment.value,
+        )
+
+    def _check_storable(self, entry: Entry) -> None:
+        try:
+            for _ in self.snapshot() if self.can_snapshot else ():
+                pass
+        except ConfigurationError as error:
+            after = _entry_text(entry, self._timers_run)
+            self._checker.fail(f"storable state: after {after}, {error}")
+
+    @override
+    def execute_query(self, call: Call) -> CallFrame:
+        self._query_count += 1
+        if not self._checker.is_checked(self._query_count):
+            return super().execute_query(call)
+        before = self._checker.copy(_state_of(self._instances))
+        try:
+            reply = self._query(call, is_changed=False)
+            if self._set_order.has_met_set:
+                self._check_order(call, reply)
+            return reply
+        finally:
+            self._check_unchanged(call, before)
+
+    def _query(self, call: Call, *, is_changed: bool) -> CallFrame:
+        with self._set_order.applied(is_changed=is_changed):
+            return super().execute_query(call)
+
+    def _check_order(self, call: Call, reply: CallFrame) -> None:
+        first, other = _result_in(reply), _result_in(self._query(call, is_changed=True))
+        # A query may read a clock or draw random numbers. Then a third result differs, too.
+        if not _is_equal(first, other) and _is_equal(
+            first, _result_in(self._query(call, is_changed=False))
+        ):
+            self._checker.fail(
+                f"equal replicas: the result of the query {_query_text(call)} depends on the order"
+                f" of a set\n  one node: {_shown(first)}\n  another: {_shown(other)}\nSort the set,"
+                " or return it as a set."
+            )
+
+    def _check_unchanged(self, call: Call, before: bytes | None) -> None:
+        state = _state_of(self._instances)
+        if before is None or before == self._checker.copy(state):
+            return
+        if found := _difference("", pickle.loads(before), state):  # noqa: S301 - our own bytes
+            report = found.report(("before", "after"), f" after the query {_query_text(call)}")
+            self._checker.fail(
+                f"{report}\nA query runs on one node only, so it must not change the state. Make"
+                " the method a command."
+            )
+
+
+def _result_in(reply: CallFrame) -> object:
+    """Return the result in a reply. For an exception return None: its text may have addresses."""
+    frame = decode_frame(reply if isinstance(reply, bytes) else joined(reply))
+    return _decoded(frame.result) if isinstance(frame, Reply) else None
+
+
+def _query_text(call: Call) -> str:
+    return _call_text(call.object.partition(READ_MODE_MARK)[0], call.method, bytes(call.arguments))
 
 
 def _state_of(objects: Mapping[str, Any]) -> dict[str, object]:
@@ -189,7 +288,8 @@ def _entry_text(entry: Entry, timers: Sequence[TimerCall]) -> str:
 
 
 def _call_text(name: str, method: str, encoded: bytes) -> str:
-    arguments = msgspec.msgpack.decode(encoded, type=list[msgspec.Raw])
+    given = msgspec.msgpack.decode(encoded, type=list[msgspec.Raw] | dict[str, msgspec.Raw])
+    arguments = given.values() if isinstance(given, dict) else given
     return f"{name}.{method}({', '.join(_shown(_decoded(each)) for each in arguments)})"
 
 

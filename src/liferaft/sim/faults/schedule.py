@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from liferaft.errors import ConfigurationError, InvariantViolated
-from liferaft.sim.faults import clock, disk, membership, network, process, upgrades
+from liferaft.sim.faults import clock, deployments, disk, membership, network, process, upgrades
 from liferaft.sim.options import PROFILES, FaultStep
 from liferaft.sim.world import World
 
@@ -37,6 +37,7 @@ _ALL_KINDS: Final[Mapping[str, Fault]] = {
     **KINDS,
     **membership.KINDS,
     **upgrades.KINDS,
+    **deployments.KINDS,
 }
 
 _FAMILIES_OF: Final[Mapping[str, Mapping[str, float]]] = {

@@ -1,9 +1,13 @@
-"""Replays the log of a node with a new class and with the active one, and compares the outcomes.
+"""Tries new classes on a copy of a node's data, before they are deployed.
 
-The log has commands but no results, so the active class must compute the expected results again.
-The active class usually has the same module name as the new class. Therefore the active class runs
-in a second process, which executes this module. Both processes read a copy of the data directory,
-so the node can keep running.
+The check compares the interfaces, loads the present state into the new classes, and runs
+`liferaft_upgrade`. For classes that declare `liferaft_behaves_like`, it also replays the log with
+the new classes and with the active ones, and compares the outcomes.
+
+The log has commands but no results, so the active classes must compute the results and the present
+state again. An active class usually has the same module name as the new class. Therefore the active
+classes run in a second process, which executes this module. Both processes read a copy of the data
+directory, so the node can keep running.
 """
 
 import contextlib
@@ -13,23 +17,25 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.divergence import digested, part_name
+from liferaft.cluster.divergence import Digest, differing_parts, digested
 from liferaft.cluster.engine.executor import EntryUnfinished
-from liferaft.cluster.upgrades.active_code import ActiveCode, ids_of, with_classes
-from liferaft.errors import ConfigurationError, LiferaftError, StorageError
+from liferaft.cluster.upgrades.active_code import ActiveCode, can_execute, ids_of, with_classes
+from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, StorageError
 from liferaft.raft.types import COMMAND, Entry
 from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
 from liferaft.replicated.loader import load_objects
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import read_machine_head
 from liferaft.replicated.versions.gate import change_in
+from liferaft.rpc.schema.compatibility import adapters_for
+from liferaft.rpc.schema.description import Description
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
@@ -48,19 +54,24 @@ replaces a file during the attempt."""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The outcome of a check. `problem` describes the first difference, if there is one."""
+    """The outcome of a check. `problem` describes the first problem, if there is one.
 
-    command_count: int
+    `command_count` is the number of commands whose results were compared, or None if the new
+    classes do not claim to behave like the active ones.
+    """
+
+    command_count: int | None
     first_index: int
     last_index: int
     problem: str
 
 
 class _Outcome(msgspec.Struct, frozen=True):
-    """The reply to each command by its index, and the digest of each part of the final state."""
+    """The reply to each command by its index, the final state's digest, and its snapshot."""
 
     results: dict[int, bytes]
-    parts: dict[str, str]
+    parts: Digest = {}
+    snapshot: list[bytes] = []
 
 
 class _Recording:
@@ -82,7 +93,10 @@ class _Recording:
         has_commands = bases[0] > 0
         for entry in self.entries_after(bases[0]):
             command = unpack(entry.data)
-            is_change = command.kind != CommandKind.CALL and command.frame
+            is_change = command.frame and command.kind in (
+                CommandKind.OPEN_SESSION,
+                CommandKind.CODE,
+            )
             if is_change and (change := change_in(command.frame, self.active)):
                 if has_commands and change.classes != self.active.classes:
                     changed_at = entry.index
@@ -111,37 +125,74 @@ class _Recording:
         specs = [f"{n}={each.path}" for n, each in self.active.classes.items() if n not in given]
         return ReplicatedMachine({**(load_objects(specs) if specs else {}), **given})
 
-    def replay(self, machine: ReplicatedMachine) -> _Outcome:
+    def replay(self, machine: ReplicatedMachine, *, is_compared: bool) -> _Outcome:
         """Apply the recording; raises `ConfigurationError` if a class refuses the snapshot."""
-        machine.accept_changed_code(until=self.last + 1)
         if self.snapshot is not None:
             machine.prepare(read_state(self._disk, self.snapshot)).install()
+        machine.accept_changed_code(until=self.last + 1)
         results: dict[int, bytes] = {}
         for entry in self.entries_after(self.base):
             reply = _apply(machine, entry)
             if unpack(entry.data).kind == CommandKind.CALL:
                 results[entry.index] = reply
-        parts = b"".join(digested(machine.digest_pieces()))
-        return _Outcome(results, msgspec.msgpack.decode(parts, type=dict[str, str]))
+        parts = b"".join(digested(machine.digest_pieces() if is_compared else ()))
+        return _Outcome(results, msgspec.msgpack.decode(parts, type=Digest))
 
 
-def check_upgrade(data: Path, objects: Mapping[str, object], old_code: Path) -> Report:
-    """Compare `objects`, which have the new classes, with the classes that wrote the log in `data`.
+def check_upgrade(
+    data: Path, objects: Mapping[str, object], old_code: Path, on_step: Callable[[str], None]
+) -> Report:
+    """Try `objects`, which have the new classes, on the state and the log in `data`.
 
-    The old classes are imported from the directory `old_code`. Raises `ConfigurationError` if they
-    are not there, and `StorageError` if `data` cannot be read.
+    The old classes are imported from the directory `old_code`. `on_step` is told each step before
+    it begins. Raises `ConfigurationError` if the old classes are not there, and `StorageError` if
+    `data` cannot be read.
     """
     with tempfile.TemporaryDirectory(prefix="liferaft-check-") as scratch, _without_logging():
         copy = Path(scratch, "data")
+        on_step(f"copying {data}")
         recording = _copy(data, copy)
         machine = recording.load(_named(objects, recording.active))
-        expected = _replay_old_code(copy, old_code)
+        is_compared = can_execute(ids_of(machine.versions.own), ids_of(recording.active.classes))
+        report = Report(None, recording.base + 1, recording.last, "")
+        if problem := _interface_problems(machine, recording.active):
+            return replace(report, problem=problem)
+        on_step("computing the present state with the old code")
+        expected = _replay_old_code(copy, old_code, is_compared=is_compared)
         try:
-            problem = _difference(recording, machine, expected, recording.replay(machine))
-            problem = problem or _try_upgrade(machine, recording.last + 1)
-        except ConfigurationError as error:
+            if is_compared:
+                on_step("replaying the log with the new code")
+                report = replace(report, command_count=len(expected.results))
+                found = recording.replay(machine, is_compared=True)
+                problem = _difference(recording, machine, expected, found)
+                if not problem:
+                    machine.prepare(machine.snapshot())  # as old nodes would get it
+            else:
+                on_step("loading the state with the new code")
+                machine.prepare(expected.snapshot).install()
+                machine.accept_changed_code(until=recording.last + 1)
+            if not problem:
+                on_step("migrating and storing the state")
+                problem = _try_upgrade(machine, recording.last + 1)
+        except (ConfigurationError, InvariantViolated) as error:
             problem = str(error)
-        return Report(len(expected.results), recording.base + 1, recording.last, problem)
+        return replace(report, problem=problem)
+
+
+def _interface_problems(machine: ReplicatedMachine, active: ActiveCode) -> str:
+    """Describe the calls that clients with the active interfaces could no longer make."""
+    problems: list[str] = []
+    for name, old in active.classes.items():
+        interface = machine.objects[name].interface
+        served = adapters_for(interface, old.description).callbacks
+        for method in msgspec.msgpack.decode(old.description, type=Description).methods:
+            new = interface.methods.get(method.name)
+            if new is None:
+                problems.append(f"{name}.{method.name} was removed")
+            elif new.key in served and served[new.key].problem:
+                problems.append(served[new.key].problem)
+    heading = "clients with the old interface could not make these calls any more:"
+    return "\n  ".join([heading, *problems]) if problems else ""
 
 
 @contextlib.contextmanager
@@ -185,11 +236,11 @@ def _named(objects: Mapping[str, object], active: ActiveCode) -> Mapping[str, ob
     return objects
 
 
-def _replay_old_code(copy: Path, old_code: Path) -> _Outcome:
+def _replay_old_code(copy: Path, old_code: Path, *, is_compared: bool) -> _Outcome:
     # The outcome is passed in a file, because the class may print to the standard output.
     file = copy.with_name("outcome")
     ended = subprocess.run(  # noqa: S603 - this interpreter, without a shell
-        [sys.executable, "-m", __name__, copy, old_code.absolute(), file],
+        [sys.executable, "-m", __name__, copy, old_code.absolute(), file, str(is_compared)],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         text=True,
@@ -204,7 +255,7 @@ def _replay_old_code(copy: Path, old_code: Path) -> _Outcome:
     return msgspec.msgpack.decode(file.read_bytes(), type=_Outcome)
 
 
-def _write_old_outcome(copy: Path, old_code: Path, file: Path) -> None:
+def _write_old_outcome(copy: Path, old_code: Path, file: Path, *, is_compared: bool) -> None:
     sys.path.insert(0, str(old_code))
     recording = _Recording(copy)
     machine = recording.load({})
@@ -212,7 +263,10 @@ def _write_old_outcome(copy: Path, old_code: Path, file: Path) -> None:
     for name, active in recording.active.classes.items():
         if own[name] != active.id:
             raise ConfigurationError(f"{active.path} there is not the class that wrote the log")
-    file.write_bytes(msgspec.msgpack.encode(recording.replay(machine)))
+    outcome = recording.replay(machine, is_compared=is_compared)
+    if not is_compared:
+        outcome = _Outcome({}, snapshot=list(machine.snapshot()))
+    file.write_bytes(msgspec.msgpack.encode(outcome))
 
 
 def _apply(machine: ReplicatedMachine, entry: Entry) -> bytes:
@@ -235,11 +289,7 @@ def _difference(
                 f"entry {entry.index}: {call.object}.{call.method}({arguments}) has a different"
                 f" result\n  old class: {_reply_text(before)}\n  new class: {_reply_text(after)}"
             )
-    # Each key of `parts` contains the name and the type of an attribute. So an attribute whose type
-    # has changed has different keys in the two states, and is not compared.
-    compared = old.parts.keys() & new.parts.keys()
-    parts = [part_name(p) for p in sorted(compared) if old.parts[p] != new.parts[p]]
-    if parts:
+    if parts := differing_parts(old.parts, new.parts):
         return f"all results are equal, but the final state differs in {', '.join(parts)}"
     return ""
 
@@ -262,9 +312,10 @@ def _differ_only_in_form(
 
 
 def _try_upgrade(machine: ReplicatedMachine, index: int) -> str:
-    """Make the new classes active, with a snapshot before and after; return a failure as text."""
+    """Make the new classes active, and take a snapshot; return a failure as text."""
     versions, log_time = machine.versions, machine.log_time
     change = with_classes(versions.active, versions.own, may_rise=True)
+    change = replace(change, environments=(versions.report.environment,))
     data = pack(
         CommandKind.CODE,
         session=NO_SESSION,
@@ -273,9 +324,8 @@ def _try_upgrade(machine: ReplicatedMachine, index: int) -> str:
         seed=0,
         frame=msgspec.msgpack.encode(replace(change, revision=change.revision + 1)),
     )
-    machine.prepare(machine.snapshot())
     if failure := _apply(machine, Entry(log_time.term, index, COMMAND, data)):
-        return f"all results are equal, but {UPGRADE_METHOD} {_reply_text(failure)}"
+        return f"{UPGRADE_METHOD} {_reply_text(failure)}"
     machine.prepare(machine.snapshot())
     return ""
 
@@ -302,6 +352,6 @@ def _shortened(text: str) -> str:
 
 if __name__ == "__main__":
     try:
-        _write_old_outcome(*map(Path, sys.argv[1:]))
+        _write_old_outcome(*map(Path, sys.argv[1:4]), is_compared=sys.argv[4] == "True")
     except LiferaftError as failed:
         sys.exit(str(failed))

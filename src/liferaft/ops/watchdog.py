@@ -1,0 +1,94 @@
+"""Reports a node whose event loop is blocked, typically by a command that never ends.
+
+The loop runs in its own thread, which a signal cannot interrupt. So two other threads watch it:
+
+- The thread of `faulthandler` writes the stacks of all threads to stderr. It is written in C, and
+  runs even while a command holds the GIL, for example in a regular expression.
+- A Python thread logs the command and its log index, which the operator needs for `--skip-entry`.
+"""
+
+import asyncio
+import contextlib
+import faulthandler
+import logging
+import sys
+import threading
+import traceback
+from collections.abc import Iterator
+from types import FrameType
+from typing import Final
+
+from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.machine import ReplicatedMachine
+
+STUCK_AFTER: Final = 5.0
+"""Seconds without a turn of the event loop after which the node reports it."""
+
+_CHECKS: Final = 10
+"""How often the loop shows a sign of life within `STUCK_AFTER`."""
+
+_STDERR: Final = 2
+
+_log: Final = logging.getLogger("liferaft.node")
+
+
+class Watchdog:
+    """Watches the event loop of the thread that calls `watching`. A process can have only one."""
+
+    def __init__(self) -> None:
+        self.is_stuck = False
+        self._has_turned = threading.Event()
+        self._is_over = threading.Event()
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Watch the running loop inside a `with` block."""
+        thread = threading.Thread(
+            target=self._watch, args=[threading.get_ident()], name="liferaft-watchdog", daemon=True
+        )
+        self._turn()
+        thread.start()
+        try:
+            yield
+        finally:
+            self._timer.cancel()
+            faulthandler.cancel_dump_traceback_later()
+            self._is_over.set()
+            thread.join()
+
+    def _turn(self) -> None:
+        self.is_stuck = False
+        self._has_turned.set()
+        faulthandler.dump_traceback_later(STUCK_AFTER, file=_STDERR)
+        self._timer = asyncio.get_running_loop().call_later(STUCK_AFTER / _CHECKS, self._turn)
+
+    def _watch(self, thread_id: int) -> None:
+        # Count checks instead of reading the clock, which also advances while the whole process is
+        # paused.
+        missed = 0
+        while not self._is_over.wait(STUCK_AFTER / _CHECKS):
+            missed = 0 if self._has_turned.is_set() else missed + 1
+            self._has_turned.clear()
+            if missed == _CHECKS:
+                self.is_stuck = True
+                frame = sys._current_frames()[thread_id]  # noqa: SLF001 - a documented function
+                _log.critical(
+                    "the node has been stuck for %g s %s. It answers no client and no other node"
+                    " meanwhile. See docs/guides/stuck.md",
+                    STUCK_AFTER,
+                    _describe(frame),
+                )
+
+
+def _describe(innermost: FrameType) -> str:
+    """Return the entry and the method that a thread executes, and its present line."""
+    method, entry = "", ""
+    for frame, _ in traceback.walk_stack(innermost):
+        # Read the variables of our own frames only: reading them can disturb a running function.
+        if frame.f_code is ReplicatedObject.execute.__code__:
+            method = f"in {frame.f_locals['self'].name}.{frame.f_locals['call'].method}, "
+        elif frame.f_code is ReplicatedObject.execute_timer.__code__:
+            method = "in the timer {}.{}, ".format(*frame.f_locals["timer"])
+        elif frame.f_code is ReplicatedMachine.apply.__code__:
+            entry = f"at entry {frame.f_locals['entry'].index}, "
+    return f"{entry}{method}in line {innermost.f_lineno} of {innermost.f_code.co_filename}"

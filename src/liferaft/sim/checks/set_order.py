@@ -1,0 +1,137 @@
+"""Gives the sets of a user's class another order on some simulated nodes.
+
+The order of a set depends on the process: on its seed for the hashes of strings, and on the history
+of the set, which a snapshot does not keep. All nodes of a simulation share one process, so a
+command that depends on that order would pass every simulation, and fail in production.
+
+`SetOrder` compiles the functions of the class a second time, with each value passed through
+`SetOrder.arrange`. That method rebuilds a set in place, with a hash table of another size. The
+value stays a real `set`, so the order is one that a real node could have.
+
+Frozen sets keep their order, and so do sets with more than `ELEMENTS_MAX` elements.
+"""
+
+import ast
+import contextlib
+import functools
+import inspect
+import sys
+from collections.abc import Iterable, Iterator
+from types import CodeType, FunctionType
+from typing import Final, TypeVar
+
+from typing_extensions import override
+
+from liferaft.replicated.versions.fingerprint import functions_of, walk_of
+
+ValueT = TypeVar("ValueT")
+
+ELEMENTS_MAX: Final = 64
+"""Larger sets are left alone, because each use of a set rebuilds it."""
+
+_TABLE_SIZES: Final = tuple(2**power for power in range(4, 13))
+"""The sizes of hash tables that are tried for another order."""
+
+_HOOK: Final = "_liferaft_arrange"
+_WRAPPED: Final = (
+    ast.Name,
+    ast.Attribute,
+    ast.Subscript,
+    ast.Call,
+    ast.BinOp,
+    ast.Set,
+    ast.SetComp,
+)
+
+
+class SetOrder:
+    """Controls the order of the sets that the code of some classes uses."""
+
+    def __init__(self, classes: Iterable[type]) -> None:
+        self.has_met_set = False
+        """Whether the code has used a set whose order can vary, in the last `applied` block."""
+        self._codes = [pair for cls in classes for pair in _instrumented(cls)]
+        self._is_changed = False
+
+    @contextlib.contextmanager
+    def applied(self, *, is_changed: bool) -> Iterator[None]:
+        """Inside a `with` block, give all sets a first order, or with `is_changed` another one."""
+        self.has_met_set, self._is_changed = False, is_changed
+        originals = [(function, function.__code__) for function, _ in self._codes]
+        for function, code in self._codes:
+            function.__code__, function.__globals__[_HOOK] = code, self.arrange
+        try:
+            yield
+        finally:
+            for function, code in originals:
+                function.__code__ = code
+
+    def arrange(self, value: ValueT) -> ValueT:
+        """Return the value; if it is a set, put it in the present order first."""
+        if isinstance(value, set) and type(value) is set and 1 < len(value) <= ELEMENTS_MAX:
+            self.has_met_set = True
+            # The result depends only on the elements, so a running iteration is not disturbed.
+            elements = sorted(value, key=hash)
+            first = _rebuild(value, elements, 0)
+            # Look for an order with another first element, which `pop` and `next` return.
+            for size in _TABLE_SIZES if self._is_changed else ():
+                is_promising = min(elements, key=lambda each: hash(each) % size) is not first
+                if is_promising and _rebuild(value, elements, size // 4) is not first:
+                    break
+        return value
+
+
+def _rebuild(target: set[object], elements: list[object], padding: int) -> object:
+    """Fill a set again after it has held `padding` other elements; return its first element."""
+    target.clear()
+    target.update(set(range(padding)))  # The table gets four times as many slots.
+    for number in range(padding):
+        target.remove(number)  # Unlike `clear`, this keeps the size of the table.
+    for each in elements:
+        target.add(each)
+    return next(iter(target))
+
+
+@functools.cache
+def _instrumented(cls: type) -> list[tuple[FunctionType, CodeType]]:
+    """Return the functions that a class uses, each with code that calls the hook."""
+    found: list[tuple[FunctionType, CodeType]] = []
+    for each in walk_of(cls).definitions:
+        for function in functions_of(each) if isinstance(each, type) else [each]:
+            own = function.__code__
+            if walk_of(cls).is_covered(function.__module__ or ""):
+                code = _codes_of(function.__module__).get((own.co_qualname, own.co_firstlineno))
+                if code is not None and code.co_freevars == own.co_freevars:
+                    found.append((function, code))
+    return found
+
+
+@functools.cache
+def _codes_of(module_name: str) -> dict[tuple[str, int], CodeType]:
+    """Return the instrumented functions of a module by name and line; none if it has no source."""
+    try:
+        module = sys.modules[module_name]
+        tree, file = ast.parse(inspect.getsource(module)), inspect.getfile(module)
+    except (KeyError, OSError, TypeError, SyntaxError):
+        return {}
+    _Instrumenter().visit(tree)
+    ast.fix_missing_locations(tree)
+    waiting, found = [compile(tree, file, "exec", dont_inherit=True)], {}
+    while waiting:
+        code = waiting.pop()
+        found[code.co_qualname, code.co_firstlineno] = code
+        waiting += [each for each in code.co_consts if isinstance(each, CodeType)]
+    return found
+
+
+class _Instrumenter(ast.NodeTransformer):
+    """Passes each expression that may be a set through the hook."""
+
+    @override
+    def visit(self, node: ast.AST) -> ast.AST:
+        if isinstance(node, ast.pattern):
+            return node  # A pattern of `match` cannot contain a call.
+        self.generic_visit(node)
+        if isinstance(node, _WRAPPED) and isinstance(getattr(node, "ctx", ast.Load()), ast.Load):
+            return ast.copy_location(ast.Call(ast.Name(_HOOK, ast.Load()), [node], []), node)
+        return node
