@@ -105,7 +105,8 @@ def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:
 @pytest.mark.slow
 def test_a_learner_becomes_a_voter_when_it_is_promoted(cluster: Cluster) -> None:
     cluster.start("n4", "--join")
-    cluster.member("add", "n4", cluster.addresses["n4"], "--learner")
+    added = cluster.member("add", "n4", cluster.addresses["n4"], "--learner")
+    assert 0 == added.returncode, added.stderr
     kind = cluster.kinds()["n4"]
     promoted = cluster.member("promote", "n4")
     cluster.wait_for({"n1", "n2", "n3", "n4"})

@@ -41,9 +41,9 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
     ("name", "text"),
     [
         ("Pretending", "Till.sell(100) has a different result\n  old class: 100\n  new class: 110"),
-        ("Strict", "Till.sell(customer) has no default, and the sender lacks it"),
+        ("Strict", "Strict.sell(customer) has no default, and the sender lacks it"),
         ("Printing", "Till.sell was removed"),
-        ("Forgetful", "the snapshot has Forgetful.sum, and the class has no such attribute"),
+        ("Retyped", "the snapshot's Retyped.sum does not fit the class"),
         ("FailingUndeclared", "liferaft_upgrade raises ZeroDivisionError"),
         ("Impatient", "the final state differs in Till.sum, the timers"),
         ("Hasty", "Hasty.upgrades is new in version 2"),

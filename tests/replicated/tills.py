@@ -93,9 +93,11 @@ class Strict(Till):
         return price
 
 
-class Forgetful(Till):
+class Retyped(Till):
+    sum: str  # type: ignore[assignment] # the mistake
+
     def __init__(self) -> None:
-        self.total: int = 0
+        self.sum = ""
 
 
 class Hasty(Second):

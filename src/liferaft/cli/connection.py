@@ -134,7 +134,9 @@ async def _leader_address(addresses: str, connection: ConnectionOptions) -> str:
             task.cancel()
         await asyncio.gather(*requests, return_exceptions=True)
     silences = await asyncio.gather(*map(is_silent, errors))
-    errors |= {each: f"{each} {SILENT}" for each in compress(errors, silences)}
+    if silent := list(compress(errors, silences)):
+        # Leave out what the other nodes say: they would blame the network.
+        raise NoLeader(f"the cluster has no leader, and {' and '.join(silent)} {SILENT}")
     raise _no_leader(addresses, list(statuses.values()), list(errors.values()))
 
 

@@ -12,9 +12,9 @@ from cyclopts import App, ArgumentCollection, Parameter, Token
 from liferaft.cli.exits import ExitStatus
 from liferaft.operating_system import check_can_run_node
 from liferaft.ops.child import watch_stdin
+from liferaft.ops.loader import load_objects
 from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
 from liferaft.ops.settings import NodeSettings, read_settings
-from liferaft.replicated.loader import load_objects
 from liferaft.transport.descriptors import raise_limit
 
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"

@@ -206,9 +206,9 @@ def _advice(membership: Membership, nodes: dict[str, NodeStatus]) -> Iterator[st
 
 def _version_lines(versions: VersionStatus) -> Iterator[str]:
     holders = [*versions.held_back_by, *(["`liferaft upgrade --hold`"] if versions.is_held else [])]
-    for name in sorted(versions.active.keys() | versions.newest.keys()):
-        line = f"version of {name}: {versions.active.get(name, 'none')}"
-        if versions.newest.get(name, 0) > versions.active.get(name, 0):
+    for name in sorted(versions.active):
+        line = f"version of {name}: {versions.active[name]}"
+        if versions.newest.get(name, 0) > versions.active[name]:
             state = f"is held back by {', '.join(holders)}" if holders else "is not active yet"
             line += f"; version {versions.newest[name]} {state}"
         elif versions.is_held:

@@ -9,8 +9,8 @@ from liferaft.cli.connection import ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
 from liferaft.cluster.admin.interface import NodeAdmin, VersionStatus
 from liferaft.errors import ConfigurationError
+from liferaft.ops.loader import load_objects
 from liferaft.ops.upgrade_check import check_upgrade
-from liferaft.replicated.loader import load_objects
 
 
 def upgrade(

@@ -1,6 +1,7 @@
 """Runs nodes and local clusters as processes.
 
 - `runner` runs one node in this process; `liferaft node` uses it.
+- `loader` finds the classes that the command line names.
 - `watchdog` reports a node whose event loop is blocked.
 - `upgrade_check` tries a new class on a copy of a node's data.
 - `embedded` has `liferaft.Node`, with which an application starts its own node.

@@ -28,9 +28,9 @@ from liferaft.cluster.divergence import Digest, differing_parts, digested
 from liferaft.cluster.engine.executor import EntryUnfinished
 from liferaft.cluster.upgrades.active_code import ActiveCode, can_execute, ids_of, with_classes
 from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, StorageError
+from liferaft.ops.loader import load_objects
 from liferaft.raft.types import COMMAND, Entry
 from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
-from liferaft.replicated.loader import load_objects
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import read_machine_head
 from liferaft.replicated.versions.gate import change_in
@@ -153,6 +153,9 @@ def check_upgrade(
         on_step(f"copying {data}")
         recording = _copy(data, copy)
         machine = recording.load(_named(objects, recording.active))
+        if objects.keys() != recording.active.classes.keys():
+            checked = ", ".join(_named(objects, recording.active))
+            on_step(f"checking the new code for {checked}; names of objects are not checked")
         is_compared = can_execute(ids_of(machine.versions.own), ids_of(recording.active.classes))
         report = Report(None, recording.base + 1, recording.last, "")
         if problem := _interface_problems(machine, recording.active):

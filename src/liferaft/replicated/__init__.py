@@ -29,5 +29,4 @@ Other modules and subpackages:
 - `snapshot`: the format of snapshots
 - `state`: the state of one object as bytes, for snapshots and for `cluster.divergence`
 - `versions`: which class may execute an entry, and in which environment
-- `loader`: finds the classes that the command line names
 """

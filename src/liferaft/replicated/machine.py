@@ -388,7 +388,9 @@ class ReplicatedMachine:
                 is_state_lost=self._is_state_wrong,
             )
         if index == self._skipped_entry and not self._is_skip_confirmed:
-            raise CannotApply(f"entry {index}, a call of {name}.{method}, is to be skipped")
+            raise CannotApply(
+                f"entry {index}, a call of {name}.{method}, is skipped in a few seconds"
+            )
 
     def override(self, halt: Halt, last_index: int) -> bool:
         """Enable the operator's override for the halted entry; return False if none applies."""

@@ -152,7 +152,8 @@ def generation() -> int:
 
     The number is 0 in a cluster that was never restored, and in an object that is not replicated.
     A restore sets it to the wall clock of the first leader in microseconds, and at least to the
-    previous number plus one. So it also rises if one backup is restored twice.
+    previous number plus one. So it also rises if one backup is restored twice. That happens before
+    the first command; a query may still get the old number for a moment.
     """
     return 0 if running.context is None else running.context.generation
 

@@ -45,9 +45,9 @@ from liferaft.errors import (
     RemoteError,
     SessionExpired,
 )
+from liferaft.ops.loader import find_named, load_objects
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import Item, NoSuchItem, Todo, TodoList
-from liferaft.replicated.loader import find_named, load_objects
 from liferaft.replicated.versions.determinism import check_deterministic
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import WATCH_MARK

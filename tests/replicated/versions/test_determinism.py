@@ -39,6 +39,15 @@ class Shop(Base):
 
 ORDER = "@dataclass\nclass Order:\n    name: str\n    id: uuid.UUID = field(default_factory=new_id)"
 
+SALE = """import msgspec
+class Sale(msgspec.Struct):
+    id: uuid.UUID = msgspec.field(default_factory=new_id)"""
+STAMPED = """import functools
+def stamped(method):
+    @functools.wraps(method)
+    def wrapper(self): return method(self), time.time()
+    return wrapper"""
+
 Make = Callable[..., type]
 _numbers = itertools.count()
 
@@ -70,6 +79,7 @@ def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Make:
         ("from random import shuffle; shuffle([])", "liferaft.random()"),
         ("secrets.token_hex()", "an argument"),
         ("secrets.choice(key)", "an argument"),
+        ("random.Random().random()", "liferaft.random()"),
         ("os.urandom(4)", "an argument"),
         ("time.time()", "liferaft.now()"),
         ("[time.monotonic() for _ in key]", "liferaft.monotonic()"),
@@ -100,6 +110,11 @@ def test_a_command_is_refused_with_its_line_and_a_replacement(
         {"command": "clock()", "module": "clock = time.time"},
         {"command": "DICE.random()", "module": "DICE = random.Random(1)"},
         {"command": "Order(key)", "module": ORDER},
+        {"command": "Sale()", "module": SALE},
+        {"command": "TABLE[key]()", "module": "def stamp(): time.time()\nTABLE = {'a': stamp}"},
+        {"command": "now()", "module": "import functools; now = functools.partial(datetime.now)"},
+        {"command": "self._clock()", "member": "_clock = staticmethod(time.time)"},
+        {"module": STAMPED, "member": "@stamped\n    def add(self) -> None: pass"},
         {"command": "Log().note()", "module": "class Log:\n    def note(self): time.time()"},
         {"member": "def liferaft_upgrade(self, version): new_id()"},
         {"member": "def __init__(self) -> None: self.at = time.time()"},
@@ -145,6 +160,33 @@ SETTINGS = f"class Settings:\n    def __init__(self): self.limit = {LIMIT}\nsett
         ({"module": f"LIMIT = 1\nif {LIMIT} > 5: LIMIT = 2", "command": "print(LIMIT)"}, True),
         ({"member": f"LIMIT = {LIMIT}", "command": "print(self.LIMIT)"}, True),
         ({"module": SETTINGS, "command": "print(settings.limit)"}, True),
+        (
+            {
+                "module": f"{SETTINGS}\nouter = Settings(); outer.limit = Settings()",
+                "command": "outer",
+            },
+            True,
+        ),
+        ({"module": f"import enum\nclass Max(enum.Enum): N = {LIMIT}", "command": "Max.N"}, True),
+        (
+            {"module": f"def a(): 1\ndef b(): 2\nf = a if {LIMIT} > 5 else b", "command": "f()"},
+            True,
+        ),
+        ({"module": f"def limit(n={LIMIT}): return n", "command": "limit()"}, True),
+        ({"module": f"import pathlib; AT = pathlib.Path(str({LIMIT}))", "command": "AT"}, True),
+        ({"module": f"N = {LIMIT}\ndef f(): N\nT = [f]", "command": "T[0]()", "query": "N"}, True),
+        (
+            {"module": f"BY = dict.fromkeys('ab'[:: 1 if {LIMIT} > 5 else -1])", "command": "BY"},
+            False,
+        ),
+        (
+            {"module": f"import logging; log = logging.getLogger(str({LIMIT}))", "command": "log"},
+            False,
+        ),
+        (
+            {"module": "HUGE = 2**20000; LOOP = []; LOOP.append(LOOP)", "command": "HUGE, LOOP"},
+            False,
+        ),
         ({"module": f"LIMIT = {LIMIT}", "query": "LIMIT"}, False),
         ({"module": f"LIMIT = {LIMIT}"}, False),
     ],

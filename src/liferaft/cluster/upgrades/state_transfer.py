@@ -140,12 +140,14 @@ class StateTransfer:
             self._explain(halt, "It waits until a majority of the nodes can be asked.")
         elif self._machine.override(halt, self._driver.core.last_index):
             _log.warning(
-                "node %s continues at entry %d as its options say. Results that clients received"
-                " for this and later entries, up to %d, may not hold any more, and acknowledged"
-                " changes may be missing",
+                "node %s continues at entry %d as its options say. %s",
                 self._node_id,
                 halt.index,
-                self._driver.core.last_index,
+                f"Results that clients received for this and later entries, up to"
+                f" {self._driver.core.last_index}, may not hold any more, and acknowledged changes"
+                " may be missing"
+                if halt.error.may_be_accepted
+                else "It skips that entry",
             )
             self._driver.resume()
             self._storing.append(asyncio.create_task(self._store_decision()))

@@ -36,8 +36,8 @@ from liferaft.ops.embedded.messages import (
     encode,
 )
 from liferaft.ops.embedded.process import remove_socket
+from liferaft.ops.loader import make_objects
 from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
-from liferaft.replicated.loader import make_objects
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.memory import MemoryDisk
 from liferaft.transport.descriptors import raise_limit

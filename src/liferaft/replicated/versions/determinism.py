@@ -11,29 +11,32 @@ function that a command finds at run time. `cluster.divergence` detects the cons
 import ast
 import contextlib
 import datetime as dt
+import enum
 import functools
 import importlib.metadata
 import inspect
 import os
 import random
+import re
 import sys
 import time
 import types
 import uuid
 import zlib
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Any, Final
 
 from liferaft.errors import InterfaceError
 from liferaft.replicated.versions.fingerprint import (
     Scope,
-    constant_text,
-    definition_of,
+    Walk,
     dotted,
     nodes_of,
+    registered,
     walk_of,
 )
 from liferaft.rpc.schema.interface import QUERY
+from liferaft.rpc.wire.records import layout_of
 
 _RANDOM: Final = "liferaft.random(), or random.Random(liferaft.random()) for other distributions"
 _SECRET: Final = "an argument that the client draws"  # noqa: S105 - advice, not a password
@@ -49,6 +52,12 @@ _REPLACEMENTS: Final = (
     ((os.getenv,), "an argument, or a constant of the module"),
 )
 """Functions that give each node another value, and what a command should use instead."""
+
+_NO_CONSTANTS: Final = ("__", ".liferaft_version", ".liferaft_behaves_like")
+_VARIABLE: Final = re.compile(r"(?:environ\[|environ\.get\(|getenv\()'(\w+)'")
+
+_DEPTH_MAX: Final = 10
+"""Values that are nested deeper than this in a constant are ignored, which also ends cycles."""
 
 
 def check_deterministic(cls: type) -> None:
@@ -68,29 +77,58 @@ def environment_of(classes: Iterable[type]) -> dict[str, str]:
     """
     found = {"python": "{}.{}".format(*sys.version_info)}
     for cls in classes:
-        found |= _environment_of(cls)
+        for package in sorted(walk_of(cls).libraries - sys.stdlib_module_names - {"", "liferaft"}):
+            found |= _distributions_of(package)
+        found |= _constants_of(cls)
     return found
 
 
 @functools.cache
-def _environment_of(cls: type) -> dict[str, str]:
+def _constants_of(cls: type) -> dict[str, str]:
+    """Return the checksums of the constants that the commands of a class may use."""
     walk, found = walk_of(cls), dict[str, str]()
-    for package in sorted(walk.libraries - sys.stdlib_module_names - {"", "liferaft"}):
-        found |= _distributions_of(package)
     ignored = _uses_of(cls, is_query=True).used - _uses_of(cls, is_query=False).used
     for name, value in sorted(walk.variables.items()):
-        if id(value) in ignored or name.endswith(
-            ("__", ".liferaft_version", ".liferaft_behaves_like")
-        ):
+        if id(value) in ignored or name.endswith(_NO_CONSTANTS):
             continue
-        is_settings = walk.is_covered(type(value).__module__) and not callable(value)
-        with contextlib.suppress(RecursionError):  # a value that contains itself is no constant
-            text = constant_text(value) or (
-                is_settings and constant_text(getattr(value, "__dict__", None))
-            )
-            if text:
-                found[name] = f"{zlib.crc32(text.encode(errors='replace')):08x}"
-    return found
+        if not isinstance(value, type | types.FunctionType | types.ModuleType):
+            found[name] = _text_of(value, walk, depth=0)
+        elif not name.endswith(value.__name__):  # the variable may have chosen among several
+            found[name] = value.__name__
+    # A default is computed when its module is imported, and no variable holds the result.
+    for node in (node for source in walk.sources for node in ast.walk(source)):
+        headers = node.body if isinstance(node, ast.ClassDef) else [getattr(node, "args", None)]
+        for each in headers:
+            if isinstance(each, ast.AnnAssign | ast.arguments):
+                names = _VARIABLE.findall(ast.unparse(each))
+                found |= {f"${name}": repr(os.environ.get(name)) for name in names}
+    return {name: f"{zlib.crc32(ascii(text).encode()):08x}" for name, text in found.items() if text}
+
+
+def _text_of(value: Any, walk: Walk, depth: int) -> str:
+    """Return a text that is equal for equal values in all processes, or "" if there is none."""
+    try:
+        is_own = walk.is_covered(type(value).__module__) and not isinstance(value, enum.Enum | type)
+        if isinstance(value, functools.partial):
+            value = (value.args, value.keywords)
+        elif is_own and not isinstance(value, Collection):
+            names = {*getattr(value, "__dict__", ()), *getattr(value, "__struct_fields__", ())}
+            names |= {
+                name for each in type(value).__mro__ for name in vars(each).get("__slots__", ())
+            }
+            value = {
+                name: getattr(value, name, None) for name in names if not name.startswith("__")
+            }
+        if isinstance(value, Mapping | set | frozenset | list | tuple) and depth < _DEPTH_MAX:
+            items = value.items() if isinstance(value, Mapping) else value
+            texts = [_text_of(each, walk, depth + 1) for each in items]
+            # Ignore the order of a mapping, too: it may have been filled from a set.
+            return f"({','.join(texts if isinstance(value, list | tuple) else sorted(texts))})"
+        text = repr(value.value if isinstance(value, enum.Enum) else value)
+    except Exception:  # noqa: BLE001 - an object of the application may raise anything
+        return ""
+    # By convention, such a text shows a resource, such as a logger or a lock, and not a value.
+    return "" if text.startswith("<") or " at 0x" in text or depth >= _DEPTH_MAX else text
 
 
 @functools.cache
@@ -106,11 +144,11 @@ def _distributions_of(package: str) -> dict[str, str]:
 
 @functools.cache
 def _uses_of(cls: type, *, is_query: bool) -> "_Uses":
-    """Follow the queries of a class, or else its commands and special methods."""
+    """Follow the queries of a class, or else its commands and `__init__`."""
     uses = _Uses(cls)
     for name in dir(cls):
         member = inspect.getattr_static(cls, name)
-        is_public = not name.startswith("_") or name.endswith("__")
+        is_public = not name.startswith("_") or name == "__init__"
         if is_public and getattr(getattr(member, "fget", member), QUERY, False) == is_query:
             uses.follow(member)
     return uses
@@ -132,14 +170,17 @@ class _Uses:
 
     def follow(self, member: object) -> None:
         """Visit a function or method of the application, and all that it calls."""
-        function = definition_of(getattr(member, "__func__", getattr(member, "fget", member)))
+        function = _unwrapped(member)
         if not isinstance(function, types.FunctionType) or function in self._seen:
             return
         self._seen.add(function)
-        if not self._walk.is_covered(function.__module__ or ""):
+        self.follow(getattr(function, "__wrapped__", None))
+        # `functools.wraps` gives a wrapper the names of the function that it wraps.
+        module = function.__globals__.get("__name__", "")
+        if not self._walk.is_covered(module):
             return
-        scope = Scope(function.__module__, function)
-        for source in nodes_of(function.__module__, function.__qualname__):
+        scope = Scope(module, function)
+        for source in nodes_of(module, function.__code__.co_qualname):
             # Decorators and defaults run when the module is imported, so only the body counts.
             body = getattr(source, "body", [])
             nodes = [
@@ -163,7 +204,7 @@ class _Uses:
         if isinstance(node, ast.Attribute) and not (is_global and _values(scope, path)[1:]):
             for owner in self._owners(node):
                 self.used.add(id(vars(owner)[node.attr]))
-                self.follow(vars(owner)[node.attr])
+                self._use(vars(owner)[node.attr], node, function)
         if path is None or not is_global:
             return
         self.used.update(id(used.value) for used in scope.resolve(path))
@@ -171,13 +212,19 @@ class _Uses:
         if values and isinstance(node, ast.Call) and isinstance(values[0], type):
             values += _run_by_constructor(values[0], node)
         for value in values:
-            if replacement := _replacement_for(value):
-                self.problems.append(
-                    f"{function.__qualname__} uses {ast.unparse(node)}"
-                    f" ({function.__code__.co_filename}, line {node.lineno}), which gives each node"
-                    f" another value. Use {replacement}"
-                )
-            self.follow(value)
+            self._use(value, node, function)
+
+    def _use(self, value: object, node: ast.expr, function: types.FunctionType) -> None:
+        if replacement := _replacement_for(_unwrapped(value)):
+            self.problems.append(
+                f"{function.__qualname__} uses {ast.unparse(node)}"
+                f" ({function.__code__.co_filename}, line {node.lineno}), which gives each node"
+                f" another value. Use {replacement}"
+            )
+        # The value may also be a table of functions, or a callable object.
+        tables = registered(value) if type(value) in (dict, list, tuple) else ()
+        for each in (value, vars(type(value)).get("__call__"), *tables):
+            self.follow(each)
 
     def _owners(self, node: ast.Attribute) -> list[type]:
         """Return the classes whose attribute the expression may mean. Only names are known."""
@@ -192,6 +239,18 @@ class _Uses:
         return [each for each in others if isinstance(each, type) and node.attr in vars(each)]
 
 
+def _unwrapped(value: Any) -> Any:
+    """Return the function behind a method, a property or a partial; other values unchanged."""
+    if isinstance(value, functools.partial):
+        return _unwrapped(value.func)
+    if isinstance(value, staticmethod | classmethod):
+        return value.__func__
+    if isinstance(value, types.MethodType) and not isinstance(value.__self__, random.Random):
+        return value.__func__
+    is_cached = type(value).__module__ == "functools" and hasattr(value, "__wrapped__")
+    return value.fget if isinstance(value, property) else value.__wrapped__ if is_cached else value
+
+
 def _values(scope: Scope, path: list[str] | None) -> list[object]:
     """Return the values of `a`, `a.b`, `a.b.c` and so on, as far as they exist."""
     values = [used.value for used in scope.resolve(path[:1])] if path else []
@@ -202,12 +261,16 @@ def _values(scope: Scope, path: list[str] | None) -> list[object]:
 
 
 def _run_by_constructor(cls: type, call: ast.Call) -> Iterator[object]:
-    """Yield the functions that a call of a class runs, with a dataclass's default factories."""
+    """Yield the functions that a call of a class runs, with a record's default factories."""
     yield from (getattr(cls, name, None) for name in ("__init__", "__post_init__"))
+    if cls is random.Random and not call.args:
+        yield random.random  # Without a seed, it is no better than the global generator.
     given = {each.arg for each in call.keywords}
     if None not in given and not any(isinstance(each, ast.Starred) for each in call.args):
-        fields = list(getattr(cls, "__dataclass_fields__", {}).values())[len(call.args) :]
-        yield from (each.default_factory for each in fields if each.name not in given)
+        with contextlib.suppress(TypeError, NameError):  # its annotations are not valid
+            layout = layout_of(cls, is_exact=False)
+            fields = layout.fields[len(call.args) :] if layout else []
+            yield from (each.factory for each in fields if each.name not in given)
 
 
 def _replacement_for(value: object) -> str:

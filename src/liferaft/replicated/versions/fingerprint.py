@@ -152,8 +152,9 @@ class Walk:
         self._described[name] = f"{self._described.get(name, '')}{text}"
         if isinstance(found, type):
             body = [each for node in nodes for each in ast.iter_child_nodes(node)]
-            for key, value in vars(found).items():
-                self._note_variable(name, key, value, body)
+            assigned = [each for each in body if isinstance(each, ast.Assign | ast.AnnAssign)]
+            for key in vars(found).keys() & set[str]().union(*map(_names_in, assigned)):
+                self._note_variable(name, key, vars(found)[key], assigned)
             for base in found.__mro__[1:]:
                 self._find(base)
         scope = Scope(found.__module__, found)
@@ -197,15 +198,15 @@ class Walk:
         The classes, functions and variables that those statements use are described too.
         """
         name = f"{used.module}.{used.name} ="
-        definition = definition_of(used.value)
+        definition = _definition_of(used.value)
         self._find(definition or type(used.value))
         self._note_library(used.module)
         if name in self._described or not self.is_covered(used.module):
             return
         # Mark the variable as visited first, because its own statements refer to it again.
         self._described[name] = ""
-        for registered in _registered(used.value):
-            self._find(registered)
+        for each in registered(used.value):
+            self._find(each)
         scope, texts = Scope(used.module), list[str]()
         statements = _statements(used.module).get(used.name, [])
         self._note_variable(used.module, used.name, used.value, statements)
@@ -223,7 +224,7 @@ class Walk:
         if not statements and definition is None:
             # No top-level statement defines this variable, so describe its value instead. It is a
             # closure variable or comes from `import *`.
-            texts.append(constant_text(used.value) or type(used.value).__qualname__)
+            texts.append(_constant(used.value) or type(used.value).__qualname__)
         self._described[name] = " ".join(texts)
 
 
@@ -316,7 +317,7 @@ def _is_library(file: str) -> bool:
     return is_installed or str(path).startswith(_LIBRARIES)
 
 
-def _registered(value: object) -> Iterator[type | types.FunctionType]:
+def registered(value: object) -> Iterator[type | types.FunctionType]:
     """Yield the classes and functions in a container, such as a registry that decorators fill."""
     waiting, seen = [value], set[int]()
     while waiting:
@@ -328,13 +329,13 @@ def _registered(value: object) -> Iterator[type | types.FunctionType]:
             waiting += value.values()
         elif isinstance(value, list | tuple | set | frozenset):
             waiting += value
-        elif (definition := definition_of(value)) is not None:
+        elif (definition := _definition_of(value)) is not None:
             yield definition
             # A `functools.singledispatch` function keeps its implementations in `registry`.
             waiting.append(getattr(value, "registry", None))
 
 
-def definition_of(value: object) -> type | types.FunctionType | None:
+def _definition_of(value: object) -> type | types.FunctionType | None:
     """Return the class or function that a value is or wraps, None for other values."""
     while True:
         if isinstance(value, type | types.FunctionType) and not hasattr(value, "__wrapped__"):
@@ -353,7 +354,7 @@ def functions_of(cls: type | None) -> Iterator[types.FunctionType]:
     """Yield the functions behind the methods and properties that a class itself defines."""
     for member in () if cls is None else vars(cls).values():
         found = getattr(member, "__func__", getattr(member, "fget", member))
-        function = definition_of(found)
+        function = _definition_of(found)
         if isinstance(function, types.FunctionType):
             yield function
 
@@ -489,10 +490,10 @@ def _text_of_code(found: type | types.FunctionType) -> Iterable[str]:
         constants = [each for each in code.co_consts if not isinstance(each, types.CodeType)]
         codes += [each for each in code.co_consts if isinstance(each, types.CodeType)]
         yield f"{sys.version_info[:2]}{code.co_code.hex()}{code.co_names}"
-        yield " ".join(filter(None, map(constant_text, constants)))
+        yield " ".join(filter(None, map(_constant, constants)))
 
 
-def constant_text(value: object) -> str | None:
+def _constant(value: object) -> str | None:
     """Return a constant as text; None for an object whose text could differ between processes."""
     if isinstance(value, enum.Enum):
         return f"{type(value).__qualname__}.{value.name}"
@@ -502,13 +503,13 @@ def constant_text(value: object) -> str | None:
         return f"{value.pattern!r}{value.flags}"
     parts: Sequence[str | None]
     if isinstance(value, Mapping):
-        parts = [part for item in value.items() for part in map(constant_text, item)]
+        parts = [part for item in value.items() for part in map(_constant, item)]
     elif isinstance(value, set | frozenset):
-        parts = sorted(filter(None, map(constant_text, value)))
+        parts = sorted(filter(None, map(_constant, value)))
     elif isinstance(value, list | tuple):
-        parts = [*map(constant_text, value)]
+        parts = [*map(_constant, value)]
     elif dataclasses.is_dataclass(value) and not isinstance(value, type):
-        parts = [constant_text(getattr(value, each.name)) for each in dataclasses.fields(value)]
+        parts = [_constant(getattr(value, each.name)) for each in dataclasses.fields(value)]
     else:
         return None
     return f"{type(value).__qualname__}({','.join(part or '?' for part in parts)})"

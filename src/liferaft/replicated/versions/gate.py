@@ -300,7 +300,7 @@ class VersionGate:
         """Return how `active` differs from this node's code, or "" if this node may execute it."""
         if not self._behaves_like(active):
             needed = ", ".join(f"{n} version {e.id.version}" for n, e in active.classes.items())
-            return f"other code of the hosted classes than this node has ({needed})"
+            return f"other code of the hosted classes than this node has (it needs {needed})"
         if self.report.environment not in active.environments:
             names = sorted(dict(self.environment.items() ^ active.environment.items()))
             return f"another environment than this node has (it differs in {', '.join(names)})"

@@ -92,8 +92,8 @@ longer waits for clients that lost their connection. See
 
 
 _CLUSTER_REPLACED: Final = (
-    "the cluster was restored or replaced, and did not execute this call. Earlier writes may be"
-    " missing, and locks are lost: read the state again. The next call goes to the new cluster"
+    "the cluster was restored or replaced. This call may have been executed before that, earlier"
+    " writes may be missing, and locks are lost: read the state again. The stub can still be used"
 )
 
 

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from liferaft.errors import ConfigurationError
+from liferaft.ops.loader import load_objects
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import TodoList
-from liferaft.replicated.loader import load_objects
 
 
 def test_objects_get_the_given_name_or_the_name_of_their_class() -> None:
