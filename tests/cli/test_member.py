@@ -105,9 +105,11 @@ def test_removing_the_last_spare_voter_needs_force(cluster: Cluster) -> None:
 @pytest.mark.slow
 def test_a_learner_becomes_a_voter_when_it_is_promoted(cluster: Cluster) -> None:
     cluster.start("n4", "--join")
-    added = cluster.member("add", "n4", cluster.addresses["n4"], "--learner")
-    assert 0 == added.returncode, added.stderr
-    kind = cluster.kinds()["n4"]
+    deadline = time.monotonic() + DEADLINE
+    # A leader refuses the request during an election, which a busy machine can cause.
+    while (kind := cluster.kinds().get("n4")) is None:
+        added = cluster.member("add", "n4", cluster.addresses["n4"], "--learner")
+        assert time.monotonic() < deadline, added.stderr
     promoted = cluster.member("promote", "n4")
     cluster.wait_for({"n1", "n2", "n3", "n4"})
 

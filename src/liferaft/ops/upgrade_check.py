@@ -144,9 +144,9 @@ def check_upgrade(
 ) -> Report:
     """Try `objects`, which have the new classes, on the state and the log in `data`.
 
-    The old classes are imported from the directory `old_code`. `on_step` is told each step before
-    it begins. Raises `ConfigurationError` if the old classes are not there, and `StorageError` if
-    `data` cannot be read.
+    The old classes are imported from the directory `old_code`. `on_step` is called with a text
+    before each step. Raises `ConfigurationError` if the old classes are not there, and
+    `StorageError` if `data` cannot be read.
     """
     with tempfile.TemporaryDirectory(prefix="liferaft-check-") as scratch, _without_logging():
         copy = Path(scratch, "data")

@@ -25,7 +25,7 @@ STUCK_AFTER: Final = 5.0
 """Seconds without a turn of the event loop after which the node reports it."""
 
 _CHECKS: Final = 10
-"""How often the loop shows a sign of life within `STUCK_AFTER`."""
+"""The number of checks within `STUCK_AFTER`."""
 
 _STDERR: Final = 2
 

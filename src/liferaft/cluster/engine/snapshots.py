@@ -341,7 +341,7 @@ class Snapshots:
         began = self._loop.time()
         if not is_awaited:
             # This saves milliseconds of the event loop, but takes seconds, in which a cluster that
-            # waits for the snapshot would stand still.
+            # waits for the snapshot takes no commands.
             await self._disk.prepare_background_write()
         await self._wait_between_entries()
         at = self._position()

@@ -1,4 +1,4 @@
-"""What decides the effect of a command besides its code: the environment, clocks and chance.
+"""The inputs of a command besides its code and arguments: the environment, clocks and chance.
 
 `environment_of` describes the values that are fixed while a process runs. A node replays no entry
 in a new environment (`cluster.upgrades.active_code`). `check_deterministic` refuses a class whose

@@ -92,7 +92,6 @@ def _rebuild(target: set[object], elements: list[object], padding: int) -> objec
     return next(iter(target))
 
 
-@functools.cache
 def _instrumented(cls: type) -> list[tuple[FunctionType, CodeType]]:
     """Return the functions that a class uses, each with code that calls the hook."""
     found: list[tuple[FunctionType, CodeType]] = []
@@ -100,22 +99,27 @@ def _instrumented(cls: type) -> list[tuple[FunctionType, CodeType]]:
         for function in functions_of(each) if isinstance(each, type) else [each]:
             own = function.__code__
             if walk_of(cls).is_covered(function.__module__ or ""):
-                code = _codes_of(function.__module__).get((own.co_qualname, own.co_firstlineno))
-                if code is not None and code.co_freevars == own.co_freevars:
-                    found.append((function, code))
+                key = own.co_qualname, own.co_firstlineno
+                plain = _codes_of(function.__module__, has_hook=False).get(key)
+                # Leave a function alone if a tool has rewritten it, or its file has changed.
+                if plain is not None and (plain.co_code, plain.co_names) == (
+                    own.co_code,
+                    own.co_names,
+                ):
+                    found.append((function, _codes_of(function.__module__, has_hook=True)[key]))
     return found
 
 
 @functools.cache
-def _codes_of(module_name: str) -> dict[tuple[str, int], CodeType]:
-    """Return the instrumented functions of a module by name and line; none if it has no source."""
+def _codes_of(module_name: str, *, has_hook: bool) -> dict[tuple[str, int], CodeType]:
+    """Compile a module, and return its functions by name and line; none if it has no source."""
     try:
         module = sys.modules[module_name]
         tree, file = ast.parse(inspect.getsource(module)), inspect.getfile(module)
     except (KeyError, OSError, TypeError, SyntaxError):
         return {}
-    _Instrumenter().visit(tree)
-    ast.fix_missing_locations(tree)
+    if has_hook:
+        ast.fix_missing_locations(_Instrumenter().visit(tree))
     waiting, found = [compile(tree, file, "exec", dont_inherit=True)], {}
     while waiting:
         code = waiting.pop()
