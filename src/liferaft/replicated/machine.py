@@ -529,7 +529,7 @@ class ReplicatedMachine:
             yield SESSIONS_PART, piece
         # Each version of a class encodes the arguments of a timer in its own way.
         classes = " ".join(each.id.fingerprint for each in self.versions.own.values())
-        for piece, arguments in encoded_timers(self.timers.queue):
+        for piece, arguments in encoded_timers(self.timers.queue, len(self.timers)):
             yield TIMERS_PART, piece
             if arguments:
                 yield f"the arguments of the timers#{classes}", arguments

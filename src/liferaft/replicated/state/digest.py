@@ -15,7 +15,6 @@ import msgspec
 
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import Session
-from liferaft.replicated.timers import TimerQueue
 from liferaft.rpc.wire.custom import CODECS, codec_of
 from liferaft.rpc.wire.records import field_names, is_model
 from liferaft.rpc.wire.values import encode_instance
@@ -90,12 +89,14 @@ def encoded_sessions(sessions: Mapping[bytes, Session]) -> Iterator[bytes]:
         )
 
 
-def encoded_timers(timers: TimerQueue) -> Iterator[tuple[bytes, bytes]]:
+def encoded_timers(
+    timers: Iterable[tuple[int, tuple[str, str, bytes]]], count: int
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield the encoded timers in pieces: their times and methods, and apart their arguments.
 
     An empty queue yields one piece too. Otherwise it would not be compared with other replicas.
     """
-    yield _encode(len(timers.pending)), b""
+    yield _encode(count), b""
     for batch in _batches(timers):
         methods = [(due, call[:2]) for due, call in batch]
         yield _encode(methods), _encode([call[2] for _, call in batch])

@@ -211,6 +211,7 @@ class NodeHistory:
     stored: list[int] = field(default_factory=list)
     """The term of each entry that the node reported as stored, starting at index 1."""
     covered: int = 0
+    damaged_index: int = 0
     """The last index of the newest snapshot that the node reported as stored."""
     was_lost: bool = False
     """Whether the disk was ever lost. If so, `stored` may lack acknowledged entries."""
@@ -347,7 +348,7 @@ def check_kept(
     writes = [effect for effect in effects if isinstance(effect, Persist)]
     _check_hard_state_kept(node_id, node, state.hard_state)
     covered = 0 if state.snapshot is None else state.snapshot.index
-    if covered < node.covered:
+    if covered < node.covered != node.damaged_index:
         raise InvariantViolated(
             f"kept promise: {node_id} had stored a snapshot up to index {node.covered}, but "
             f"starts with one up to {covered}"
@@ -617,9 +618,10 @@ class SafetyChecker:
         """Record that a node's disk was damaged or replaced on purpose: it may lose any data."""
         self._nodes[node_id] = NodeHistory(was_lost=True, is_unknown=True)
 
-    def snapshot_damaged(self, node_id: NodeId) -> None:
+    def snapshot_damaged(self, node_id: NodeId, index: int) -> None:
         """Record that the simulation damaged a node's newest snapshot: it may start without it."""
-        self._nodes[node_id].covered = 0
+        # Remember the index, because a node that has loaded the snapshot may report it only later.
+        self._nodes[node_id].covered, self._nodes[node_id].damaged_index = 0, index
 
     def observe(
         self, node_id: NodeId, core: RaftCore, events: Sequence[Event], effects: Sequence[Effect]

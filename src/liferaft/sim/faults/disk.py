@@ -296,7 +296,7 @@ def _flip_snapshot(
     path, content = paths[-1], disk.content(paths[-1])
     offset = draw.randrange(len(content))
     back = disk.overwrite(path, offset, bytes([content[offset] ^ (1 << draw.randrange(8))]))
-    world.safety.snapshot_damaged(node_id)
+    world.safety.snapshot_damaged(node_id, int(path.rpartition("/")[2].partition("-")[0]))
 
     def undo() -> None:
         back()
