@@ -201,7 +201,7 @@ def test_a_timer_without_memory_halts_the_node() -> None:
 def test_a_skipped_entry_drops_its_timers(caplog: pytest.LogCaptureFixture) -> None:
     replica = Replica(skipped_entry=3).arm("memory")
     before, entry = list(replica.machine.digest_pieces()), replica.log.time(clock=1.0)
-    with pytest.raises(CannotApply, match="is to be skipped") as halted:
+    with pytest.raises(CannotApply, match="is skipped") as halted:
         replica.apply(entry)
     assert before == list(replica.machine.digest_pieces())
     replica.machine.override(Halt(3, halted.value), 3)
