@@ -183,6 +183,7 @@ def test_a_node_that_differs_answers_no_read_and_stores_nothing_even_after_a_res
             cluster.run(cluster.restart("n3"))
             wait_halted(cluster, "n3")
         assert "Register.numbers" in node().status().problem
+        assert 7 == cluster.run(cluster.stub(Register, reads="follower", nodes=["n3"]).first())
         cluster.kill("n2")
         cluster.run(cluster.stub(Register).add(1))  # n3 still stores entries and votes.
 

@@ -303,7 +303,8 @@ class Driver:
 
     def read(self, read: Read, kind: ReadKind = ReadKind.QUORUM) -> None:
         """Queue a linearizable read. `read` is called when the state machine may be read."""
-        # A follower that cannot write may never get the entries up to the read index.
+        # A follower that cannot write or has halted may never apply the read index. Name no leader,
+        # or the read would be asked again at once, without end.
         if self._is_stopped or (kind is _FOLLOW and self._is_stalled_follower()):
             read.rejected(None)
             return
@@ -311,7 +312,7 @@ class Driver:
         self._schedule()
 
     def _is_stalled_follower(self) -> bool:
-        return self.core.is_disk_stalled() and self.core.role != "leader"
+        return self.halt is not None or (self.core.is_disk_stalled() and self.core.role != "leader")
 
     @property
     def is_stopped(self) -> bool:
