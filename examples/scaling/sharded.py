@@ -59,7 +59,7 @@ def main() -> None:
         if store.get(key) != b"value of " + key:
             raise SystemExit(f"{key!r} does not have the value that was written")
     for name, cluster in store.stores.items():
-        print(f"cluster {name} stores {cluster.size()} keys")
+        print(f"cluster {name} stores {cluster.status().keys} keys")
     store.close()
 
 

@@ -12,7 +12,7 @@ The packages, from the highest layer to the lowest:
     cli                        the command `liferaft`
     demo, testing              the demonstration; clusters for your tests
     sim                        the cluster simulator
-    recipes                    replicated objects that are ready to use
+    recipes                    locks, a key-value store, queues and schedules that are ready to use
     http, interceptors, ops    HTTP access; retries, metrics, tracing; `Node` and node processes
     api                        serve and connect
     replicated                 runs a class as a replicated state machine
@@ -28,7 +28,17 @@ import threading  # noqa: F401 - it must be loaded before the exit, to detect a 
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from liferaft.api import aclose, aconnect, adescribe, aserve, close, connect, describe, serve
+    from liferaft.api import (
+        BackgroundLoop,
+        aclose,
+        aconnect,
+        adescribe,
+        aserve,
+        close,
+        connect,
+        describe,
+        serve,
+    )
     from liferaft.errors import (
         AddressError,
         ClusterReplaced,
@@ -63,6 +73,7 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
+    from liferaft.ops.client import Client
     from liferaft.ops.embedded.handle import Node
     from liferaft.replicated.object_api import (
         after,
@@ -80,7 +91,7 @@ if TYPE_CHECKING:
     from liferaft.rpc.client.stub_creator import CallerStubCreator
     from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.context.cancellation import cancelled
-    from liferaft.rpc.context.deadline import deadline
+    from liferaft.rpc.context.deadline import deadline, time_left
     from liferaft.rpc.context.reads import Within
     from liferaft.rpc.protocol.incoming import MemoryLimits
     from liferaft.rpc.runtime.typed_calls import acall
@@ -97,8 +108,10 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AddressError",
+    "BackgroundLoop",
     "CalleeStub",
     "CallerStubCreator",
+    "Client",
     "ClusterReplaced",
     "ConfigurationError",
     "ConnectionLost",
@@ -171,6 +184,7 @@ __all__ = [
     "random",
     "role",
     "serve",
+    "time_left",
     "uuid4",
     "version",
     "watch",
@@ -204,7 +218,9 @@ _MODULES: Final = {
     "Tokens": "liferaft.rpc.server.access",
     "new_token": "liferaft.rpc.server.access",
     "cancelled": "liferaft.rpc.context.cancellation",
-    "deadline": "liferaft.rpc.context.deadline",
+    **dict.fromkeys(("deadline", "time_left"), "liferaft.rpc.context.deadline"),
+    "BackgroundLoop": "liferaft.api",
+    "Client": "liferaft.ops.client",
     "Description": "liferaft.rpc.schema.description",
     "interface_class": "liferaft.rpc.schema.generation",
     "Within": "liferaft.rpc.context.reads",

@@ -15,6 +15,7 @@ from prompt_toolkit.output import DummyOutput
 
 import liferaft
 from liferaft.cli import main, shell
+from liferaft.cli.connection import ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
 from liferaft.cli.shell import Session, completions
@@ -213,7 +214,7 @@ def test_shell_stops_at_the_first_error_in_a_pipe(
 async def session_at(
     address: str, shown: list[str]
 ) -> tuple[RemoteServer, Session, dict[str, Any]]:
-    host = RemoteServer(address)
+    host = RemoteServer(ConnectionOptions(address=address))
     objects = {name: await host.object(name) for name in await host.names()}
     return host, Session(objects, timeout=10, show=shown.append), objects
 

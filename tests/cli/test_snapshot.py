@@ -12,7 +12,7 @@ import pytest
 import liferaft
 from liferaft.cli.exits import ExitStatus
 from liferaft.ops.local_cluster import free_addresses
-from liferaft.recipes.lock import Lock
+from liferaft.recipes import Compacted, Coordination, LockLost, Store
 from liferaft.recipes.todo import Todo
 from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node
 
@@ -166,20 +166,25 @@ def test_tokens_rise_with_each_restore_of_one_backup_and_each_stub_is_told_once(
     peers, file = f"n1={address}", tmp_path / "lock.backup"
 
     def node(name: str) -> Any:
-        hosted = ["--object", "Lock=liferaft.recipes.lock:LeaseLock"]
-        return running_node("n1", tmp_path / name, peers, "--cluster", name, *hosted)
+        return running_node("n1", tmp_path / name, peers, "--cluster", name, "--recipes")
 
     def next_token() -> int:
-        token = lock.acquire("ann", 60.0).token
-        lock.release(token)
+        session = lock.open("ann", 600)
+        token = lock.claim(session, 1, "lock")
+        lock.close(session)
         return token
+
+    def next_revision() -> int:
+        with Store(address) as store:
+            return store.put("key", "")
 
     with ExitStack() as stack:
         with node("first"):
-            lock = liferaft.connect(Lock, address, name="Lock", timeout=DEADLINE)
+            lock = liferaft.connect(Coordination, address, timeout=DEADLINE)
             stack.callback(liferaft.close, lock)
+            old_session = lock.open("bob", 600)
             assert 0 == run("snapshot", "save", address, file).returncode
-            tokens = [next_token(), next_token()]
+            tokens, revisions = [next_token(), next_token()], [next_revision()]
         for name in ("second", "third", "recovered"):
             new = [
                 "--id",
@@ -201,8 +206,14 @@ def test_tokens_rise_with_each_restore_of_one_backup_and_each_stub_is_told_once(
                 with pytest.raises(liferaft.ClusterReplaced):
                     next_token()
                 tokens += [next_token(), next_token()]
+                revisions.append(next_revision())
+                with pytest.raises(LockLost):
+                    lock.renew(old_session)
+                with Store(address) as store, pytest.raises(Compacted):
+                    next(store.watch("", revision=revisions[-2] + 1))
 
     assert sorted(set(tokens)) == tokens
+    assert sorted(set(revisions)) == revisions
 
 
 NODE_PID = os.getpid()

@@ -101,6 +101,6 @@ def test_other_code_than_the_active_one_is_not_used_as_the_old_code(
     assert "is not the class that wrote the log" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("options", ["", "--hold", "a:1 --hold --release", "--check a:B"])
+@pytest.mark.parametrize("options", ["--data d", "a:1 --hold --release", "--check a:B"])
 def test_incomplete_or_conflicting_options_are_refused(options: str) -> None:
     assert 2 == run(["upgrade", *options.split()])

@@ -307,13 +307,13 @@ def test_a_directory_in_use_can_be_inspected_but_not_repaired(data: Path, run: R
     after = contents(data)
     unlock()
 
-    for status, out, _ in told:
+    for status, _, err in told:
         assert 0 == status
-        assert out.startswith(f"A node is running on {data} and may be writing, so ")
+        assert err.startswith(f"A node is running on {data} and may be writing, so ")
     assert ExitStatus.USAGE == refused[0]
     assert f"liferaft: {data} is in use by process " in refused[2]
     assert before == after
-    assert "A node is running" not in run("verify", data)[1]
+    assert "A node is running" not in run("verify", data)[2]
 
 
 def test_repair_without_yes_prints_what_would_be_lost(data: Path, run: Run) -> None:

@@ -25,12 +25,12 @@ import uvloop
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.ops.local_cluster import LocalCluster, free_addresses
-from liferaft.recipes.kv import KeyValue
+from liferaft.sim.dictionary import Dictionary
 from tests.cluster.latency_probes import Interval, merged, onlooker
 
 VALUE_BYTES = 1024
 LANES = 64
-OBJECT = "liferaft.recipes.kv:KeyValue"
+OBJECT = "liferaft.sim.dictionary:Dictionary"
 
 
 class Load:
@@ -112,7 +112,7 @@ async def measure(megabytes: int, nodes: int, still: Callable[[], Sequence[Inter
     # Only requested snapshots are taken.
     never = ["--snapshot-entries", str(10**9), "--snapshot-log-bytes", str(10**12)]
     async with LocalCluster(nodes, objects=[OBJECT], options=never) as cluster:
-        store: Any = await liferaft.aconnect(KeyValue, cluster.address, timeout=60)
+        store: Any = await liferaft.aconnect(Dictionary, cluster.address, timeout=60)
         load = Load(store, megabytes * 1024, still)
         began = time.perf_counter()
         await load.fill()

@@ -6,7 +6,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import InvalidArgument
-from liferaft.recipes.kv import KeyValue
+from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 
@@ -28,7 +28,7 @@ def terms(cluster: SimulatedCluster) -> set[int]:
 @pytest.mark.parametrize("value_bytes", [300_000, 3_000_000])
 def test_the_leader_stays_while_values_travel_for_seconds(value_bytes: int) -> None:
     """Heartbeats behind 3 MB would arrive three seconds late."""
-    with SimulatedCluster(KeyValue, seed=3) as cluster:
+    with SimulatedCluster(Dictionary, seed=3) as cluster:
 
         async def scene() -> None:
             store: AsyncStore = cluster.stub(AsyncStore)
@@ -46,7 +46,7 @@ def test_the_leader_stays_while_values_travel_for_seconds(value_bytes: int) -> N
 
 
 def test_a_follower_that_was_away_gets_large_values_without_an_election() -> None:
-    with SimulatedCluster(KeyValue, seed=4) as cluster:
+    with SimulatedCluster(Dictionary, seed=4) as cluster:
 
         async def scene() -> None:
             store: AsyncStore = cluster.stub(AsyncStore)
@@ -71,7 +71,7 @@ def test_a_command_that_is_too_large_for_an_entry_is_refused(
     """With the header that nodes add, the frame would be too large to be sent to a follower."""
     frame_bytes_max = 1_000_000
     monkeypatch.setattr("liferaft.replicated.node_factory.FRAME_BYTES_MAX", frame_bytes_max)
-    with SimulatedCluster(KeyValue, seed=5) as cluster:
+    with SimulatedCluster(Dictionary, seed=5) as cluster:
 
         async def scene() -> None:
             store: AsyncStore = cluster.stub(AsyncStore)

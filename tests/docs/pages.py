@@ -86,6 +86,9 @@ class Shell:
         ports = sorted(set(re.findall(r"127\.0\.0\.1:(\d{4})\b", page)))
         for port, address in zip(ports, free_addresses(len(ports)) if ports else (), strict=True):
             page = re.sub(rf"\b{port}\b", address.rpartition(":")[2], page)
+        if "is ready at" in page:
+            # Pages run at the same time, so each needs its own default address.
+            self._execute(f"export LIFERAFT_ADDRESS={re.findall('is ready at (.*)', page)[0]}")
         blocks = [block for block in blocks_of(page) if not block.is_checked_elsewhere]
         while blocks:
             note, language, text = blocks.pop(0)
@@ -125,7 +128,13 @@ class Shell:
             self._execute(f"<>.keyboard >{output} {command.removesuffix('&')} &")
             is_ok = wait_until(has_started)
         elif command.startswith(
-            ("liferaft member list", "liferaft status", "liferaft transfer", "liferaft upgrade $")
+            (
+                "liferaft queue list",
+                "liferaft member list",
+                "liferaft status",
+                "liferaft transfer",
+                "liferaft upgrade $",
+            )
         ):
             # The page shows the state after the nodes have caught up.
             is_ok = wait_until(succeeds)

@@ -11,10 +11,8 @@ from tests.docs.pages import ROOT
 PROGRAMS = [file for file in sorted(ROOT.glob("examples/*/*.py")) if "__main__" in file.read_text()]
 
 
-def test_each_example_has_a_program() -> None:
-    assert {file.parent for file in ROOT.glob("examples/*/README.md")} == {
-        program.parent for program in PROGRAMS
-    }
+def test_each_example_has_a_readme() -> None:
+    assert all((program.parent / "README.md").exists() for program in PROGRAMS)
 
 
 @pytest.mark.processes

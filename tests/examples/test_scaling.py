@@ -22,7 +22,7 @@ def test_each_key_is_stored_by_one_of_two_clusters(local_cluster: LocalClusterFa
         timeout=120,
         check=False,
     )
-    sizes = {name: cluster.connect(KeyValue).size() for name, cluster in clusters.items()}
+    sizes = {name: cluster.connect(KeyValue).status().keys for name, cluster in clusters.items()}
 
     assert (0, "") == (done.returncode, done.stderr)
     assert 100 == sum(sizes.values())

@@ -13,13 +13,13 @@ from liferaft.errors import (
     ProtocolError,
 )
 from liferaft.raft.types import Entry
-from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.command import CommandKind, pack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import SectionKind, read_sections, write_sections
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.codec import decode_frame, encode
+from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.frames import joined
 from tests.fuzz.target import Broken, Target, join, pieces
@@ -64,7 +64,7 @@ def run_commands(data: bytes) -> None:
 
 
 def new_machine() -> ReplicatedMachine:
-    return ReplicatedMachine({"Todo": TodoList(), "KeyValue": KeyValue()})
+    return ReplicatedMachine({"Todo": TodoList(), "KeyValue": Dictionary()})
 
 
 def client_frames() -> list[bytes]:

@@ -6,13 +6,14 @@ from tests.mutation.mutants import (
     disk,
     elections,
     membership,
+    recipes,
     replication,
     snapshots,
 )
 
 ALL = [
     mutant
-    for module in (elections, replication, membership, snapshots, disk, clients, calls)
+    for module in (elections, replication, membership, snapshots, disk, clients, calls, recipes)
     for mutant in module.MUTANTS
 ]
 MUTANTS = {mutant.name: mutant for mutant in ALL}

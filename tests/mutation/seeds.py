@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, simulate
+from liferaft.sim.run import SimulationFailed, run_seed
 from tests.mutation.catalog import ALL
 from tests.mutation.mutant import Mutant, applied
 
@@ -28,7 +28,7 @@ def first_failure(mutant: Mutant) -> SimulationFailed:
     with applied(mutant):
         for seed in dict.fromkeys([KNOWN.get(mutant.name, 0), *range(SEEDS_MAX)]):
             try:
-                simulate(seed, options_of(mutant))
+                run_seed(seed, options_of(mutant))
             except SimulationFailed as failure:
                 return failure
     raise AssertionError(f"none of {SEEDS_MAX} seeds detects {mutant.name}")

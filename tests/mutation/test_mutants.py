@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from liferaft.sim.run import simulate
+from liferaft.sim.run import run_seed
 from tests.mutation.catalog import ALL, MUTANTS
 from tests.mutation.mutant import ROOT, Edit, Mutant, applied
 from tests.mutation.runner import RunTests, pytest_id, runner
@@ -74,11 +74,11 @@ def test_the_simulator_detects_the_mutant(mutant: Mutant) -> None:
     failure = first_failure(mutant)
 
     if failure.seed != KNOWN.get(mutant.name):
-        simulate(failure.seed, options_of(mutant))  # the next test does not cover this seed
+        run_seed(failure.seed, options_of(mutant))  # the next test does not cover this seed
 
 
 @pytest.mark.slow
 def test_the_known_seeds_pass_without_mutants() -> None:
     """Otherwise the failures above could have another cause than the mutant."""
     for seed, options in {(KNOWN.get(each.name, 0), options_of(each)) for each in SIMULATED}:
-        simulate(seed, options)
+        run_seed(seed, options)

@@ -1,10 +1,10 @@
 """A recursion ends at the same depth on a node that was restarted and on one that was not."""
 
-from liferaft.recipes.kv import KeyValue
-from liferaft.recipes.lock import LeaseLock
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.recursion import recursive_methods
+from liferaft.sim.dictionary import Dictionary
 from tests.replicated.commands import ALICE, Log, failure_of
+from tests.replicated.lease_lock import LeaseLock
 
 
 class Book:
@@ -36,4 +36,4 @@ def test_the_first_recursion_of_a_process_is_as_deep_as_later_ones() -> None:
 
 def test_only_methods_that_may_recurse_are_slowed_down() -> None:
     assert {"count", "_chapters"} == recursive_methods(Book)
-    assert not recursive_methods(KeyValue) | recursive_methods(LeaseLock)
+    assert not recursive_methods(Dictionary) | recursive_methods(LeaseLock)

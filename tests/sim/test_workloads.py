@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.context.reads import ReadMode
+from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed, simulate
 from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, Client, _key
@@ -149,7 +149,7 @@ class ByViews(BuiltinWorkload):
 
     async def _get(self, client: Client) -> None:
         name = DICTIONARY + client.random.choice(VIEWS)
-        store: Any = client.stub(name, KeyValue)
+        store: Any = client.stub(name, Dictionary)
         try:
             await self._call_get(client, store, _key(client.random.randrange(KEYS)))
         except LiferaftError as error:

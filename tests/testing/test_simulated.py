@@ -8,8 +8,8 @@ import pytest
 import liferaft
 from examples.bank.bank import Bank, InsufficientFunds
 from liferaft.errors import ConfigurationError, InvariantViolated, NoLeader
-from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import Todo, TodoList
+from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
 from tests.sim.banks import NondeterministicBank
 
@@ -118,14 +118,14 @@ def test_a_paused_leader_is_replaced(simulated_cluster: SimulatedClusterFactory)
 def test_a_cluster_can_serve_several_objects(
     simulated_cluster: SimulatedClusterFactory,
 ) -> None:
-    cluster = simulated_cluster({"Bank": Bank, "one": KeyValue, "two": KeyValue})
-    one, two = cluster.stub(KeyValue, "one"), cluster.stub(KeyValue, "two")
+    cluster = simulated_cluster({"Bank": Bank, "one": Dictionary, "two": Dictionary})
+    one, two = cluster.stub(Dictionary, "one"), cluster.stub(Dictionary, "two")
     cluster.run(one.put(b"k", b"v"))
 
     assert (b"v", None) == (cluster.run(one.get(b"k")), cluster.run(two.get(b"k")))
     assert {} == cluster.run(cluster.stub(Bank).balances())
     with pytest.raises(ConfigurationError, match="pass the name of the object"):
-        cluster.stub(KeyValue)
+        cluster.stub(Dictionary)
 
 
 def test_different_replicas_are_reported(simulated_cluster: SimulatedClusterFactory) -> None:

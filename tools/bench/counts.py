@@ -35,8 +35,8 @@ from typing_extensions import override
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.config import NodeConfig
 from liferaft.errors import Unreachable
-from liferaft.recipes.kv import KeyValue
 from liferaft.replicated.node_factory import replicated_node
+from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.loop import WALL_START, run_simulated, running_loop
 from liferaft.storage.disk import SystemDisk
 from liferaft.transport.address import Address
@@ -101,7 +101,7 @@ async def _run_cluster(scenario: Scenario, directory: str) -> dict[str, int]:
         for name in peers:
             node = replicated_node(
                 NodeConfig(name, peers, f"{directory}/{name}"),
-                {"KeyValue": KeyValue()},
+                {"Dictionary": Dictionary()},
                 network=network,
                 disk=_Disk(counts),
                 random=Random(name),
@@ -110,7 +110,7 @@ async def _run_cluster(scenario: Scenario, directory: str) -> dict[str, int]:
             )
             await node.start()
             stack.push_async_callback(node.stop)
-        store: Any = await aconnect(KeyValue, ",".join(peers.values()), network=network)
+        store: Any = await aconnect(Dictionary, ",".join(peers.values()), network=network)
         stack.push_async_callback(aclose, store)
         await store.put(b"", b"")  # waits for the election
         stack.callback(asyncio.create_task(_advance_clock()).cancel)

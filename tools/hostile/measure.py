@@ -18,8 +18,8 @@ from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.local_cluster import LocalCluster
-from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.wire.codec import encode
+from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
 from tools.hostile.attacks import ATTACKS, Attacker, Target
@@ -88,7 +88,7 @@ async def measure(name: str, seconds: float) -> Outcome:
         load = Load()
         async with contextlib.AsyncExitStack() as stack:
             for number in range(CLIENTS):
-                stub: Any = await api.aconnect(KeyValue, address, name="KeyValue")
+                stub: Any = await api.aconnect(Dictionary, address, name="KeyValue")
                 stack.push_async_callback(api.aclose, stub)
                 load.add(stub, number)
             async with load:
@@ -164,7 +164,9 @@ class Load:
 async def _serve(name: str) -> AsyncIterator[tuple[int, Target, str]]:
     """Start a cluster for an attack on nodes, otherwise a plain server."""
     if ATTACKS[name].is_for_nodes:
-        async with LocalCluster(3, objects=["KeyValue=liferaft.recipes.kv:KeyValue"]) as cluster:
+        async with LocalCluster(
+            3, objects=["KeyValue=liferaft.sim.dictionary:Dictionary"]
+        ) as cluster:
             status = await cluster.wait_leader()
             leader = status.node_id
             others = tuple(node for node in cluster.nodes if node != leader)
@@ -197,7 +199,7 @@ async def _start_attackers(name: str, target: Target) -> ChildProcess:
 async def _answers(address: str) -> bool:
     """Return whether the server accepts a new client."""
     try:
-        stub: Any = await api.aconnect(KeyValue, address, name="KeyValue")
+        stub: Any = await api.aconnect(Dictionary, address, name="KeyValue")
     except LiferaftError:
         return False
     await api.aclose(stub)
@@ -220,9 +222,9 @@ async def _ended(task: "asyncio.Task[int]") -> int:
 
 
 async def serve(ended: asyncio.Event, tell: "asyncio.Future[str]") -> None:
-    """Serve a `KeyValue` until `ended`."""
+    """Serve a `Dictionary` until `ended`."""
     async with await api.aserve(
-        KeyValue(), KeyValue, "127.0.0.1:0", name="KeyValue", threads=0
+        Dictionary(), Dictionary, "127.0.0.1:0", name="KeyValue", threads=0
     ) as host:
         tell.set_result(str(host.address))
         await ended.wait()

@@ -2,16 +2,19 @@
 
 `main` lists the subcommands, runs them and reports errors; `exits` defines the exit statuses.
 
+    lock, cron, kv, queue          use the recipes; `elect` and `locks` are in lock
     call, describe, shell, http    work with any server, without its interface
-    run_node, member, demo         run and change clusters; `transfer` is in member
+    up, run_node, member, demo     run and change clusters; `transfer` is in member
     status                         reports the health of a cluster
     upgrade                        shows or holds the version of the classes, and tests a new class
     snapshot, wal, recover         work with data directories and backups
     sim, check                     are for tests
     certs                          creates certificates and tokens
+    completion                     prints a script for the shell
 
-Several commands share `connection` (TLS and token options, finding the leader) and `remote` (stubs
-made from a server's description, arguments parsed from text).
+Several commands share `connection` (address, TLS and token options, finding the leader), `output`
+(tables and JSON) and `remote` (stubs made from a server's description, arguments parsed from text).
+`command` and `guard` run a user's command, and stop it when its lock is lost.
 
 The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package
 needs `liferaft[cli]`; importing it does not import cyclopts or rich.

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from cyclopts import Parameter
 
-from liferaft.cli.connection import ConnectionOptions
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer, annotation_of, is_stream, read_json
 from liferaft.errors import ConfigurationError, InvalidArgument, LiferaftError, RemoteError
@@ -19,11 +19,10 @@ from liferaft.rpc.wire.values import JsonCodec
 
 
 def call(
-    address: str,
     method: str,
     /,
     *arguments: Annotated[str, Parameter(allow_leading_hyphen=True)],
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
     reads: str = "linearizable",
 ) -> int:
     """Call a method and print its result as JSON.
@@ -33,8 +32,6 @@ def call(
 
     Parameters
     ----------
-    address
-        Address of the server: 127.0.0.1:7400, unix:/path, or several separated by commas.
     method
         Method name: Todo.add, or only add if the server has one object.
     arguments
@@ -44,7 +41,7 @@ def call(
     reads
         How to read a replicated object: linearizable, lease, follower, within:SECONDS or stale.
     """
-    asyncio.run(_call(RemoteServer(address, connection, parse_reads(reads)), method, arguments))
+    asyncio.run(_call(RemoteServer(connection, parse_reads(reads)), method, arguments))
     return ExitStatus.OK
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
 from liferaft.rpc.server.access import new_token
 
 certs = App(name="certs", help="Create certificates for development, and tokens.")
@@ -12,7 +13,12 @@ certs = App(name="certs", help="Create certificates for development, and tokens.
 
 @certs.command
 def authority(
-    directory: Path, /, *, name: str = "liferaft development", force: bool = False
+    directory: Path,
+    /,
+    *,
+    name: str = "liferaft development",
+    force: bool = False,
+    json: Json = False,
 ) -> int:
     """Create a certificate authority, and print the path of its certificate.
 
@@ -28,7 +34,8 @@ def authority(
     """
     from liferaft.ops.certificates import make_authority  # noqa: PLC0415 - an optional extra
 
-    print(make_authority(directory, name=name, force=force))
+    path = str(make_authority(directory, name=name, force=force))
+    report(json, {"certificate": path}, path)
     return ExitStatus.OK
 
 
@@ -41,6 +48,7 @@ def issue(
     host: tuple[str, ...] = ("localhost", "127.0.0.1", "::1"),
     days: int = 397,
     force: bool = False,
+    json: Json = False,
 ) -> int:
     """Issue a certificate for a server or a client, and print its path.
 
@@ -59,12 +67,14 @@ def issue(
     """
     from liferaft.ops.certificates import issue_certificate  # noqa: PLC0415 - an optional extra
 
-    print(issue_certificate(directory, name, hosts=host, days=days, force=force))
+    path = str(issue_certificate(directory, name, hosts=host, days=days, force=force))
+    report(json, {"certificate": path}, path)
     return ExitStatus.OK
 
 
 @certs.command
-def token() -> int:
+def token(*, json: Json = False) -> int:
     """Print a new random token for the token file of a server."""
-    print(new_token())
+    secret = new_token()
+    report(json, {"token": secret}, secret)
     return ExitStatus.OK

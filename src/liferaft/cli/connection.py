@@ -1,12 +1,8 @@
-"""How commands connect: the options for timeout, TLS and token, and the search for the leader.
-
-A token is never a command-line option, because other users can list the arguments of processes.
-"""
+"""How commands connect: the options for address, TLS and token, and the search for the leader."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from itertools import compress
 from typing import Final, TypeVar
 
@@ -15,9 +11,9 @@ from cyclopts import Parameter
 from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.errors import ConnectionLost, DeadlineExceeded, NoLeader
-from liferaft.rpc.server.access import read_token
+from liferaft.ops.client import Client
+from liferaft.ops.settings import ClientSettings
 from liferaft.transport.address import parse_address
-from liferaft.transport.tls import Tls, tls_from
 
 ResultT = TypeVar("ResultT")
 
@@ -32,62 +28,34 @@ SILENT: Final = (
     " docs/guides/stuck.md"
 )
 
-TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
-"""The environment variable with the token, used if `--token-file` is not given."""
-
 
 @Parameter(name="*", group="Connection options")
-@dataclass(frozen=True)
-class ConnectionOptions:
-    """The options of all commands that connect to a server."""
+@dataclass(frozen=True, kw_only=True)
+class ConnectionOptions(ClientSettings):
+    """The options of all commands that connect to a server. `main` adds the configured values."""
 
-    timeout: float = 10.0
-    """Time limit for connecting and for each call, in seconds. Streams have no limit."""
+    config: str = ""
+    """Configuration file (TOML), whose keys are the names of these options; by default
+    liferaft.toml."""
 
-    tls: bool = False
-    """Use TLS, and trust the certificate authorities of this system."""
+    def client(self) -> Client:
+        """Return a client with these settings, for the recipes' helpers."""
+        return Client(**asdict(self))
 
-    tls_authority: str = ""
-    """Use TLS, and trust only the certificate authority in this file (PEM)."""
 
-    tls_certificate: str = ""
-    """File with the client certificate, if the server requires one (PEM)."""
-
-    tls_key: str = ""
-    """File with the key of the client certificate (PEM)."""
-
-    tls_name: str = ""
-    """Host name in the server's certificate, if it differs from the address."""
-
-    token_file: str = ""
-    """File with the token for the server. By default the variable LIFERAFT_TOKEN is used."""
-
-    insecure: bool = False
-    """Allow sending the token without TLS to another machine."""
-
-    def credentials(self) -> Tls | None:
-        """Return the TLS settings, or None for a connection without TLS."""
-        found = tls_from(self.tls_certificate, self.tls_key, self.tls_authority, self.tls_name)
-        return Tls() if found is None and self.tls else found
-
-    def token(self) -> str:
-        """Return the token, or "" if there is none; raises `ConfigurationError`."""
-        if self.token_file:
-            return read_token(self.token_file)
-        return os.environ.get(TOKEN_VARIABLE, "")
+UNSET: Final = ConnectionOptions()
+"""cyclopts requires a default for a group of options. It is never used: `main` adds an address."""
 
 
 async def ask_leader(
-    addresses: str,
-    connection: ConnectionOptions | None,
+    connection: ConnectionOptions,
     work: Callable[[NodeAdmin], Awaitable[ResultT]],
 ) -> ResultT:
     """Call `work` with a connection to the leader, and return its result.
 
-    Raises `NoLeader` if the nodes at `addresses` have no leader within the timeout.
+    Raises `NoLeader` if the nodes at the address have no leader within the timeout.
     """
-    connection = connection or ConnectionOptions()
-    admin = await _connect(await _leader_address(addresses, connection), connection)
+    admin = await _connect(await _leader_address(connection.address, connection), connection)
     try:
         return await work(admin)
     finally:

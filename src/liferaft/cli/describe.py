@@ -4,7 +4,7 @@ import asyncio
 
 import msgspec
 
-from liferaft.cli.connection import ConnectionOptions
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
 from liferaft.errors import NoSuchObject
@@ -13,25 +13,22 @@ from liferaft.rpc.schema.generation import python_source
 
 
 def describe(
-    address: str,
     object: str = "",  # noqa: A002 - shown as OBJECT in the help
     /,
     *,
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
     json: bool = False,
 ) -> int:
     """Print the interface of an object as Python source, with its docstrings.
 
     Parameters
     ----------
-    address
-        Address of the server: 127.0.0.1:7400, unix:/path, or several separated by commas.
     object
         Name of the object; by default all objects are printed.
     json
         Print each description as one line of JSON.
     """
-    described = asyncio.run(_describe(RemoteServer(address, connection), object))
+    described = asyncio.run(_describe(RemoteServer(connection), object))
     if json:
         for each in described:
             print(msgspec.json.encode(each).decode())

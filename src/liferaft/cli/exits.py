@@ -24,6 +24,7 @@ from liferaft.errors import (
     RemoteError,
     StorageError,
 )
+from liferaft.recipes.errors import BadInput, LimitReached, Lost, NotGranted
 
 
 class ExitStatus(IntEnum):
@@ -44,6 +45,10 @@ class ExitStatus(IntEnum):
     """The server refused the request. Nothing was executed."""
     DAMAGED = 6
     """The data on disk is damaged, or the disk failed."""
+    BUSY = 75
+    """The lock or a job was not available in time. sysexits.h calls it a temporary failure."""
+    LOST = 76
+    """The lock or the job was lost, and the command was stopped."""
     INTERRUPTED = 130
     """The user pressed Ctrl-C. Shells use the same status for SIGINT."""
     OUTPUT_CLOSED = 141
@@ -51,6 +56,10 @@ class ExitStatus(IntEnum):
 
 
 STATUS_BY_ERROR: Final[tuple[tuple[type[LiferaftError], ExitStatus], ...]] = (
+    (BadInput, ExitStatus.USAGE),
+    (NotGranted, ExitStatus.BUSY),
+    (Lost, ExitStatus.LOST),
+    (LimitReached, ExitStatus.REFUSED),
     (DataDirectoryError, ExitStatus.USAGE),
     (StorageError, ExitStatus.DAMAGED),
     (InvariantViolated, ExitStatus.DAMAGED),

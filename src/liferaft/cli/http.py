@@ -2,7 +2,7 @@
 
 import asyncio
 
-from liferaft.cli.connection import ConnectionOptions
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
 from liferaft.errors import NoSuchObject
@@ -10,26 +10,22 @@ from liferaft.http.gateway import Gateway
 
 
 def http(
-    address: str,
-    /,
     *,
     host: str = "127.0.0.1",
     port: int = 8080,
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
 ) -> int:
     """Serve the objects of a server over HTTP and JSON, with an OpenAPI document at /openapi.json.
 
     Parameters
     ----------
-    address
-        Address of the server: 127.0.0.1:7400, unix:/path, or several separated by commas.
     host
         Address on which to listen for HTTP. The gateway does not authenticate clients: use a
         reverse proxy for that.
     port
         Port for HTTP.
     """
-    asyncio.run(_serve(RemoteServer(address, connection), host, port))
+    asyncio.run(_serve(RemoteServer(connection), host, port))
     return ExitStatus.OK
 
 

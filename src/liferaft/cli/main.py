@@ -18,14 +18,23 @@ from liferaft.cli.exits import ExitStatus, message_of, status_of
 from liferaft.errors import LiferaftError
 
 if TYPE_CHECKING:
-    from cyclopts import App, CycloptsError
+    from cyclopts import App, ArgumentCollection, CycloptsError
 
+RECIPES: Final = "Locks, keys, queues and schedules"
 OBJECTS: Final = "Remote objects"
 CLUSTERS: Final = "Clusters"
 DATA: Final = "Data directories"
 TESTS: Final = "Tests"
+OTHER: Final = "Other"
 
 COMMANDS: Final = {
+    "up": (CLUSTERS, "Run a cluster on this machine."),
+    "lock": (RECIPES, "Run a command while holding a lock."),
+    "elect": (RECIPES, "Keep a command running on one of several machines."),
+    "cron": (RECIPES, "Run a command on a schedule, on one of several machines."),
+    "locks": (RECIPES, "List the holders and waiters of all locks, or release one."),
+    "kv": (RECIPES, "Read, write and watch the key-value store."),
+    "queue": (RECIPES, "Put jobs into queues, work on them, and list them."),
     "call": (OBJECTS, "Call a method and print its result as JSON."),
     "describe": (OBJECTS, "Print the interface of an object as Python source."),
     "shell": (OBJECTS, "Call methods interactively."),
@@ -42,11 +51,18 @@ COMMANDS: Final = {
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),
     "sim": (TESTS, "Simulate clusters with faults and check their safety properties."),
     "check": (TESTS, "Check whether a recorded history is linearizable."),
+    "completion": (OTHER, "Print a script with which your shell completes these commands."),
 }
 """Group and summary of each subcommand. Its function has the name of the subcommand."""
 
-MODULES: Final = {"node": "run_node", "transfer": "member"}
+MODULES: Final = {"node": "run_node", "transfer": "member", "elect": "lock", "locks": "lock"}
 """The subcommands whose module has another name than the subcommand."""
+
+ADDRESS_FIRST: Final = frozenset(
+    {"call", "describe", "shell", "http", "status", "member", "transfer", "upgrade", "snapshot"}
+)
+"""The subcommands that take the address also as their first argument. The recipes' commands do not,
+because names and keys often contain a colon."""
 
 EXTRAS: Final = {
     "cyclopts": "cli",
@@ -61,7 +77,8 @@ EPILOGUE: Final = """\
 `liferaft COMMAND --help` describes a command and its options.
 
 Exit status: 0 success, 1 negative result, 2 invalid arguments, 3 no server or no leader, 4 outcome
-unknown, 5 refused, 6 damaged data, 130 interrupted, 141 output closed."""
+unknown, 5 refused, 6 damaged data, 75 not available in time, 76 lock lost, 130 interrupted, 141
+output closed."""
 
 
 def main() -> NoReturn:
@@ -116,9 +133,11 @@ def create_app(command: str) -> "App":
         result_action="return_value",
         exit_on_error=False,
         print_error=False,
+        config=_add_settings,
     )
-    groups = {name: Group.create_ordered(name) for name in (OBJECTS, CLUSTERS, DATA, TESTS)}
-    app["--help"].group = app["--version"].group = Group.create_ordered("Options")
+    names = (CLUSTERS, RECIPES, OBJECTS, DATA, TESTS, OTHER)
+    groups = {name: Group.create_ordered(name) for name in names}
+    app["--help"].group = app["--version"].group = groups[OTHER]
     for name, (group, summary) in COMMANDS.items():
         module = MODULES.get(name, name)
         app.command(
@@ -137,11 +156,47 @@ def _run(arguments: Sequence[str]) -> int:
 
     app = create_app(arguments[0] if arguments else "")
     try:
-        status = app(arguments)
+        status = app(_with_address_option(app, arguments))
     except CycloptsError as error:
         return _fail(_usage_message(app, arguments, error), ExitStatus.USAGE)
     # cyclopts itself prints help and version, and then returns None.
     return ExitStatus.OK if status is None else int(status)
+
+
+def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentCollection") -> None:
+    """Take missing options from the environment and the configuration file."""
+    from cyclopts import Token  # noqa: PLC0415 - an optional extra
+
+    options = {each.name: each for each in arguments}
+    if words != ("node",) and "--token-file" not in options:
+        return
+    from liferaft.ops import settings  # noqa: PLC0415 - slow to import
+
+    read = settings.read_settings if words == ("node",) else settings.read_client_settings
+    config = next((token.value for token in options["--config"].tokens), None)
+    for name, value in read(settings.find_config(config)).items():
+        option = options[f"--{name.replace('_', '-')}"]
+        if not option.tokens and value is not None:
+            for each in value if isinstance(value, list) else [value]:
+                option.append(Token(keyword=option.name, value=str(each), source="settings"))
+
+
+def _with_address_option(app: "App", arguments: Sequence[str]) -> list[str]:
+    """Return the command line with `--address` before a first argument that is an address."""
+    words, apps, rest = app.parse_commands(arguments)
+    has_colon = any(":" in each for each in rest)
+    if not (has_colon and words and words[0] in ADDRESS_FIRST and apps[-1].default_command):
+        return list(arguments)
+    options = apps[-1].assemble_argument_collection()
+    if not any(each.name == "--address" for each in options):
+        return list(arguments)
+    flags = {name for each in options if each.is_flag() for name in each.names}
+    place = 0
+    while place < len(rest) and rest[place].startswith("--"):
+        place += 1 if rest[place] in flags or "=" in rest[place] else 2
+    if place < len(rest) and ":" in rest[place]:
+        return [*words, *rest[:place], "--address", *rest[place:]]
+    return list(arguments)
 
 
 def _usage_message(app: "App", arguments: Sequence[str], error: "CycloptsError") -> str:

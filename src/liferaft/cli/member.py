@@ -7,173 +7,153 @@ import asyncio
 import time
 from functools import partial
 
-import msgspec
 from cyclopts import App
 
-from liferaft.cli.connection import ConnectionOptions, ask_leader
+from liferaft.cli.connection import UNSET, ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report, table
 from liferaft.cluster.admin.interface import Member, Membership, NodeAdmin
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 
 
 @member.command(name="list")
-def show(
-    addresses: str, /, *, connection: ConnectionOptions | None = None, json: bool = False
-) -> int:
+def show(*, connection: ConnectionOptions = UNSET, json: bool = False) -> int:
     """List the members with their state, and how many more voters may fail.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas. One reachable node is enough.
     json
         Print one line of JSON.
     """
-    membership = asyncio.run(ask_leader(addresses, connection, lambda admin: admin.members()))
-    if json:
-        print(msgspec.json.encode(membership).decode())
-        return ExitStatus.OK
-    print(member_table(membership))
+    membership = asyncio.run(ask_leader(connection, lambda admin: admin.members()))
+    report(json, membership, member_table(membership))
     return ExitStatus.OK
 
 
 @member.command
 def add(
-    addresses: str,
     node: str,
-    address: str,
+    node_address: str,
     /,
     *,
     learner: bool = False,
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
 ) -> int:
     """Add a node that was started with --join. It votes as soon as it has the whole log.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas.
     node
         Name of the new node. The name of a removed node cannot be used again.
-    address
+    node_address
         Address at which other nodes and clients reach the new node.
     learner
         Add the node as a learner, which receives the log but never votes.
     """
-    asyncio.run(ask_leader(addresses, connection, partial(_add, node, address, is_learner=learner)))
+    asyncio.run(ask_leader(connection, partial(_add, node, node_address, is_learner=learner)))
     role = (
         "a learner" if learner else "a member; it becomes a voter as soon as it has the whole log"
     )
-    print(f"{node} is {role}")
+    report(json, {"added": node}, f"{node} is {role}")
     return ExitStatus.OK
 
 
 @member.command
 def replace(
-    addresses: str,
     old: str,
     node: str,
-    address: str,
+    node_address: str,
     /,
     *,
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
 ) -> int:
     """Replace a voter, running or not, with a new node once the new node has caught up.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas.
     old
         Name of the voter to remove.
     node
         Name of the new node, which was started with --join.
-    address
+    node_address
         Address at which other nodes and clients reach the new node.
     """
-    asyncio.run(ask_leader(addresses, connection, partial(_add, node, address, replaces=old)))
-    print(f"{node} was added, and replaces {old} as soon as it has the whole log")
+    asyncio.run(ask_leader(connection, partial(_add, node, node_address, replaces=old)))
+    text = f"{node} was added, and replaces {old} as soon as it has the whole log"
+    report(json, {"added": node, "replaces": old}, text)
     return ExitStatus.OK
 
 
 @member.command
 def remove(
-    addresses: str,
     node: str,
     /,
     *,
     force: bool = False,
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
 ) -> int:
     """Remove a member, which may be the leader. Its name cannot be used again.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas.
     node
         Name of the member. Its process exits if it is running.
     force
         Remove the member even if one further failure could then stop the cluster.
     """
-    asyncio.run(
-        ask_leader(addresses, connection, lambda admin: admin.remove(node, is_forced=force))
-    )
-    print(f"{node} was removed")
+    asyncio.run(ask_leader(connection, lambda admin: admin.remove(node, is_forced=force)))
+    report(json, {"removed": node}, f"{node} was removed")
     return ExitStatus.OK
 
 
 @member.command
-def promote(addresses: str, node: str, /, *, connection: ConnectionOptions | None = None) -> int:
+def promote(node: str, /, *, connection: ConnectionOptions = UNSET, json: Json = False) -> int:
     """Make a learner a voter as soon as it has the whole log.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas.
     node
         Name of the learner.
     """
-    asyncio.run(ask_leader(addresses, connection, lambda admin: admin.promote(node)))
-    print(f"{node} becomes a voter as soon as it has the whole log")
+    asyncio.run(ask_leader(connection, lambda admin: admin.promote(node)))
+    report(json, {"promoted": node}, f"{node} becomes a voter as soon as it has the whole log")
     return ExitStatus.OK
 
 
 @member.command
 def prioritize(
-    addresses: str, node: str, priority: int, /, *, connection: ConnectionOptions | None = None
+    node: str, priority: int, /, *, connection: ConnectionOptions = UNSET, json: Json = False
 ) -> int:
     """Set the priority of a voter. The voter with the highest priority leads while it is available.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas.
     node
         Name of the voter.
     priority
         A number of at least 0. New members have priority 0.
     """
-    asyncio.run(ask_leader(addresses, connection, lambda admin: admin.prioritize(node, priority)))
-    print(f"{node} has priority {priority}")
+    asyncio.run(ask_leader(connection, lambda admin: admin.prioritize(node, priority)))
+    report(json, {"node": node, "priority": priority}, f"{node} has priority {priority}")
     return ExitStatus.OK
 
 
-def transfer(
-    addresses: str, /, *, to: str = "", connection: ConnectionOptions | None = None
-) -> int:
+def transfer(*, to: str = "", connection: ConnectionOptions = UNSET, json: Json = False) -> int:
     """Transfer leadership to another node, without waiting for an election timeout.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas.
     to
         Name of the new leader; by default the current leader chooses a voter.
     """
-    asyncio.run(ask_leader(addresses, connection, lambda admin: admin.transfer(to)))
-    print(f"{to} is the leader" if to else "another node is the leader")
+    asyncio.run(ask_leader(connection, lambda admin: admin.transfer(to)))
+    report(
+        json, {"leader": to or None}, f"{to} is the leader" if to else "another node is the leader"
+    )
     return ExitStatus.OK
 
 
@@ -190,9 +170,7 @@ def member_table(membership: Membership) -> str:
         kind = "leader" if each.is_leader else each.kind
         state = _state_text(each, membership.commit_index)
         rows.append((each.node_id, each.address, kind, str(each.match_index), state))
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(cell.ljust(w) for cell, w in zip(row, widths, strict=True)) for row in rows]
-    return "\n".join([*(line.rstrip() for line in lines), _spare_text(membership.spare)])
+    return f"{table(rows)}\n{_spare_text(membership.spare)}"
 
 
 def _state_text(member: Member, commit_index: int) -> str:

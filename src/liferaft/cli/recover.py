@@ -6,12 +6,13 @@ from collections.abc import Coroutine
 from pathlib import Path
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
 from liferaft.cli.snapshot import RESTORE_WARNING
 from liferaft.cluster.members.force_new import Survivor, recover_alone, survey
 from liferaft.storage.disk import SystemDisk
 
 
-def recover(data: Path, /, *, cluster: str, yes: bool = False) -> int:
+def recover(data: Path, /, *, cluster: str, yes: bool = False, json: Json = False) -> int:
     """Start a new cluster from one node, after its cluster has lost a majority permanently.
 
     Everything that this node has not received is lost, even if it was acknowledged. If several
@@ -34,7 +35,7 @@ def recover(data: Path, /, *, cluster: str, yes: bool = False) -> int:
     disk, path = SystemDisk(), str(data)
     work = recover_alone(disk, path, cluster) if yes else survey(disk, path)
     survivor = asyncio.run(_run_and_close(disk, work))
-    print(_report(survivor, cluster, is_done=yes), flush=True)
+    report(json, survivor, _report(survivor, cluster, is_done=yes))
     if yes:
         print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK if yes else ExitStatus.NEGATIVE

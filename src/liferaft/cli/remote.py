@@ -68,12 +68,10 @@ class RemoteServer:
 
     def __init__(
         self,
-        address: str,
-        connection: ConnectionOptions | None = None,
+        connection: ConnectionOptions,
         reads: Reads = "linearizable",
     ) -> None:
-        connection = connection or ConnectionOptions()
-        self.address = address
+        self.address = connection.address
         self.timeout = connection.timeout
         self._reads = reads
         self._connect = partial(

@@ -7,37 +7,27 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
-from cyclopts import App, ArgumentCollection, Parameter, Token
+from cyclopts import App, Parameter
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.operating_system import check_can_run_node
 from liferaft.ops.child import watch_stdin
 from liferaft.ops.loader import load_objects
 from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
-from liferaft.ops.settings import NodeSettings, read_settings
+from liferaft.ops.settings import NodeSettings
+from liferaft.recipes import CLASSES
 from liferaft.transport.descriptors import raise_limit
 
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
-def _add_settings(_app: App, _commands: tuple[str, ...], arguments: ArgumentCollection) -> None:
-    """Take missing options from the environment and the configuration file."""
-    options = {each.name: each for each in arguments}
-    config = next((token.value for token in options["--config"].tokens), None)
-    for name, value in read_settings(config).items():
-        option = options[f"--{name.replace('_', '-')}"]
-        if not option.tokens and value is not None:
-            for each in value if isinstance(value, list) else [value]:
-                option.append(Token(keyword=option.name, value=str(each), source="settings"))
-
-
-node = App(name="node", config=_add_settings)
+node = App(name="node")
 
 
 @node.default
 def run(
     *,
-    config: str = "",  # noqa: ARG001 - `_add_settings` reads it
+    config: str = "",  # noqa: ARG001 - `main` reads it
     settings: Annotated[NodeSettings, Parameter(name="*")],
     stop_with_stdin: Annotated[bool, Parameter(show=False)] = False,
 ) -> int:
@@ -49,15 +39,16 @@ def run(
     Parameters
     ----------
     config
-        Configuration file (TOML), whose keys are the names of these options. See
-        docs/reference/configuration.md.
+        Configuration file (TOML), whose keys are the names of these options; by default
+        liferaft.toml. See docs/reference/configuration.md.
     """
     check_can_run_node()
     logging.basicConfig(level=settings.log_level.upper(), format=LOG_FORMAT, stream=sys.stderr)
     raise_limit()
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     check_directory(Path(settings.data))
-    options = NodeOptions.of(settings, load_objects(settings.object))
+    recipes = CLASSES if settings.recipes or not settings.object else {}
+    options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
 
     async def serve(stop: asyncio.Event) -> None:
         if stop_with_stdin:

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from liferaft.cli.connection import ConnectionOptions
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus, message_of, one_line
 from liferaft.cli.remote import RemoteObject, RemoteServer, annotation_of, read_literal
 from liferaft.errors import ConfigurationError, LiferaftError
@@ -29,9 +29,7 @@ help todo.add                  show the signature and description of a method
 exit                           exit; Ctrl-D does the same"""
 
 
-def shell(
-    address: str, /, *, connection: ConnectionOptions | None = None, reads: str = "linearizable"
-) -> int:
+def shell(*, connection: ConnectionOptions = UNSET, reads: str = "linearizable") -> int:
     """Call methods interactively, with completion of names and parameters.
 
     Lines can also be read from a pipe. Then there is no prompt, and the first line that fails ends
@@ -39,12 +37,10 @@ def shell(
 
     Parameters
     ----------
-    address
-        Address of the server: 127.0.0.1:7400, unix:/path, or several separated by commas.
     reads
         How to read a replicated object: linearizable, lease, follower, within:SECONDS or stale.
     """
-    return asyncio.run(_shell(RemoteServer(address, connection, parse_reads(reads))))
+    return asyncio.run(_shell(RemoteServer(connection, parse_reads(reads))))
 
 
 async def _shell(server: RemoteServer) -> int:

@@ -18,7 +18,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import replace_process
 from liferaft.sim.isolation import run_isolated
-from liferaft.sim.options import Changes, SimulationOptions, checked
+from liferaft.sim.options import Changes, Recipe, SimulationOptions, checked
 from liferaft.sim.report.recording import Recording
 from liferaft.sim.report.timeline import RunSummary
 from liferaft.sim.run import SimulationFailed, SimulationResult
@@ -94,6 +94,7 @@ def sim(
     clients: int = _DEFAULTS.clients,
     commands_per_second: float = _DEFAULTS.commands_per_second,
     burst: int = _DEFAULTS.burst,
+    recipe: Recipe | None = None,
     workload: str = "",
     invariant: list[str] | None = None,
 ) -> int:
@@ -113,6 +114,8 @@ def sim(
     burst
         Number of calls that a client makes concurrently. 0 means one call in half of the runs, and
         up to 20 in the others; with your own class or with --profile calm, 0 always means one.
+    recipe
+        Test a recipe and its helper, or all of them, also with paused clients.
     workload
         For your own class: module:function of an async function that is called with a stub and a
         random.Random, and makes one step of one client.
@@ -132,6 +135,7 @@ def sim(
             profile=runs.profile,
             changes=runs.changes,
             keep=_parse_keep(runs.keep),
+            recipe=recipe,
             target=target,
             workload=workload,
             invariants=tuple(invariant or ()),

@@ -11,8 +11,9 @@ from typing import Final
 
 from cyclopts import App
 
-from liferaft.cli.connection import ConnectionOptions, ask_leader
+from liferaft.cli.connection import UNSET, ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.config import parse_peers
 from liferaft.errors import ConfigurationError, DamagedSnapshot, Unreachable
@@ -32,8 +33,9 @@ PROGRESS_INTERVAL: Final = 2.0
 
 RESTORE_WARNING: Final = (
     "Warning: the new cluster has forgotten the writes that it does not contain, so counters and"
-    " fencing tokens repeat unless the class uses liferaft.generation(). Stop the work of all lock"
-    " holders of the old cluster. Connected clients get ClusterReplaced once."
+    " fencing tokens repeat unless they come from the recipes or liferaft.generation(). Stop the"
+    " work of all lock holders of the old cluster. Connected clients get ClusterReplaced"
+    " once."
 )
 
 _NEW_SUFFIX: Final = ".new"
@@ -42,7 +44,7 @@ snapshot = App(name="snapshot", help="Save, verify and restore backups of a clus
 
 
 @snapshot.command
-def save(addresses: str, file: Path, /, *, connection: ConnectionOptions | None = None) -> int:
+def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = False) -> int:
     """Save a backup of a running cluster, with all commands acknowledged until now.
 
     FILE is created or replaced when the backup is complete and verified. A large state may take
@@ -50,8 +52,6 @@ def save(addresses: str, file: Path, /, *, connection: ConnectionOptions | None 
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas. One reachable node is enough.
     file
         The path of the backup. An existing file is replaced.
     """
@@ -59,19 +59,19 @@ def save(addresses: str, file: Path, /, *, connection: ConnectionOptions | None 
     partial_file = file.with_name(file.name + _NEW_SUFFIX)
     try:
         with partial_file.open("wb") as target:
-            asyncio.run(ask_leader(addresses, connection, partial(_save, write=target.write)))
+            asyncio.run(ask_leader(connection, partial(_save, write=target.write)))
             target.flush()
             sync_all(target.fileno())
         content = verify_snapshot(disk, str(partial_file))
         partial_file.replace(file)
     finally:
         partial_file.unlink(missing_ok=True)
-    print(f"{file}: {_description(content)}")
+    report(json, content, f"{file}: {_description(content)}")
     return ExitStatus.OK
 
 
 @snapshot.command
-def status(file: Path, /) -> int:
+def status(file: Path, /, *, json: Json = False) -> int:
     """Verify a backup, or a snapshot in a node's data directory, and describe its content.
 
     Exits with status 0 if it is intact, and 6 if it is damaged.
@@ -82,14 +82,22 @@ def status(file: Path, /) -> int:
         The path of the backup.
     """
     content = verify_snapshot(SystemDisk(is_read_only=True), str(file))
-    print(f"{file}: {_description(content)}")
-    for node, address in content.head.configuration.addresses:
-        print(f"  {node} at {address}")
+    members = [f"  {node} at {address}" for node, address in content.head.configuration.addresses]
+    report(json, content, "\n".join([f"{file}: {_description(content)}", *members]))
     return ExitStatus.OK
 
 
 @snapshot.command
-def restore(file: Path, /, *, id: str, peers: str, data: Path, cluster: str) -> int:  # noqa: A002
+def restore(
+    file: Path,
+    /,
+    *,
+    id: str,  # noqa: A002
+    peers: str,
+    data: Path,
+    cluster: str,
+    json: Json = False,
+) -> int:
     """Create the data directory of one node of a new cluster from a backup.
 
     Repeat the command for every node of the new cluster, with the same backup, --peers and
@@ -117,11 +125,12 @@ def restore(file: Path, /, *, id: str, peers: str, data: Path, cluster: str) -> 
     )
     identity = Identity(cluster_id=cluster, node_id=id)
     content = restore_backup(SystemDisk(), str(file), str(data), identity, configuration)
-    print(
+    report(
+        json,
+        content,
         f"{data} is now the data directory of node {id} of cluster {cluster}, with the state of"
         f" cluster {content.head.cluster_id} up to entry {content.head.index}. Start the"
         f" node with the same --id, --peers, --data and --cluster {cluster}",
-        flush=True,
     )
     print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK

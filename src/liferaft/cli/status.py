@@ -10,6 +10,7 @@ import msgspec
 from liferaft.cli.connection import (
     POLL_INTERVAL,
     SILENT,
+    UNSET,
     ConnectionOptions,
     ask_leader,
     is_silent,
@@ -60,9 +61,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     nodes: dict[str, NodeStatus] = {}
 
 
-def status(
-    addresses: str, /, *, connection: ConnectionOptions | None = None, json: bool = False
-) -> int:
+def status(*, connection: ConnectionOptions = UNSET, json: bool = False) -> int:
     """Show the health, leader, log time, timers, waiting queries and versions of a cluster.
 
     The exit status is 0 if all members are up to date, 1 if the cluster works although a member has
@@ -70,17 +69,15 @@ def status(
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas. One reachable node is enough.
     json
         Print one line of JSON.
     """
-    found = asyncio.run(_collect(addresses, connection or ConnectionOptions()))
+    found = asyncio.run(_collect(connection))
     print(msgspec.json.encode(found).decode() if json else describe(found))
     return STATUS_BY_HEALTH[found.health]
 
 
-async def _collect(addresses: str, connection: ConnectionOptions) -> ClusterStatus:
+async def _collect(connection: ConnectionOptions) -> ClusterStatus:
     async def ask(admin: NodeAdmin) -> tuple[NodeStatus, Membership]:
         return await admin.status(), await admin.members()
 
@@ -95,7 +92,7 @@ async def _collect(addresses: str, connection: ConnectionOptions) -> ClusterStat
     deadline = loop.time() + connection.timeout
     while True:
         try:
-            leader, membership = await ask_leader(addresses, connection, ask)
+            leader, membership = await ask_leader(connection, ask)
         except (NoLeader, ConnectionLost, DeadlineExceeded, OutcomeUnknown) as error:
             return ClusterStatus("unavailable", [message_of(error)])
         # Right after an election, the leader does not know the states of the members yet.

@@ -5,8 +5,9 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from liferaft.cli.connection import ConnectionOptions, ask_leader
+from liferaft.cli.connection import UNSET, ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
 from liferaft.cluster.admin.interface import NodeAdmin, VersionStatus
 from liferaft.errors import ConfigurationError
 from liferaft.ops.loader import load_objects
@@ -14,26 +15,23 @@ from liferaft.ops.upgrade_check import check_upgrade
 
 
 def upgrade(
-    addresses: str = "",
-    /,
     *,
     hold: bool = False,
     release: bool = False,
     check: list[str] | None = None,
     data: Path | None = None,
     old: Path | None = None,
-    connection: ConnectionOptions | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
 ) -> int:
     """Show, hold or release the version of the hosted classes, or test a new class.
 
     A new class becomes active by itself: when a majority runs it, or, if it declares
-    `liferaft_behaves_like`, when every member does. With only ADDRESSES, this command shows the
+    `liferaft_behaves_like`, when every member does. Without options, this command shows the
     active version and the members that hold it back.
 
     Parameters
     ----------
-    addresses
-        Addresses of nodes of the cluster, separated by commas. Not used with --check.
     hold
         Keep the active version, so that each node can still go back to the old class. It has an
         effect only on a class with `liferaft_behaves_like`.
@@ -51,26 +49,27 @@ def upgrade(
         directory.
     """
     if check:
-        if data is None or addresses or hold or release:
+        if data is None or hold or release:
             raise ConfigurationError(
                 "--check reads the log of one node: pass its directory with --data, and no"
-                " addresses, --hold or --release"
+                " --hold or --release"
             )
-        return _check(check, data, old or Path.cwd())
-    if not addresses or data or old or (hold and release):
+        return _check(check, data, old or Path.cwd(), is_json=json)
+    if data or old or (hold and release):
         raise ConfigurationError(
-            "pass the addresses of the cluster with at most one of --hold and --release, or pass"
-            " --check module:Class with --data"
+            "pass at most one of --hold and --release, or pass --check module:Class with --data"
         )
     is_held = hold if hold or release else None
-    status = asyncio.run(ask_leader(addresses, connection, partial(_ask, is_held=is_held)))
+    status = asyncio.run(ask_leader(connection, partial(_ask, is_held=is_held)))
+    lines = []
     for name, active in status.active.items():
         newest = status.newest.get(name, active)
-        print(f"{name}: version {active}{f', upgrading to {newest}' if newest > active else ''}")
+        lines += [f"{name}: version {active}" + f", upgrading to {newest}" * (newest > active)]
     if status.held_back_by:
-        print(f"waiting for {', '.join(status.held_back_by)} to run the new class")
+        lines += [f"waiting for {', '.join(status.held_back_by)} to run the new class"]
     if status.is_held:
-        print("the version is held until `liferaft upgrade --release`")
+        lines += ["the version is held until `liferaft upgrade --release`"]
+    report(json, status, "\n".join(lines))
     return ExitStatus.OK
 
 
@@ -80,26 +79,32 @@ async def _ask(admin: NodeAdmin, *, is_held: bool | None) -> VersionStatus:
     return (await admin.status()).versions
 
 
-def _check(classes: list[str], data: Path, old: Path) -> int:
+def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
-    report = check_upgrade(data, load_objects(classes), old, partial(print, file=sys.stderr))
-    if report.problem:
-        print(report.problem)
+    found = check_upgrade(data, load_objects(classes), old, partial(print, file=sys.stderr))
+    if found.problem:
+        report(is_json, found, found.problem)
         return ExitStatus.NEGATIVE
-    if report.command_count is None:
-        print(
-            f"the new class loads and migrates the state after entry {report.last_index}, and"
-            " serves the old clients"
+    if found.command_count is None:
+        report(
+            is_json,
+            found,
+            f"the new class loads and migrates the state after entry {found.last_index}, and"
+            " serves the old clients",
         )
         return ExitStatus.OK
-    if not report.command_count:
-        print(
+    if not found.command_count:
+        report(
+            is_json,
+            found,
             "the new class can load the state, but the log has no commands to replay: repeat the"
-            " check after clients have sent some"
+            " check after clients have sent some",
         )
         return ExitStatus.UNDECIDED
-    print(
-        f"replayed {report.command_count} command{'s' * (report.command_count != 1)} (entries"
-        f" {report.first_index} to {report.last_index}): all results and the final state are equal"
+    report(
+        is_json,
+        found,
+        f"replayed {found.command_count} command{'s' * (found.command_count != 1)} (entries"
+        f" {found.first_index} to {found.last_index}): all results and the final state are equal",
     )
     return ExitStatus.OK

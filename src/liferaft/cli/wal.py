@@ -1,14 +1,17 @@
 """`liferaft wal`: inspects, verifies and repairs the log in a node's data directory."""
 
 import re
+import sys
 from collections.abc import Iterable
 from itertools import zip_longest
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
 from liferaft.errors import ConfigurationError, DataDirectoryError
 from liferaft.raft.types import Configuration, Entry, EntryKind, HardState
 from liferaft.storage.directory import (
@@ -38,7 +41,7 @@ wal = App(name="wal", help="Inspect, verify and repair the log of a node.")
 
 
 @wal.command
-def inspect(directory: Path, /, *, entries: str = "") -> int:
+def inspect(directory: Path, /, *, entries: str = "", json: Json = False) -> int:
     """Print the content of a data directory, up to the first damage, without modifying it.
 
     Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
@@ -54,17 +57,21 @@ def inspect(directory: Path, /, *, entries: str = "") -> int:
     wanted = _range(entries) if entries else None
     disk = SystemDisk(is_read_only=True)
     inspection = _inspect(disk, directory)
-    print("\n".join(_description(inspection)))
-    if wanted is not None:
+    report(json, _facts(inspection), "\n".join(_description(inspection)))
+    if wanted is not None and json:
+        for entry in read_entries(disk, inspection, *wanted):
+            report(json, msgspec.structs.asdict(entry), "")
+    elif wanted is not None:
         _print_entries(read_entries(disk, inspection, *wanted), inspection, *wanted)
     if inspection.error is not None:
         raise inspection.error
-    print(_intact_message(inspection))
+    if not json:
+        print(_intact_message(inspection))
     return ExitStatus.OK
 
 
 @wal.command
-def verify(directory: Path, /) -> int:
+def verify(directory: Path, /, *, json: Json = False) -> int:
     """Check all checksums in a data directory, without modifying it.
 
     Exits with status 0 if there is no damage, 6 if there is, and 2 if DIRECTORY is not a data
@@ -77,14 +84,14 @@ def verify(directory: Path, /) -> int:
         The directory that was given to `liferaft node --data`.
     """
     inspection = _inspect(SystemDisk(is_read_only=True), directory)
+    report(json, _facts(inspection), "" if inspection.error else _intact_message(inspection))
     if inspection.error is not None:
         raise inspection.error
-    print(_intact_message(inspection))
     return ExitStatus.OK
 
 
 @wal.command
-def repair(directory: Path, /, *, yes: bool = False) -> int:
+def repair(directory: Path, /, *, yes: bool = False, json: Json = False) -> int:
     """Truncate a damaged log at the first damaged record. The node must not be running.
 
     The lost part may contain acknowledged entries and votes, so the repaired node can harm its
@@ -104,14 +111,17 @@ def repair(directory: Path, /, *, yes: bool = False) -> int:
     unlock = lock_directory(disk, path)
     try:
         inspection = inspect_directory(disk, path)
+        facts = _facts(inspection) | {"is_repaired": False}
         if inspection.damage is None:
-            print(f"There is nothing to repair. {_intact_message(inspection)}")
+            report(json, facts, f"There is nothing to repair. {_intact_message(inspection)}")
             return ExitStatus.OK
         lost = inspect_after_damage(disk, inspection)
         if not yes:
-            print("\n".join(_warning(inspection, lost, next_backup_directory(disk, path))))
+            warning = _warning(inspection, lost, next_backup_directory(disk, path))
+            report(json, facts, "\n".join(warning))
             return ExitStatus.DAMAGED
-        print("\n".join(_repaired(inspection, lost, repair_directory(disk, inspection))))
+        repaired = _repaired(inspection, lost, repair_directory(disk, inspection))
+        report(json, facts | {"is_repaired": True}, "\n".join(repaired))
         return ExitStatus.OK
     finally:
         unlock()
@@ -123,7 +133,8 @@ def _inspect(disk: SystemDisk, directory: Path) -> Inspection:
         return inspect_directory(disk, path)
     print(
         f"A node is running on {path} and may be writing, so this output may be out of date. If it"
-        " reports damage, stop the node and repeat the command."
+        " reports damage, stop the node and repeat the command.",
+        file=sys.stderr,
     )
     return inspect_running(disk, path)
 
@@ -137,6 +148,17 @@ def _range(text: str) -> tuple[int, int]:
 
 
 # Output.
+
+
+def _facts(inspection: Inspection) -> dict[str, object]:
+    return {
+        "first_index": inspection.first,
+        "last_index": inspection.last,
+        "snapshot_index": inspection.snapshot and inspection.snapshot.index,
+        "current_term": inspection.hard_state.current_term,
+        "voted_for": inspection.hard_state.voted_for,
+        "damage": None if inspection.error is None else str(inspection.error),
+    }
 
 
 def _description(inspection: Inspection) -> list[str]:

@@ -5,7 +5,8 @@
 - `watchdog` reports a node whose event loop is blocked.
 - `upgrade_check` tries a new class on a copy of a node's data.
 - `embedded` has `liferaft.Node`, with which an application starts its own node.
-- `settings` reads the settings of a node from its configuration file and the environment.
+- `settings` reads the settings of nodes and clients from a file and the environment.
+- `client` has `liferaft.Client`, which connects with these settings.
 - `local_cluster` starts a cluster of `liferaft node` processes on this machine, and kills,
   pauses or isolates them. `child` makes sure that no process outlives its parent.
 - `network_control` changes the network faults of a running node from another process.

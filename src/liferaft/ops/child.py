@@ -15,13 +15,16 @@ import os
 import signal
 import sys
 import threading
-from asyncio.subprocess import PIPE, Process
+from asyncio.subprocess import PIPE, STDOUT, Process
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
 TERMINATE_TIMEOUT = 5.0
 """Seconds that `stop` waits after SIGTERM before it sends SIGKILL."""
+
+LINE_BYTES_MAX = 2**27
+"""A log line can contain the message of any exception."""
 
 
 class ChildProcess:
@@ -41,8 +44,12 @@ class ChildProcess:
         *,
         log: Path | None = None,
         env: Mapping[str, str] | None = None,
+        merges_output: bool = False,
     ) -> Self:
-        """Start a process. Its stderr is appended to the file `log`, or shared with the parent."""
+        """Start a process. Its stderr is appended to the file `log`, or shared with the parent.
+
+        With `merges_output`, `lines` yields the lines of stderr too.
+        """
         with contextlib.ExitStack() as stack:
             stderr = None if log is None else stack.enter_context(log.open("ab"))
             return cls(
@@ -50,7 +57,8 @@ class ChildProcess:
                     *arguments,
                     stdin=PIPE,
                     stdout=PIPE,
-                    stderr=stderr,
+                    stderr=STDOUT if merges_output else stderr,
+                    limit=LINE_BYTES_MAX,
                     env=env,
                     preexec_fn=os.setpgrp,  # uvloop does not support `process_group=0`
                 )

@@ -9,8 +9,10 @@ from collections.abc import Mapping, Sequence
 from liferaft.errors import ConfigurationError
 
 
-def load_objects(specs: Sequence[str]) -> dict[str, object]:
-    """Return a new object for each `NAME=module:Class` or `module:Class`, by name.
+def load_objects(
+    specs: Sequence[str], others: Mapping[str, type] | None = None
+) -> dict[str, object]:
+    """Return a new object for each `NAME=module:Class` or `module:Class` and for `others`, by name.
 
     Raises `ConfigurationError` if a class cannot be found or called, or if two objects have the
     same name.
@@ -23,6 +25,12 @@ def load_objects(specs: Sequence[str]) -> dict[str, object]:
         if name in classes:
             raise ConfigurationError(f"two objects are called {name!r}: give each its own name")
         classes[name] = found
+    for name, other in (others or {}).items():
+        if classes.setdefault(name, other) is not other:
+            raise ConfigurationError(
+                f"a recipe is called {name!r} too: give your object another name, as in"
+                f" My{name}=module:{name}"
+            )
     if not classes:
         raise ConfigurationError("no object is named: give one as NAME=module:Class")
     return make_objects(classes)

@@ -1,8 +1,9 @@
-"""The settings of a node, from arguments, environment variables and a configuration file.
+"""The settings of nodes and clients, from arguments, variables and a configuration file.
 
-Each field of `NodeSettings` has the same name in all sources. For example, `log_level` is the
-option `--log-level`, a keyword argument of `liferaft.Node`, the variable LIFERAFT_LOG_LEVEL, and a
-key of the file. Arguments override variables, and variables override the file.
+Each field of `NodeSettings` and `ClientSettings` has the same name in all sources. For example,
+`log_level` is the option `--log-level`, a keyword argument of `liferaft.Node`, the variable
+LIFERAFT_LOG_LEVEL, and a key of the file. Arguments override variables, and variables override the
+file. One file can hold both kinds of settings.
 """
 
 import difflib
@@ -11,7 +12,7 @@ import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -21,9 +22,10 @@ from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import ConfigurationError
 from liferaft.raft.config import PROFILES, RaftConfig
+from liferaft.rpc.server.access import read_token
 from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.leaky import Leak
-from liferaft.transport.tls import tls_from
+from liferaft.transport.tls import Tls, tls_from
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,9 +44,13 @@ class NodeSettings:
     data: str
     """Data directory of this node. It is created if it does not exist."""
 
-    object: list[str]
+    object: list[str] | None = None
     """Class to host, as NAME=module:Class, or module:Class to use the class name. Repeat the option
-    for several. All nodes of a cluster must host the same objects."""
+    for several; without it, the node hosts the recipes. All nodes of a cluster must host the same
+    objects."""
+
+    recipes: bool = False
+    """Host the recipes (locks, key-value store, queues and others) in addition to --object."""
 
     remove_object: list[str] | None = None
     """Name of an object that the cluster no longer hosts. Its state and its timers are deleted when
@@ -189,35 +195,118 @@ class NodeSettings:
         return Leak(loss=self.loss, delay_max=self.delay_max, duplicate=self.duplicate)
 
 
+@dataclass(frozen=True, kw_only=True)
+class ClientSettings:
+    """How a client reaches a cluster or a server."""
+
+    address: str = ""
+    """Address of the server or of the nodes: 127.0.0.1:7400, unix:/path, or several separated by
+    commas. By default the addresses of the setting peers, or the cluster of `liferaft up`."""
+
+    timeout: float = 10.0
+    """Time limit for connecting and for each call, in seconds. Streams have no limit."""
+
+    tls: bool = False
+    """Use TLS, and trust the certificate authorities of this system."""
+
+    tls_authority: str = ""
+    """Use TLS, and trust only the certificate authority in this file (PEM)."""
+
+    tls_certificate: str = ""
+    """File with the client certificate, if the server requires one (PEM)."""
+
+    tls_key: str = ""
+    """File with the key of the client certificate (PEM)."""
+
+    tls_name: str = ""
+    """Host name in the server's certificate, if it differs from the address."""
+
+    token_file: str = ""
+    """File with the token for the server. By default the variable LIFERAFT_TOKEN is used."""
+
+    insecure: bool = False
+    """Allow sending the token without TLS to another machine."""
+
+    def credentials(self) -> Tls | None:
+        """Return the TLS settings, or None for a connection without TLS."""
+        found = tls_from(self.tls_certificate, self.tls_key, self.tls_authority, self.tls_name)
+        return Tls() if found is None and self.tls else found
+
+    def token(self) -> str:
+        """Return the token, or "" if there is none; raises `ConfigurationError`."""
+        if self.token_file:
+            return read_token(self.token_file)
+        return os.environ.get(TOKEN_VARIABLE, "")
+
+
 CONFIG_VARIABLE: Final = "LIFERAFT_CONFIG"
 """The environment variable with the path of the configuration file."""
 
-_TYPES: Final = {field.name: field.type for field in fields(NodeSettings)}
-_VARIABLES: Final = {f"LIFERAFT_{name.upper()}": name for name in _TYPES}
+TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
+"""The environment variable with a client's token. A token is never a command-line option, because
+other users can list the arguments of processes."""
+
+CONFIG_DEFAULT: Final = "liferaft.toml"
+
+ADDRESS_DEFAULT: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
+
+_NODE_TYPES: Final = {field.name: field.type for field in fields(NodeSettings)}
+_CLIENT_TYPES: Final = {field.name: field.type for field in fields(ClientSettings)}
+_TYPES: Final = _NODE_TYPES | _CLIENT_TYPES
 _PATHS: Final = ("data", "tls_certificate", "tls_key", "tls_authority", "tokens", "token_file")
 
+ConfigPath: TypeAlias = str | os.PathLike[str] | None
 
-def read_settings(config: str | os.PathLike[str] | None, **arguments: object) -> dict[str, Any]:
-    """Return the settings that the file `config`, the environment and `arguments` contain.
+
+def find_config(config: ConfigPath) -> ConfigPath:
+    """Return `config`, or the file of LIFERAFT_CONFIG, or `CONFIG_DEFAULT` if that file exists."""
+    default = CONFIG_DEFAULT if Path(CONFIG_DEFAULT).exists() else None
+    return config or os.environ.get(CONFIG_VARIABLE) or default
+
+
+def read_settings(config: ConfigPath, **arguments: object) -> dict[str, Any]:
+    """Return a node's settings that the file `config`, the environment and `arguments` contain.
 
     Empty variables and arguments that are None count as missing. Raises `ConfigurationError` for an
     unknown name, a value of the wrong type, or a file that cannot be read.
     """
-    config = config or os.environ.get(CONFIG_VARIABLE)
-    settings = _read_file(Path(config)) if config else {}
-    for variable, name in _VARIABLES.items():
-        if text := os.environ.get(variable):
-            settings[name] = _converted(name, text, f"the environment variable {variable}")
-    for name, value in arguments.items():
-        if value is not None:
-            settings[name] = _converted(name, value, "the arguments")
+    return _read(config, arguments, _NODE_TYPES)
+
+
+def read_client_settings(config: ConfigPath, **arguments: object) -> dict[str, Any]:
+    """Return the settings of a client, which always contain an address; see `read_settings`."""
+    settings = _read(config, arguments, _CLIENT_TYPES | {"peers": str})
+    peers = settings.pop("peers", "")
+    if not settings.get("address"):
+        addresses = dict(parse_peers(peers)).values() if peers else [ADDRESS_DEFAULT]
+        settings["address"] = ",".join(addresses)
     return settings
 
 
 def environment_without_settings() -> dict[str, str]:
     """Return the environment for a node that must take its settings only from its options."""
-    hidden = {CONFIG_VARIABLE, *_VARIABLES}
-    return {name: value for name, value in os.environ.items() if name not in hidden}
+    hidden = set(map(_variable_of, _NODE_TYPES))
+    kept = {name: value for name, value in os.environ.items() if name not in hidden}
+    return kept | {CONFIG_VARIABLE: os.devnull}
+
+
+def _read(
+    config: ConfigPath, arguments: Mapping[str, object], types: Mapping[str, Any]
+) -> dict[str, Any]:
+    in_file = _read_file(Path(config)) if config else {}
+    settings = {name: value for name, value in in_file.items() if name in types}
+    for name in types:
+        if text := os.environ.get(_variable_of(name)):
+            source = f"the environment variable {_variable_of(name)}"
+            settings[name] = _converted(name, text, source, types)
+    for name, value in arguments.items():
+        if value is not None:
+            settings[name] = _converted(name, value, "the arguments", types)
+    return settings
+
+
+def _variable_of(name: str) -> str:
+    return f"LIFERAFT_{name.upper()}"
 
 
 def _read_file(path: Path) -> dict[str, Any]:
@@ -234,28 +323,30 @@ def _read_file(path: Path) -> dict[str, Any]:
         name = key.replace("-", "_")
         if name in settings:
             raise ConfigurationError(f"{path} sets {name} twice: remove one of the lines")
-        settings[name] = _converted(name, value, str(path))
+        settings[name] = _converted(name, value, str(path), _TYPES)
         if name in _PATHS and value:
             # A node that is started from another directory must still find its data.
             settings[name] = str(path.parent / value)
     return settings
 
 
-def _converted(name: str, value: object, source: str) -> object:
+def _converted(name: str, value: object, source: str, types: Mapping[str, Any]) -> object:
     """Return the value with the type of its setting."""
-    if name not in _TYPES:
-        nearest = difflib.get_close_matches(name, _TYPES, n=1)
+    if name not in types:
+        nearest = difflib.get_close_matches(name, types, n=1)
         advice = f"did you mean {nearest[0]}?" if nearest else "see `liferaft node --help`"
         raise ConfigurationError(f"unknown setting {name!r} in {source}: {advice}")
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
     elif name == "peers" and isinstance(value, Mapping):
         value = ",".join(f"{node}={address}" for node, address in value.items())
+    elif name == "address" and isinstance(value, list):
+        value = ",".join(map(str, value))
     elif name.endswith("object") and isinstance(value, str):
         value = value.replace(",", " ").split()
     if name == "data" and value == "":
         raise ConfigurationError(f"data is empty in {source}: give a directory")
     try:
-        return msgspec.convert(value, _TYPES[name], strict=False)
+        return msgspec.convert(value, types[name], strict=False)
     except msgspec.ValidationError as error:
         raise ConfigurationError(f"{name} is {value!r} in {source}: {error}") from error

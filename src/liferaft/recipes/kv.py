@@ -1,28 +1,687 @@
-"""`KeyValue`: a replicated dictionary with keys and values of bytes."""
+"""`KeyValue`: a store of bytes with the data model of etcd v3. `Store` is its helper for clients.
 
-from liferaft import query
+The store has one *revision*. Each command that changes keys raises it by one, so all changes of a
+transaction share a revision. The *history* holds the recent changes. Reads at an older revision and
+watches use it, and *compaction* drops its oldest part.
+
+A range of keys is given as `start` and `end`, with `start <= key < end`. An `end` of None means the
+key `start` alone, and b"" means that the range has no end. `end_of(prefix)` computes the end for a
+prefix. No method touches more than a few thousand keys: reads return pages.
+"""
+
+import heapq
+import operator
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final, Literal, TypeAlias
+
+from msgspec import Struct
+
+from liferaft import (
+    NotYet,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    generation,
+    monotonic,
+    query,
+    raises,
+)
+from liferaft.recipes import table
+from liferaft.recipes.errors import (
+    BadInput,
+    Compacted,
+    FutureRevision,
+    LimitReached,
+    NoSuchKey,
+    NoSuchLease,
+    check_range,
+    check_room,
+    check_seconds,
+)
+
+KEY_BYTES_MAX: Final = 4096
+VALUE_BYTES_MAX: Final = 1536 * 1024
+"""The default limit of etcd."""
+OPERATIONS_MAX: Final = 128
+"""The puts of a transaction, as in etcd. It may execute twice as many steps of all kinds."""
+KEYS_MAX: Final = 1000
+"""The keys of one page or one lease, and the keys that a transaction compares or deletes."""
+PAGE_BYTES_MAX: Final = 4 * 1024 * 1024
+LEASES_MAX: Final = 100_000
+TTL_MIN: Final = 0.1
+HISTORY_CHANGES: Final = 50_000
+HISTORY_BYTES: Final = 64 * 1024 * 1024
+
+COMPACTION_DELAY: Final = 5.0
+"""Seconds for which `changes` still returns compacted changes, so that a watcher that lags for a
+moment keeps its watch."""
+
+_DROPPED_MAX: Final = KEYS_MAX + OPERATIONS_MAX
+"""The changes that one step of a compaction drops. No revision adds more than this."""
+
+_COUNTED_MAX: Final = 5_000_000
+"""The keys in all ranges of a transaction. Counting a million takes about half a millisecond."""
+
+_PROGRESS_CHANGES: Final = 256
+"""`changes` returns after this many changes of other keys, so that the position of a watcher stays
+ahead of the compaction."""
+
+_ANY_KEY: Final = "KeyValue"
+
+
+class Entry(Struct, frozen=True, gc=False):
+    """A key with its value.
+
+    `version` counts the puts since `create_revision`. It is 0 in an entry that records the deletion
+    of the key at `mod_revision`. `lease` is 0 for a key without a lease.
+    """
+
+    key: bytes
+    value: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    lease: int
+
+
+class Event(Struct, frozen=True):
+    """A change of a key. `previous` is None if the key did not exist, or if not requested."""
+
+    entry: Entry
+    previous: Entry | None = None
+
+    @property
+    def is_delete(self) -> bool:
+        """Whether the key was deleted."""
+        return not self.entry.version
+
+
+class Changes(Struct, frozen=True):
+    """A page of events. Pass `revision` and `position` to `KeyValue.changes` for the next page.
+
+    If `position` is 0, the page ends with a complete revision.
+    """
+
+    events: list[Event]
+    revision: int
+    position: int
+
+
+class Page(Struct, frozen=True, tag=True):
+    """Entries as they were at `revision`. The next page begins at the key `next`, if there is one.
+
+    `count` is the number of keys that the whole range has now, also for an older revision.
+    """
+
+    entries: list[Entry]
+    revision: int
+    count: int
+    next: bytes | None
+
+
+class Changed(Struct, frozen=True, tag=True):
+    """The result of a `Put` or `Delete`: how many keys existed, and on request their entries."""
+
+    count: int
+    previous: list[Entry]
+
+
+class Outcome(Struct, frozen=True, tag=True):
+    """The result of a `Transaction`, with one result for each operation of the executed branch."""
+
+    succeeded: bool
+    revision: int
+    results: "list[Changed | Page | Outcome]"
+
+
+class Put(Struct, frozen=True, tag=True):
+    """Sets a key. A `value` or `lease` of None keeps the present one."""
+
+    key: bytes
+    value: bytes | None
+    lease: int | None = 0
+    with_previous: bool = False
+
+
+class Delete(Struct, frozen=True, tag=True):
+    """Deletes a key or a range."""
+
+    start: bytes
+    end: bytes | None = None
+    with_previous: bool = False
+
+
+class Range(Struct, frozen=True, tag=True):
+    """Reads a page of up to `limit` entries. A `revision` of 0 means the present one."""
+
+    start: bytes
+    end: bytes | None = None
+    revision: int = 0
+    limit: int = KEYS_MAX
+
+
+class Compare(Struct, frozen=True):
+    """Holds if `field relation operand` is true for the key, or for all keys up to `end`.
+
+    All numbers of a missing key are 0, and each comparison of its value fails.
+    """
+
+    key: bytes
+    field: Literal["value", "version", "create_revision", "mod_revision", "lease"]
+    relation: Literal["==", "!=", "<", ">"]
+    operand: bytes | int
+    end: bytes | None = None
+
+
+class Transaction(Struct, frozen=True, tag=True):
+    """Executes `success` if all comparisons hold, and `failure` otherwise.
+
+    All comparisons see the store as it was before, also those of nested transactions. A `Range`
+    sees the changes of the operations before it. No key may be both put and changed again.
+    """
+
+    compare: list[Compare] = []
+    success: "list[Put | Delete | Range | Transaction]" = []
+    failure: "list[Put | Delete | Range | Transaction]" = []
+
+
+Operation: TypeAlias = Put | Delete | Range | Transaction
+
+
+class Lease(Struct, frozen=True):
+    """A lease: the granted `ttl` and the rest of it, both in seconds, and its keys."""
+
+    id: int
+    ttl: float
+    seconds_left: float
+    keys: list[bytes]
+
+
+class Status(Struct, frozen=True):
+    """The present revision, the oldest that can be read, and the numbers of keys and leases."""
+
+    revision: int
+    oldest: int
+    keys: int
+    leases: int
+
+
+class _Lease(Struct):
+    key: int
+    ttl: float
+    ends: float
+    keys: set[bytes] = set()
+
+
+class _Change(Struct, frozen=True, gc=False, array_like=True):
+    revision: int
+    key: bytes
+
+
+@dataclass
+class _Plan:
+    """What the checks of a transaction have found, and what is left of its limits."""
+
+    branches: list[bool] = field(default_factory=list)
+    puts: list[Put] = field(default_factory=list)
+    deletes: list[Delete] = field(default_factory=list)
+    operations: int = 0
+    keys: int = 0
+    counted: int = 0
+    previous_bytes: int = 0
+    page_keys_left: int = KEYS_MAX
+    page_bytes_left: int = PAGE_BYTES_MAX
+
+
+_RELATIONS: Final = {"==": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
+_MISSING: Final = Entry(b"", b"", 0, 0, 0, 0)
+_key_of: Final = operator.attrgetter("key")
+_revision_of: Final = operator.attrgetter("revision")
+_mod_revision_of: Final = operator.attrgetter("mod_revision")
 
 
 class KeyValue:
-    """A dictionary with keys and values of bytes."""
+    """Keys and values of bytes, with revisions, transactions, leases and watches."""
 
     def __init__(self) -> None:
-        self._values: dict[bytes, bytes] = {}
+        self._revision: int = 1
+        self._entries: list[list[Entry]] = []
+        self._leases: list[list[_Lease]] = []
+        self._lease_count: int = 0
+        self._last_lease: int = 0
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
-        self._values[key] = value
+        # The history: all changes in order, the deleted keys, and each key's replaced entries.
+        self._changes: list[_Change] = []
+        self._deletions: list[list[Entry]] = []
+        self._replaced: dict[bytes, list[Entry]] = {}
+        self._replaced_bytes: int = 0
+        self._changes_max: int = HISTORY_CHANGES
+        self._replaced_bytes_max: int = HISTORY_BYTES
+        # Reads need a revision of at least `_compacted`, and watches of at least `_kept`.
+        self._compacted: int = 0
+        self._kept: int = 0
+
+    # Single keys.
+
+    @raises(BadInput, NoSuchLease, LimitReached)
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
+        """Set a key, and return the new revision. The key is deleted when its lease ends."""
+        _check_sizes(key, value)
+        if lease:
+            self._check_attach(lease, [key])
+        revision = self._next_revision()
+        self._put(key, value, lease, revision)
+        self._commit(revision)
+        return revision
 
     def delete(self, key: bytes) -> bool:
-        """Delete a key and return whether it existed."""
-        return self._values.pop(key, None) is not None
+        """Delete a key, and return whether it existed."""
+        return bool(self.delete_page(key, None))
 
     @query
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key does not exist."""
-        return self._values.get(key)
+        depends_on(key)
+        entry = table.find(self._entries, key)
+        return None if entry is None else entry.value
+
+    # Ranges and transactions.
 
     @query
-    def size(self) -> int:
-        """Return the number of keys."""
-        return len(self._values)
+    @raises(BadInput, Compacted, FutureRevision)
+    def range(
+        self, start: bytes, end: bytes | None = None, revision: int = 0, limit: int = KEYS_MAX
+    ) -> Page:
+        """Return a page of a range; see `Range`. Read further pages at the page's revision."""
+        request = Range(start, end, revision, limit)
+        self._check_readable(request)
+        return self._page(request, self._revision, _Plan())
+
+    def delete_page(self, start: bytes, end: bytes | None) -> int:
+        """Delete the first `KEYS_MAX` keys of a range, and return how many were deleted."""
+        keys = [each.key for each in islice(self._rows(start, end), KEYS_MAX)]
+        self._delete_keys(keys)
+        return len(keys)
+
+    @raises(BadInput, NoSuchKey, NoSuchLease, LimitReached, Compacted, FutureRevision)
+    def transact(self, transaction: Transaction) -> Outcome:
+        """Execute a transaction: either all of its changes, or none if it raises."""
+        plan = _Plan()
+        self._plan(transaction, plan)
+        self._check_puts(plan)
+        deletes_keys = any(next(self._rows(each.start, each.end), None) for each in plan.deletes)
+        revision = self._next_revision() if plan.puts or deletes_keys else self._revision
+        outcome = self._execute(transaction, revision, plan, iter(plan.branches))
+        if revision != self._revision:
+            self._commit(revision)
+        return outcome
+
+    @query
+    def status(self) -> Status:
+        """Return the revisions and the sizes of the store."""
+        keys = table.count(self._entries, b"")
+        return Status(self._revision, self._compacted, keys, self._lease_count)
+
+    # The history.
+
+    @query
+    @raises(BadInput, Compacted)
+    def changes(
+        self,
+        start: bytes,
+        end: bytes | None,
+        revision: int,
+        position: int = 0,
+        with_previous: bool = False,
+    ) -> Changes:
+        """Wait for changes of a range from `revision` on, and return a page of them in order.
+
+        `position` skips that many changes of `revision`. The page may be empty if only other keys
+        have changed.
+        """
+        check_range("position", position, 0, _DROPPED_MAX)
+        if revision < self._kept:
+            raise Compacted(revision, self._compacted)
+        depends_on(_ANY_KEY)
+        log, limit = self._changes, _end_key(start, end)
+        first = place = bisect_left(log, revision, key=_revision_of) + position
+        events: list[Event] = []
+        size_bytes = 0
+        for change in log[first : first + _DROPPED_MAX]:
+            if size_bytes > PAGE_BYTES_MAX:
+                break
+            place += 1
+            if start <= change.key and (limit is None or change.key < limit):
+                entry = self._at(change.key, change.revision)
+                previous = self._at(change.key, change.revision - 1) if with_previous else _MISSING
+                events.append(Event(entry, previous if previous.version else None))
+                size_bytes += 2 * len(entry.key) + len(entry.value) + len(previous.value)
+        if not events and place - first < _PROGRESS_CHANGES:
+            raise NotYet
+        if place == len(log):
+            return Changes(events, self._revision + 1, 0)
+        revision = log[place].revision
+        return Changes(events, revision, place - bisect_left(log, revision, key=_revision_of))
+
+    @raises(Compacted, FutureRevision)
+    def compact(self, revision: int) -> None:
+        """Drop the history before `revision`."""
+        self._check_revision(revision)
+        if revision > self._compacted:
+            after(COMPACTION_DELAY, self._drop_compacted, revision)
+            self._compacted = revision
+
+    @raises(BadInput)
+    def keep_history(self, changes: int = HISTORY_CHANGES, size_bytes: int = HISTORY_BYTES) -> None:
+        """Set the size of the history, beyond which each change compacts a part of it."""
+        check_range("changes", changes, 1, 10**7)
+        check_range("size_bytes", size_bytes, 1, 2**36)
+        self._changes_max, self._replaced_bytes_max = changes, size_bytes
+
+    # Leases.
+
+    @raises(BadInput, LimitReached)
+    def grant(self, ttl: float, lease: int = 0) -> int:
+        """Create a lease that ends `ttl` seconds after its last renewal, and return its id.
+
+        `lease` is the id to use; with 0 the store chooses one.
+        """
+        check_seconds("ttl", ttl, TTL_MIN)
+        check_range("the id of the lease", lease, -(2**63), 2**63 - 1)
+        check_room("leases", self._lease_count, LEASES_MAX)
+        if table.find(self._leases, lease):
+            raise BadInput(f"lease {lease} already exists. Nothing was changed: choose another id")
+        while not lease or table.find(self._leases, lease):
+            lease = self._last_lease = max(self._last_lease + 1, generation())
+        after(ttl, self.revoke, lease)
+        table.store(self._leases, _Lease(lease, ttl, monotonic() + ttl))
+        self._lease_count += 1
+        return lease
+
+    @raises(NoSuchLease)
+    def renew(self, lease: int) -> float:
+        """Extend a lease to its full `ttl`, and return that."""
+        found = self._lease(lease)
+        after(found.ttl, self.revoke, lease)
+        found.ends = monotonic() + found.ttl
+        return found.ttl
+
+    @raises(NoSuchLease)
+    def revoke(self, lease: int) -> int:
+        """End a lease, delete its keys as one change, and return the revision."""
+        keys = sorted(self._lease(lease).keys)
+        cancel_timer(self.revoke, lease)
+        self._delete_keys(keys)
+        table.remove(self._leases, lease)
+        self._lease_count -= 1
+        return self._revision
+
+    @raises(NoSuchLease)
+    def lease(self, lease: int) -> Lease:
+        """Describe a lease. This is a command, because queries cannot read log time."""
+        found = self._lease(lease)
+        return Lease(lease, found.ttl, max(0.0, found.ends - monotonic()), sorted(found.keys))
+
+    @query
+    def leases(self, start: int = -(2**63)) -> list[int]:
+        """Return a page of the ids of the leases, in order, from `start` on."""
+        return [each.key for each in islice(table.rows(self._leases, start), KEYS_MAX)]
+
+    def _lease(self, lease: int) -> _Lease:
+        found = table.find(self._leases, lease)
+        if found is None:
+            raise NoSuchLease(f"lease {lease} has ended or does not exist. Nothing was changed")
+        return found
+
+    def _check_attach(self, lease: int, keys: Sequence[bytes]) -> None:
+        attached = self._lease(lease).keys
+        added = sum(key not in attached for key in keys)
+        check_room(f"keys with lease {lease}", len(attached) + added - 1, KEYS_MAX)
+
+    # Reads.
+
+    def _rows(self, start: bytes, end: bytes | None) -> Iterator[Entry]:
+        return table.rows(self._entries, start, _end_key(start, end))
+
+    def _at(self, key: bytes, revision: int) -> Entry:
+        """Return the entry of a key at a revision. Its version is 0 if the key did not exist."""
+        latest = table.find(self._entries, key) or table.find(self._deletions, key) or _MISSING
+        return self._earlier(latest, revision)
+
+    def _earlier(self, latest: Entry, revision: int) -> Entry:
+        if latest.mod_revision <= revision:
+            return latest
+        replaced = self._replaced.get(latest.key, [])
+        place = bisect_right(replaced, revision, key=_mod_revision_of)
+        return replaced[place - 1] if place else _MISSING
+
+    def _page(self, request: Range, present: int, plan: _Plan) -> Page:
+        start, end = request.start, _end_key(request.start, request.end)
+        revision = request.revision or present
+        candidates = table.rows(self._entries, start, end)
+        if revision < present:
+            deleted = table.rows(self._deletions, start, end)
+            candidates = iter(heapq.merge(candidates, deleted, key=_key_of))
+        count = table.count(self._entries, start, end)
+        entries: list[Entry] = []
+        for latest in candidates:
+            if len(entries) == request.limit or min(plan.page_keys_left, plan.page_bytes_left) <= 0:
+                return Page(entries, revision, count, latest.key)
+            entry = self._earlier(latest, revision)
+            plan.page_keys_left -= 1
+            if entry.version:
+                entries.append(entry)
+                plan.page_bytes_left -= len(entry.key) + len(entry.value)
+        return Page(entries, revision, count, None)
+
+    def _check_readable(self, request: Range) -> None:
+        check_range("limit", request.limit, 0, KEYS_MAX)
+        if request.revision:
+            self._check_revision(request.revision)
+
+    def _check_revision(self, revision: int) -> None:
+        if revision < self._compacted:
+            raise Compacted(revision, self._compacted)
+        if revision > self._revision:
+            raise FutureRevision(f"the store is at revision {self._revision}, before {revision}")
+
+    # Transactions: `_plan` and `_check_puts` raise all errors, and only `_execute` changes keys.
+
+    def _plan(self, transaction: Transaction, plan: _Plan) -> None:
+        plan.operations += len(transaction.compare)
+        check_range("the number of operations", plan.operations, 0, 2 * OPERATIONS_MAX)
+        succeeds = all(self._holds(each, plan) for each in transaction.compare)
+        plan.branches.append(succeeds)
+        for operation in transaction.success if succeeds else transaction.failure:
+            plan.operations += 1
+            check_range("the number of operations", plan.operations, 0, 2 * OPERATIONS_MAX)
+            match operation:
+                case Transaction():
+                    self._plan(operation, plan)
+                case Range():
+                    self._check_readable(operation)
+                    end = _end_key(operation.start, operation.end)
+                    plan.counted += table.count(self._entries, operation.start, end)
+                    check_range("the number of keys in the ranges", plan.counted, 0, _COUNTED_MAX)
+                case Put():
+                    plan.puts.append(operation)
+                    if operation.with_previous:
+                        _reserve(plan, list(self._rows(operation.key, None)))
+                case Delete():
+                    plan.deletes.append(operation)
+                    deleted = self._touched(operation.start, operation.end, plan)
+                    _reserve(plan, deleted if operation.with_previous else [])
+
+    def _holds(self, compare: Compare, plan: _Plan) -> bool:
+        is_value = compare.field == "value"
+        if is_value != isinstance(compare.operand, bytes):
+            raise BadInput(
+                f"{compare.field} cannot be compared with a value of the type"
+                f" {type(compare.operand).__name__}. Nothing was changed"
+            )
+        entries = self._touched(compare.key, compare.end, plan)
+        if is_value and not entries:
+            return False
+        relation: Any = _RELATIONS[compare.relation]
+        return all(
+            relation(getattr(each, compare.field), compare.operand)
+            for each in entries or [_MISSING]
+        )
+
+    def _touched(self, start: bytes, end: bytes | None, plan: _Plan) -> list[Entry]:
+        entries = list(islice(self._rows(start, end), KEYS_MAX + 1))
+        plan.keys += len(entries)
+        if plan.keys > KEYS_MAX:
+            raise BadInput(
+                f"the transaction compares or deletes more than {KEYS_MAX:,} keys. Nothing was"
+                " changed: delete a large range in pages"
+            )
+        return entries
+
+    def _check_puts(self, plan: _Plan) -> None:
+        check_range("the number of puts", len(plan.puts), 0, OPERATIONS_MAX)
+        keys: set[bytes] = set()
+        attached: dict[int, list[bytes]] = {}
+        for put in plan.puts:
+            _check_sizes(put.key, put.value or b"")
+            if put.key in keys or any(_deletes(each, put.key) for each in plan.deletes):
+                raise BadInput(f"the transaction changes {put.key!r} twice. Nothing was changed")
+            keys.add(put.key)
+            if None in (put.value, put.lease) and not table.find(self._entries, put.key):
+                raise NoSuchKey(f"the key {put.key!r} does not exist. Nothing was changed")
+            if put.lease:
+                attached.setdefault(put.lease, []).append(put.key)
+        for lease, added in attached.items():
+            self._check_attach(lease, added)
+
+    def _execute(
+        self, transaction: Transaction, revision: int, plan: _Plan, branches: Iterator[bool]
+    ) -> Outcome:
+        succeeds = next(branches)
+        results: list[Changed | Page | Outcome] = []
+        for operation in transaction.success if succeeds else transaction.failure:
+            match operation:
+                case Transaction():
+                    results.append(self._execute(operation, revision, plan, branches))
+                case Range():
+                    results.append(self._page(operation, revision, plan))
+                case Put(key, value, lease):
+                    found = list(self._rows(key, None))
+                    value = found[0].value if value is None else value
+                    self._put(key, value, found[0].lease if lease is None else lease, revision)
+                    results.append(Changed(len(found), found if operation.with_previous else []))
+                case Delete(start, end):
+                    found = list(self._rows(start, end))
+                    for entry in found:
+                        self._delete(entry.key, revision)
+                    results.append(Changed(len(found), found if operation.with_previous else []))
+        return Outcome(succeeds, revision, results)
+
+    # Changes.
+
+    def _next_revision(self) -> int:
+        if self._revision < generation():
+            # The cluster was restored from a backup, so clients have seen revisions that this state
+            # lacks. Skip them, and make each watch from before fail instead of missing changes.
+            self._revision = self._compacted = generation()
+            self._kept = self._revision + 1
+        return self._revision + 1
+
+    def _put(self, key: bytes, value: bytes, lease: int, revision: int) -> None:
+        old = table.find(self._entries, key)
+        if old is None:
+            entry = Entry(key, value, revision, revision, 1, lease)
+            old = table.remove(self._deletions, key)
+        else:
+            entry = Entry(old.key, value, old.create_revision, revision, old.version + 1, lease)
+        table.store(self._entries, entry)
+        self._record(old, entry)
+
+    def _delete(self, key: bytes, revision: int) -> None:
+        deletion = Entry(key, b"", 0, revision, 0, 0)
+        table.store(self._deletions, deletion)
+        self._record(table.remove(self._entries, key), deletion)
+
+    def _delete_keys(self, keys: Sequence[bytes]) -> None:
+        if keys:
+            revision = self._next_revision()
+            for key in keys:
+                self._delete(key, revision)
+            self._commit(revision)
+
+    def _record(self, old: Entry | None, new: Entry) -> None:
+        """Update the history and the leases after `new` has replaced `old`."""
+        key = new.key
+        self._changes.append(_Change(new.mod_revision, key))
+        if old is not None:
+            self._replaced.setdefault(key, []).append(old)
+            self._replaced_bytes += len(key) + len(old.value)
+            if old.lease:
+                self._lease(old.lease).keys.remove(key)
+        if new.lease:
+            self._lease(new.lease).keys.add(key)
+        changed(key, _ANY_KEY)
+
+    def _commit(self, revision: int) -> None:
+        self._revision = revision
+        count = len(self._changes)
+        if count > self._changes_max or self._replaced_bytes > self._replaced_bytes_max:
+            self._drop(revision, min(_DROPPED_MAX, count // 8 + 1))
+
+    def _drop_compacted(self, revision: int) -> None:
+        if self._changes and self._changes[0].revision < revision:
+            after(0, self._drop_compacted, revision)
+            self._drop(revision, _DROPPED_MAX)
+
+    def _drop(self, before: int, count: int) -> None:
+        """Drop about `count` of the oldest changes: whole revisions, and none from `before` on."""
+        log = self._changes
+        kept = min(before, log[min(count, len(log)) - 1].revision + 1)
+        dropped = bisect_left(log, kept, key=_revision_of)
+        # Only the last dropped change of each key is still needed: it is the key's entry at `kept`.
+        for key, revision in {each.key: each.revision for each in log[:dropped]}.items():
+            replaced = self._replaced.get(key, [])
+            place = bisect_left(replaced, revision, key=_mod_revision_of)
+            if place < len(replaced):
+                place += not replaced[place].version
+            elif table.find(self._deletions, key):
+                table.remove(self._deletions, key)
+            self._replaced_bytes -= sum(len(key) + len(each.value) for each in replaced[:place])
+            del replaced[:place]
+            if not replaced:
+                self._replaced.pop(key, None)
+        del log[:dropped]
+        self._kept = max(self._kept, kept)
+        self._compacted = max(self._compacted, kept)
+
+
+def end_of(prefix: bytes) -> bytes:
+    """Return the `end` of the range of all keys that begin with `prefix`."""
+    stem = prefix.rstrip(b"\xff")
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else b""
+
+
+def _end_key(start: bytes, end: bytes | None) -> bytes | None:
+    """Return the first key after a range, or None if the range has no end."""
+    return start + b"\0" if end is None else end or None
+
+
+def _deletes(delete: Delete, key: bytes) -> bool:
+    end = _end_key(delete.start, delete.end)
+    return delete.start <= key and (end is None or key < end)
+
+
+def _check_sizes(key: bytes, value: bytes) -> None:
+    if not 0 < len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
+        check_range("the size of the key in bytes", len(key), 1, KEY_BYTES_MAX)
+        check_range("the size of the value in bytes", len(value), 0, VALUE_BYTES_MAX)
+
+
+def _reserve(plan: _Plan, previous: Sequence[Entry]) -> None:
+    """Refuse a result that is too large now, because sending it would fail after the change."""
+    plan.previous_bytes += sum(len(each.key) + len(each.value) for each in previous)
+    check_range("the size of the previous entries", plan.previous_bytes, 0, PAGE_BYTES_MAX)

@@ -20,7 +20,8 @@ Each module imports only modules further down in this list:
 - `isolation`: runs a user's class in a new process for each seed.
 - `run`: one run and its result.
 - `faults`: the faults and their schedule.
-- `workloads`: the calls of the clients, and the checks of their results.
+- `recipes`: the workloads of the recipes. `client` runs their helpers in a simulation.
+- `workloads`: the calls of the clients, and the checks of their results. They use `dictionary`.
 - `world`: the cluster; starts, crashes and pauses its nodes.
 - `checks`: safety properties and coverage.
 - `report`: the event file and the HTML timeline.

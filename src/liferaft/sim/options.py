@@ -20,6 +20,8 @@ class FaultStep(msgspec.Struct, frozen=True):
     kind: str
 
 
+Recipe = Literal["all", "coordination", "kv", "queue", "schedule", "limiter", "counter"]
+
 Changes = Literal["no", "some", "all"]
 
 
@@ -34,7 +36,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     selects the runs that include membership changes, leadership transfers, upgrades and changes of
     the hosted code: "no" (none), "some" (chosen by the seed) or "all". `target`, `workload` and
     `invariants` name a user's own class and functions as `module:name`; if empty, the built-in ones
-    are used.
+    are used. `recipe` selects the workload of a recipe instead.
     """
 
     nodes: int = 3
@@ -45,6 +47,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     profile: str = "mixed"
     changes: Changes = "some"
     keep: tuple[int, ...] | None = None
+    recipe: Recipe | None = None
     target: str = ""
     workload: str = ""
     invariants: tuple[str, ...] = ()
@@ -92,4 +95,6 @@ def checked(options: SimulationOptions) -> SimulationOptions:
         )
     if (options.workload or options.invariants) and not options.target:
         raise ConfigurationError("a workload or an invariant also needs a class as the target")
+    if options.recipe and options.target:
+        raise ConfigurationError("a run tests a recipe or your class: leave out one of them")
     return options

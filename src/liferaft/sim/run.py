@@ -12,6 +12,7 @@ import logging
 import random as random_module
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -32,6 +33,7 @@ from liferaft.sim.faults.membership import draw_changes
 from liferaft.sim.faults.schedule import FaultInjector, draw_schedule
 from liferaft.sim.faults.upgrades import draw_upgrades
 from liferaft.sim.options import FaultStep, SimulationOptions, checked
+from liferaft.sim.recipes import RecipeWorkload
 from liferaft.sim.report.events import TurnObserver
 from liferaft.sim.workloads import BuiltinWorkload, Client, Workload, add_to_tally, user_workload
 from liferaft.sim.world import World
@@ -433,7 +435,7 @@ def _raise_first(world: World) -> None:
 
 
 def _drawn_burst(seed: int, options: SimulationOptions) -> int:
-    if options.target or options.profile == "calm":
+    if options.target or options.recipe or options.profile == "calm":
         return 1
     return random_module.Random(f"{seed} burst").choice((1, 1, 1, 3, 10, 20))
 
@@ -461,7 +463,8 @@ def run_seed(
             return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
         finally:
             random_module.setstate(state)
-    return simulate(seed, options, observers=observers, fault_log=fault_log)
+    make = partial(RecipeWorkload, options.recipe) if options.recipe else BuiltinWorkload
+    return simulate(seed, options, workload=make, observers=observers, fault_log=fault_log)
 
 
 def known_marks(options: SimulationOptions) -> tuple[str, ...]:

@@ -46,7 +46,6 @@ from liferaft.errors import (
     SessionExpired,
 )
 from liferaft.ops.loader import find_named, load_objects
-from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import Item, NoSuchItem, Todo, TodoList
 from liferaft.replicated.versions.determinism import check_deterministic
 from liferaft.rpc.client.connection import ClientConnection
@@ -54,6 +53,7 @@ from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.releases import TALLY, Releases
+from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.tally import Tally
 from liferaft.sim.world import World
@@ -70,7 +70,7 @@ class Client:
         self.timeout: Final = timeout
         self.random: Final[random_module.Random] = world.random(f"{self.name} workload")
         self.connections: Final[dict[str, ClientConnection]] = {}
-        self._world = world
+        self.world = world
         self._stubs: dict[str, Any] = {}
         self._renewals = 0
 
@@ -87,7 +87,7 @@ class Client:
         """
         if object_name not in self._stubs:
             self._renewals += 1
-            connection = self._world.connection(
+            connection = self.world.connection(
                 f"{self.name} to {object_name} {self._renewals}",
                 Interface.of(interface),
                 object_name=object_name,
@@ -101,7 +101,7 @@ class Client:
     @property
     def is_lost(self) -> bool:
         """Whether one of the connections knows only nodes that are no longer members."""
-        members = self._world.members.names
+        members = self.world.members.names
         return any(
             all(address.host not in members for address in connection.addresses)
             for connection in self.connections.values()
@@ -111,7 +111,7 @@ class Client:
         """Count the coverage mark for a failed call."""
         for kind, mark in _MARKS:
             if isinstance(error, kind):
-                self._world.marks.hit(mark)
+                self.world.marks.hit(mark)
                 return
 
     async def leave(self) -> None:
@@ -215,7 +215,7 @@ class BuiltinWorkload:
 
     def objects(self) -> Mapping[str, object]:
         """Return the objects that a node serves."""
-        return {TODO: TodoList(), DICTIONARY: KeyValue()}
+        return {TODO: TodoList(), DICTIONARY: Dictionary()}
 
     async def step(self, client: Client) -> None:
         """Make one call to one of the objects."""
@@ -240,7 +240,7 @@ class BuiltinWorkload:
         await todo.add("the last word", by="judge")
         self.ledger.acknowledged.append("the last word")
         self.ledger.check_final(await todo.items())
-        store: Any = judge.stub(DICTIONARY, KeyValue)
+        store: Any = judge.stub(DICTIONARY, Dictionary)
         for number in range(KEYS):
             await self._call_get(judge, store, _key(number))
         self._check_history(world)
@@ -321,7 +321,7 @@ class BuiltinWorkload:
         size = client.random.randint(*LARGE_SIZES) if client.random.random() < 0.01 else 0
         value = b"%s/%d" % (client.name.encode(), self._count) + b"." * size
         key = _key(client.random.randrange(KEYS))
-        store: Any = client.stub(DICTIONARY, KeyValue)
+        store: Any = client.stub(DICTIONARY, Dictionary)
         invoked_at = client.now
         returned_at: float | None = None
         try:
@@ -334,7 +334,7 @@ class BuiltinWorkload:
         self._note(client, key, ("put", value, None), invoked_at, returned_at)
 
     async def _get(self, client: Client) -> None:
-        store: Any = client.stub(DICTIONARY, KeyValue)
+        store: Any = client.stub(DICTIONARY, Dictionary)
         try:
             await self._call_get(client, store, _key(client.random.randrange(KEYS)))
         except LiferaftError as error:

@@ -536,11 +536,13 @@ class World:
         timeout: float,
         nodes: Sequence[NodeId] = (),
         metadata: dict[str, str] | None = None,
+        machine: SimulatedMachine | None = None,
     ) -> ClientConnection:
         """Return a client's connection to the cluster, from its own network address.
 
         The connection knows the addresses of `nodes`, or of the current members, and learns new
-        ones from the cluster. `metadata` is sent with every call.
+        ones from the cluster. `metadata` is sent with every call. The connection stops while
+        `machine` is paused.
         """
         self.client_hosts.append(name)
         members = [node_id for node_id in self.node_ids if node_id in self.members.names]
@@ -548,7 +550,7 @@ class World:
             [Address("memory", node_id) for node_id in nodes or members],
             interface=interface,
             object=object_name,
-            network=self.network.host(name),
+            network=self.network.host(name, machine),
             random=self.random(name),
             timeout=timeout,
             metadata=metadata,

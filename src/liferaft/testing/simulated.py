@@ -20,6 +20,7 @@ from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suff
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.replicas import compare_replicas
+from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.sim.run import behind
 from liferaft.sim.world import Settings, World
@@ -66,6 +67,7 @@ class SimulatedCluster:
         self.seed: Final = seed
         self._names: Final = tuple(factories)
         self._connections: list[ClientConnection] = []
+        self._clients: list[SimulatedClient] = []
         self._runner = asyncio.Runner(loop_factory=VirtualLoop)
         self._is_closed = False
         self.world: Final = World(
@@ -160,6 +162,11 @@ class SimulatedCluster:
         for node_id in nodes:
             self._check_exists(node_id)
         return self._on_loop(lambda: self._connect(reflected, name, timeout, reads, nodes))
+
+    def client(self, *, timeout: float = 10.0) -> SimulatedClient:
+        """Return a new client for the async helpers of the recipes, such as `AsyncSession`."""
+        self._clients.append(SimulatedClient(self.world, f"app-{len(self._clients) + 1}", timeout))
+        return self._clients[-1]
 
     # Nodes.
 
@@ -364,7 +371,8 @@ class SimulatedCluster:
             await self.world.start(node_id)
 
     async def _stop_all(self) -> None:
-        for connection in self._connections:
+        others = [each for client in self._clients for each in client.connections.values()]
+        for connection in (*self._connections, *others):
             await connection.aclose()
         await self.world.stop()
 

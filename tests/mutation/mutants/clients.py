@@ -256,20 +256,4 @@ MUTANTS = (
         failure=47,
         test="test_trap_47_an_exception_in_apply_stops_the_node",
     ),
-    Mutant(
-        "reuse_a_fencing_token",
-        Edit(
-            "LeaseLock.acquire",
-            "self._last_token = max(self._last_token + 1, generation())",
-            "self._last_token = 1",
-        ),
-        failure=48,
-        test="test_a_released_lock_is_free_and_its_next_token_is_greater",
-    ),
-    Mutant(
-        "accept_an_old_fencing_token",
-        Edit("Fence.check", "token < self.greatest", "False"),
-        failure=48,
-        test="test_trap_48_a_former_holder_cannot_change_the_protected_object",
-    ),
 )

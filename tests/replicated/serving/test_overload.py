@@ -11,7 +11,7 @@ import pytest
 
 from liferaft.errors import LiferaftError, Overloaded
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.kv import KeyValue
+from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 
@@ -64,7 +64,7 @@ async def latencies_beside(cluster: SimulatedCluster, greedy: Greedy) -> list[fl
     """Return the response times of a client that makes one call at a time."""
     del greedy  # it keeps running in the background
     loop = asyncio.get_running_loop()
-    modest: Any = cluster.stub(KeyValue)
+    modest: Any = cluster.stub(Dictionary)
     await asyncio.sleep(SETTLED)
     latencies = []
     for number in range(10):
@@ -77,10 +77,10 @@ async def latencies_beside(cluster: SimulatedCluster, greedy: Greedy) -> list[fl
 @pytest.mark.slow
 def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
     """None of its calls is refused, and each takes at most twice the permitted waiting time."""
-    with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
+    with SimulatedCluster(Dictionary, settings=SLOW) as cluster:
 
         async def story() -> tuple[list[float], int]:
-            greedy = Greedy(cluster.stub(KeyValue))
+            greedy = Greedy(cluster.stub(Dictionary))
             latencies = await latencies_beside(cluster, greedy)
             await greedy.stop()
             return latencies, greedy.done
@@ -94,10 +94,10 @@ def test_a_client_with_one_call_is_served_despite_thousands_of_others() -> None:
 @pytest.mark.slow
 def test_commands_are_refused_on_arrival() -> None:
     """A refusal takes one round trip, and contains the time for the next attempt."""
-    with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
+    with SimulatedCluster(Dictionary, settings=SLOW) as cluster:
 
         async def story() -> tuple[list[float], list[float | None]]:
-            greedy = Greedy(cluster.stub(KeyValue))
+            greedy = Greedy(cluster.stub(Dictionary))
             await asyncio.sleep(SETTLED)
             await greedy.stop()
             return greedy.refused_after, greedy.hints
@@ -112,11 +112,11 @@ def test_commands_are_refused_on_arrival() -> None:
 @pytest.mark.slow
 def test_a_call_that_would_miss_its_deadline_is_refused() -> None:
     """The client would give up before, and the command would delay others."""
-    with SimulatedCluster(KeyValue, settings=SLOW) as cluster:
+    with SimulatedCluster(Dictionary, settings=SLOW) as cluster:
 
         async def story() -> None:
-            greedy = Greedy(cluster.stub(KeyValue))
-            hasty: Any = cluster.stub(KeyValue, timeout=WAIT_MAX / 4)
+            greedy = Greedy(cluster.stub(Dictionary))
+            hasty: Any = cluster.stub(Dictionary, timeout=WAIT_MAX / 4)
             await asyncio.sleep(SETTLED)
             with pytest.raises(Overloaded):
                 await hasty.put(b"hasty", b"")

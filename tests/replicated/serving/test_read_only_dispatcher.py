@@ -20,7 +20,6 @@ from liferaft.errors import (
     ReadOnly,
     Refused,
 )
-from liferaft.recipes.kv import KeyValue
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.dispatcher import READ_ONLY_MODES, ReadOnlyDispatcher
 from liferaft.rpc.context.reads import BOUND_KEY, ReadMode, Reads, Within
@@ -28,6 +27,7 @@ from liferaft.rpc.protocol.dispatch import Roles
 from liferaft.rpc.wire import frames
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_frame
+from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.simulated import SimulatedCluster
 
 READ_ONLY: tuple[Reads, ...] = ("follower", Within(0.5), "stale")
@@ -39,7 +39,7 @@ def settled(cluster: SimulatedCluster) -> tuple[str, str, str]:
     """Store b"k" = b"old" on every node, and return the leader and the other nodes."""
 
     async def settle() -> str:
-        await cluster.stub(KeyValue).put(b"k", b"old")
+        await cluster.stub(Dictionary).put(b"k", b"old")
         await cluster.wait_equal()
         return await cluster.wait_leader()
 
@@ -56,28 +56,28 @@ def age(cluster: SimulatedCluster, node_id: str) -> float:
 
 @pytest.mark.parametrize("reads", [*LINEARIZABLE, *READ_ONLY[1:]], ids=str)
 def test_every_read_consistency_returns_a_fully_replicated_value(reads: Reads) -> None:
-    with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
+    with SimulatedCluster(Dictionary, lease_clock_error=0.1) as cluster:
         settled(cluster)
 
-        assert b"old" == cluster.run(cluster.stub(KeyValue, reads=reads).get(b"k"))
+        assert b"old" == cluster.run(cluster.stub(Dictionary, reads=reads).get(b"k"))
 
 
 @pytest.mark.parametrize("reads", READ_ONLY, ids=str)
 def test_a_read_only_stub_refuses_a_command_with_advice(reads: Reads) -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         settled(cluster)
-        store = cluster.stub(KeyValue, reads=reads)
+        store = cluster.stub(Dictionary, reads=reads)
         with pytest.raises(ReadOnly, match=r'put is a command .* reads="linearizable" or "lease"'):
             cluster.run(store.put(b"k", b"new"))
 
-        assert b"old" == cluster.run(cluster.stub(KeyValue).get(b"k"))
+        assert b"old" == cluster.run(cluster.stub(Dictionary).get(b"k"))
 
 
 def test_commands_through_the_lease_view_are_executed_once() -> None:
     """The reply is lost with the leader. The log does not depend on the view."""
-    with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
+    with SimulatedCluster(Dictionary, lease_clock_error=0.1) as cluster:
         leader, _, _ = settled(cluster)
-        store = cluster.stub(KeyValue, reads="lease")
+        store = cluster.stub(Dictionary, reads="lease")
 
         async def story() -> tuple[bool, bytes | None]:
             await store.get(b"k")
@@ -91,10 +91,10 @@ def test_commands_through_the_lease_view_are_executed_once() -> None:
 
 
 def test_a_follower_answers_clients_that_reach_no_one_else() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
         cluster.cut(*((node, "client-2") for node in (leader, second)))
-        store = cluster.stub(KeyValue, reads="follower", nodes=[first])
+        store = cluster.stub(Dictionary, reads="follower", nodes=[first])
 
         assert b"old" == cluster.run(store.get(b"k"))
 
@@ -102,11 +102,11 @@ def test_a_follower_answers_clients_that_reach_no_one_else() -> None:
 @pytest.mark.parametrize("seed", range(8))
 def test_a_follower_read_includes_every_acknowledged_write(seed: int) -> None:
     """The entries reach it late: it waits until it has applied the confirmed index."""
-    with SimulatedCluster(KeyValue, seed=seed) as cluster:
+    with SimulatedCluster(Dictionary, seed=seed) as cluster:
         leader, first, _ = settled(cluster)
         writer, reader = (
-            cluster.stub(KeyValue),
-            cluster.stub(KeyValue, reads="follower", nodes=[first]),
+            cluster.stub(Dictionary),
+            cluster.stub(Dictionary, reads="follower", nodes=[first]),
         )
 
         async def story() -> list[tuple[bytes, bytes | None]]:
@@ -126,12 +126,12 @@ def test_a_follower_read_includes_every_acknowledged_write(seed: int) -> None:
 
 
 def test_a_follower_that_is_cut_off_does_not_answer_and_another_one_does() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
         cluster.partition([first])
-        cluster.run(cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new"))
-        alone = cluster.stub(KeyValue, reads="follower", nodes=[first], timeout=3.0)
-        store = cluster.stub(KeyValue, reads="follower", nodes=[first, second])
+        cluster.run(cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new"))
+        alone = cluster.stub(Dictionary, reads="follower", nodes=[first], timeout=3.0)
+        store = cluster.stub(Dictionary, reads="follower", nodes=[first, second])
         with pytest.raises((NoLeader, DeadlineExceeded)):
             cluster.run(alone.get(b"k"))
 
@@ -139,15 +139,15 @@ def test_a_follower_that_is_cut_off_does_not_answer_and_another_one_does() -> No
 
 
 def test_follower_reads_continue_under_the_next_leader() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(KeyValue, reads="follower", nodes=[first])
+        store = cluster.stub(Dictionary, reads="follower", nodes=[first])
 
         async def story() -> bytes | None:
             await store.get(b"k")
             cluster.partition([leader])
             reading = asyncio.ensure_future(store.get(b"k"))  # the leader is disconnected
-            await cluster.stub(KeyValue, nodes=[second, first]).put(b"k", b"new")
+            await cluster.stub(Dictionary, nodes=[second, first]).put(b"k", b"new")
             await reading
             got: bytes | None = await store.get(b"k")
             return got
@@ -157,11 +157,11 @@ def test_follower_reads_continue_under_the_next_leader() -> None:
 
 def test_a_disconnected_node_answers_stale_reads() -> None:
     """It answers from its own state, which may be old."""
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
         cluster.partition([first])
-        cluster.run(cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new"))
-        store = cluster.stub(KeyValue, reads="stale", nodes=[first])
+        cluster.run(cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new"))
+        store = cluster.stub(Dictionary, reads="stale", nodes=[first])
 
         assert b"old" == cluster.run(store.get(b"k"))
 
@@ -170,21 +170,21 @@ def test_a_disconnected_node_answers_stale_reads() -> None:
 
 
 def test_a_recently_confirmed_node_answers_without_asking_the_leader() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(KeyValue, reads=Within(1.0), nodes=[first])
+        store = cluster.stub(Dictionary, reads=Within(1.0), nodes=[first])
         cluster.run(store.get(b"k"))
         cluster.partition([first])
-        cluster.run(cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new"))
+        cluster.run(cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new"))
         assert age(cluster, first) < 1.0
 
         assert b"old" == cluster.run(store.get(b"k"))
 
 
 def test_beyond_the_maximum_age_the_leader_is_asked() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         _, first, _ = settled(cluster)
-        store = cluster.stub(KeyValue, reads=TIGHT, nodes=[first])
+        store = cluster.stub(Dictionary, reads=TIGHT, nodes=[first])
         cluster.run(store.get(b"k"))
         cluster.partition([first])
         cluster.sleep(0.2)
@@ -193,16 +193,16 @@ def test_beyond_the_maximum_age_the_leader_is_asked() -> None:
 
 
 def test_a_leader_that_is_cut_off_is_no_fresher_than_its_last_read() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(KeyValue, reads=TIGHT, nodes=[leader])
+        store = cluster.stub(Dictionary, reads=TIGHT, nodes=[leader])
         cluster.run(store.get(b"k"))
         cluster.partition([leader])
         cluster.sleep(0.15)
 
         async def story() -> Any:
             reading = asyncio.ensure_future(store.get(b"k"))
-            await cluster.stub(KeyValue, nodes=[first, second]).put(b"k", b"new")
+            await cluster.stub(Dictionary, nodes=[first, second]).put(b"k", b"new")
             cluster.heal()
             return await reading
 
@@ -210,9 +210,9 @@ def test_a_leader_that_is_cut_off_is_no_fresher_than_its_last_read() -> None:
 
 
 def test_the_age_is_unknown_after_a_start_with_data() -> None:
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         _, first, _ = settled(cluster)
-        store = cluster.stub(KeyValue, reads=Within(1e6), nodes=[first])
+        store = cluster.stub(Dictionary, reads=Within(1e6), nodes=[first])
         cluster.run(store.get(b"k"))
         cluster.kill(first)
         cluster.partition([first])
@@ -223,16 +223,16 @@ def test_the_age_is_unknown_after_a_start_with_data() -> None:
 
 def test_a_paused_node_checks_the_age_when_it_answers() -> None:
     """The age when the call arrived, or when the client sent it, would be wrong."""
-    with SimulatedCluster(KeyValue) as cluster:
+    with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(KeyValue, reads=TIGHT, nodes=[first])
+        store = cluster.stub(Dictionary, reads=TIGHT, nodes=[first])
 
         async def story() -> Any:
             await store.get(b"k")
             cluster.pause(first)
             reading = asyncio.ensure_future(store.get(b"k"))
             await asyncio.sleep(0.05)  # the call is there, and would be answered at once
-            await cluster.stub(KeyValue, nodes=[leader, second]).put(b"k", b"new")
+            await cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new")
             await asyncio.sleep(1.0)
             cluster.resume(first)
             return await reading
@@ -251,7 +251,7 @@ def test_a_bound_is_a_positive_number() -> None:
 
 def test_an_object_with_the_name_of_a_view_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="'Store@stale' cannot be an object's name"):
-        ReplicatedMachine({"Store@stale": KeyValue()})
+        ReplicatedMachine({"Store@stale": Dictionary()})
 
 
 # One dispatcher alone.
@@ -405,12 +405,12 @@ def test_a_read_at_a_node_without_a_leader_is_redirected() -> None:
 
 def test_a_node_reports_its_read_count_and_the_age_of_its_state() -> None:
     kinds: tuple[Reads, ...] = ("linearizable", "lease", "follower", Within(5.0), "stale")
-    with SimulatedCluster(KeyValue, lease_clock_error=0.1) as cluster:
+    with SimulatedCluster(Dictionary, lease_clock_error=0.1) as cluster:
         leader, other, silent = settled(cluster)
 
         async def read() -> None:
             for count, reads in enumerate(kinds, 1):
-                store = cluster.stub(KeyValue, reads=reads, nodes=[other])
+                store = cluster.stub(Dictionary, reads=reads, nodes=[other])
                 for _ in range(count):
                     await store.get(b"k")
 

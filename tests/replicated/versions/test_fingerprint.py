@@ -14,7 +14,6 @@ from attr import evolve
 
 import liferaft
 from liferaft.cluster.upgrades.active_code import can_execute
-from liferaft.recipes.lock import LeaseLock
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import (
@@ -24,6 +23,7 @@ from liferaft.replicated.versions.fingerprint import (
     _tree_of,
     class_fingerprint,
 )
+from tests.replicated.lease_lock import LeaseLock
 
 SHOP = '''
 import os

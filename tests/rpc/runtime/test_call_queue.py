@@ -10,12 +10,12 @@ import pytest
 
 from liferaft.errors import ConnectionLost, Overloaded, StubClosed, Unreachable
 from liferaft.raft.config import RaftConfig
-from liferaft.recipes.kv import KeyValue
 from liferaft.replicated.sessions import REPLIES_MAX
 from liferaft.rpc.runtime import call_queue, driver
 from liferaft.rpc.runtime.connection import CallRequest
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame
+from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from liferaft.transport.frames import joined
@@ -143,8 +143,8 @@ async def test_the_queue_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("has_crash", [False, True])
 def test_a_burst_larger_than_the_session_table_succeeds(*, has_crash: bool) -> None:
     settings = Settings(raft=RaftConfig(), segment_bytes=2**24)
-    with SimulatedCluster(KeyValue, settings=settings) as cluster:
-        store: Any = cluster.stub(KeyValue)
+    with SimulatedCluster(Dictionary, settings=settings) as cluster:
+        store: Any = cluster.stub(Dictionary)
         if has_crash:
             cluster.run(store.put(b"k", b""))
             cluster.crash(cluster.run(cluster.wait_leader))

@@ -11,7 +11,6 @@ from random import Random
 
 import pytest
 
-from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.protocol.incoming import MemoryLimits
 from liferaft.rpc.runtime.connection import CallRequest
@@ -19,13 +18,14 @@ from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.server import RESERVED_MAX, Limits, Server
 from liferaft.rpc.wire.codec import encode
+from liferaft.sim.dictionary import Dictionary
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.system import SystemNetwork
 from tools.hostile.attacks import ATTACKS, Attacker, Target
 
 pytestmark = pytest.mark.slow
 
-INTERFACE = Interface.of(KeyValue)
+INTERFACE = Interface.of(Dictionary)
 PUT, GET = INTERFACE.methods["put"], INTERFACE.methods["get"]
 CONNECTIONS_MAX = 200
 LIMITS = Limits(connections_max=CONNECTIONS_MAX)
@@ -76,7 +76,7 @@ class AttackedServer:
 
 @contextlib.asynccontextmanager
 async def serving() -> AsyncIterator[AttackedServer]:
-    dispatcher = ObjectDispatcher(KeyValue(), INTERFACE, threads=0, memory=MEMORY)
+    dispatcher = ObjectDispatcher(Dictionary(), INTERFACE, threads=0, memory=MEMORY)
     server = Server(
         parse_address("127.0.0.1:0"), network=SystemNetwork(), random=Random(1), limits=LIMITS
     )

@@ -11,7 +11,7 @@ import pytest
 from liferaft import api
 from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
 from liferaft.ops.local_cluster import LocalCluster
-from liferaft.recipes.kv import KeyValue
+from liferaft.sim.dictionary import Dictionary
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table
 from tools.processes import resident_bytes
@@ -23,7 +23,7 @@ MESSAGES = 2_000
 
 async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
     """A node may drop these messages, but it must keep working."""
-    async with LocalCluster(3, objects=["KeyValue=liferaft.recipes.kv:KeyValue"]) as cluster:
+    async with LocalCluster(3, objects=["KeyValue=liferaft.sim.dictionary:Dictionary"]) as cluster:
         before = await cluster.wait_leader()
         memory_before = resident_bytes(cluster.pid(before.node_id))
         host, _, port = cluster.addresses[before.node_id].rpartition(":")
@@ -32,7 +32,7 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         )
         attacker = Attacker(target)
         attacking = asyncio.ensure_future(attacker.run("huge-numbers"))
-        store: Any = await api.aconnect(KeyValue, cluster.address, name="KeyValue", timeout=60.0)
+        store: Any = await api.aconnect(Dictionary, cluster.address, name="KeyValue", timeout=60.0)
         puts = 0
         while attacker.done < MESSAGES:
             puts += 1

@@ -67,6 +67,8 @@ class Node:
             self._classes = {objects.__name__: source}
         if not self._classes:
             raise ConfigurationError("objects is empty: give liferaft.Node at least one class")
+        if settings.get("recipes"):
+            raise ConfigurationError("pass liferaft.recipes.CLASSES as objects, not recipes=True")
         config = config or os.environ.get(CONFIG_VARIABLE)
         given = read_settings(config, data=data, **settings)
         self._is_in_memory = "data" not in given
@@ -297,7 +299,7 @@ class Node:
 
 def _completed(given: dict[str, Any], local_address: str, *, has_file: bool) -> NodeSettings:
     """Add the defaults for a cluster of one; raises `ConfigurationError` for a missing setting."""
-    defaults: dict[str, Any] = {"object": []}
+    defaults: dict[str, Any] = {}
     if has_file or given.keys() & {"id", "peers", "join"}:
         # Require these settings instead of using the single-node defaults. Without `peers`, each
         # copy of the application would form its own cluster. Without `data`, a node would forget

@@ -1,0 +1,187 @@
+"""Runs the COMMAND of `liferaft lock`, `elect`, `cron` and `queue work` below a `guard`."""
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
+
+from typing_extensions import override
+
+from liferaft.cli import guard
+from liferaft.errors import ConfigurationError
+from liferaft.recipes import Grant, RecipeError
+
+FENCING_VARIABLE: Final = "LIFERAFT_FENCING_TOKEN"
+
+GRACE_PART: Final = 0.15
+"""The time between SIGTERM and SIGKILL, as a part of the lease."""
+
+GRACE_WITHOUT_LEASE: Final = 10.0
+
+
+class CommandFailed(RecipeError):
+    """The command has ended with an exit status other than 0."""
+
+
+class Runner:
+    """Runs a command any number of times, one after the other, and passes signals on to it.
+
+    `lease` is the duration in seconds of the grants under which the command runs.
+    """
+
+    def __init__(self, command: Sequence[str], lease: float | None = None) -> None:
+        if sys.platform == "win32":
+            raise ConfigurationError("this command needs Linux or macOS: use liferaft.recipes")
+        if not command:
+            raise ConfigurationError("the command to run is missing: write it after --")
+        self._command = command
+        self._grace = GRACE_WITHOUT_LEASE if lease is None else GRACE_PART * lease
+        self._pipe: int | None = None
+        self._main: asyncio.Task[int] | None = None
+        self._stop_status = 0
+
+    def main(self, work: Callable[[], Awaitable[int]]) -> int:
+        """Run `work`, and return its result as the exit status.
+
+        SIGTERM or a similar signal cancels `work`, so that it releases what it holds. While the
+        command runs, the signal goes to the command instead, and sets `is_stopping`.
+        """
+
+        async def main() -> int:
+            self._main = asyncio.current_task()
+            for name in guard.FORWARDED_SIGNALS:
+                number = signal.Signals[name]
+                if signal.getsignal(number) != signal.SIG_IGN:
+                    asyncio.get_running_loop().add_signal_handler(number, self._signalled, number)
+            try:
+                return await work()
+            except asyncio.CancelledError:
+                return self._stop_status
+
+        handler = logging.StreamHandler()
+        handler.setFormatter(_OneLine())
+        logging.basicConfig(handlers=[handler])
+        guard.adopt_orphans()
+        return asyncio.run(main())
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a signal has asked this process to end."""
+        return bool(self._stop_status)
+
+    async def run(
+        self,
+        token: int,
+        grant: Grant | None = None,
+        variables: Mapping[str, str] | None = None,
+        stdin: bytes | None = None,
+    ) -> int:
+        """Run the command, and return its exit status. Cancelling this stops the command.
+
+        If the grant is about to end, the command is stopped too, and the status is `guard.LOST`.
+        """
+        reader, writer = os.pipe()
+        os.set_blocking(writer, False)
+        self._pipe = writer
+        self._send("until 0")
+        self._send_deadline(grant)
+        environment = os.environ | {FENCING_VARIABLE: str(token)} | dict(variables or {})
+        command = [sys.executable, "-P", "-m", guard.__name__, str(reader), str(self._grace)]
+        with contextlib.ExitStack() as stack:
+            stack.callback(os.close, reader)
+            # A file, unlike a pipe, cannot block this process if the command does not read it.
+            file = None if stdin is None else stack.enter_context(tempfile.TemporaryFile())
+            if file is not None:
+                file.write(stdin or b"")
+                file.seek(0)
+            process = subprocess.Popen(  # noqa: ASYNC220, S603 - no cancellation may come between
+                [*command, *self._command], stdin=file, env=environment, pass_fds=[reader]
+            )
+        ended = asyncio.ensure_future(asyncio.to_thread(_wait, process))
+        try:
+            while not ended.done():
+                await asyncio.wait([ended], timeout=self._grace / 3)
+                self._send_deadline(grant)
+            return ended.result()
+        finally:
+            self._pipe = None
+            os.close(writer)
+            # The caller releases the grant next, so the command must have ended.
+            while not ended.done():
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.shield(ended)
+
+    async def run_checked(
+        self,
+        token: int,
+        grant: Grant | None,
+        variables: Mapping[str, str],
+        stdin: bytes | None = None,
+    ) -> None:
+        """Run the command as one step of an endless loop; raises `CommandFailed`.
+
+        After a signal the loop is cancelled. If the command has succeeded nevertheless, this method
+        returns first, so that the loop reports the success.
+        """
+        status = await self.run(token, grant, variables, stdin)
+        if self.is_stopping:
+            assert self._main is not None
+            self._main.cancel()
+            if status:
+                await asyncio.Event().wait()
+        if status:
+            raise CommandFailed(f"exit status {status}")
+
+    def _send_deadline(self, grant: Grant | None) -> None:
+        # A lost grant cancels `run`. The last deadline then limits the grace period.
+        now, left = guard.clock(), math.inf if grant is None else grant.seconds_left
+        if left:
+            self._send(f"until {now + left}")
+
+    def _send(self, line: str) -> None:
+        if self._pipe is not None:
+            with contextlib.suppress(BrokenPipeError, BlockingIOError):  # ended, or paused
+                os.write(self._pipe, f"{line}\n".encode())
+
+    def _signalled(self, number: signal.Signals) -> None:
+        is_stop = number.name in guard.STOP_SIGNALS
+        if is_stop:
+            self._stop_status = 128 + number
+        if self._pipe is None:
+            if is_stop and self._main is not None:
+                self._main.cancel()
+        elif not (number in (signal.SIGINT, signal.SIGQUIT) and _is_in_foreground()):
+            # The terminal sends Ctrl-C to the command itself.
+            self._send(f"signal {int(number)}")
+
+
+class _OneLine(logging.Formatter):
+    """Shows an exception by its message: the traceback of a failed command says nothing."""
+
+    @override
+    def format(self, record: logging.LogRecord) -> str:
+        error = f": {record.exc_info[1]}" if record.exc_info else ""
+        return f"liferaft: {record.getMessage()}{error}"
+
+
+def _wait(process: subprocess.Popen[bytes]) -> int:
+    status = process.wait()
+    if status >= 0:
+        return status
+    guard.stop_descendants(os.getpid(), 0)  # The guard was killed, and its orphans are ours.
+    return 128 - status
+
+
+def _is_in_foreground() -> bool:
+    try:
+        with open("/dev/tty", "rb") as terminal:  # noqa: PTH123
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:
+        return False

@@ -1,0 +1,28 @@
+"""How commands print: as text for people, or with `--json` as one JSON value on each line."""
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+from cyclopts import Parameter
+
+Json = Annotated[bool, Parameter(help="Print JSON, one value on each line.")]
+
+
+def report(is_json: bool, value: object, text: str) -> None:
+    """Print a result in one of its two forms. An empty text prints nothing."""
+    if is_json or text:
+        print(msgspec.json.encode(value).decode() if is_json else text, flush=True)
+
+
+def table(rows: Sequence[Sequence[object]]) -> str:
+    """Return the rows in aligned columns. Control characters in the cells are escaped."""
+    cells = [[printable(str(cell)) for cell in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    lines = ("  ".join(map(str.ljust, row, widths)) for row in cells)
+    return "\n".join(line.rstrip() for line in lines)
+
+
+def printable(text: str) -> str:
+    """Escape the characters that would break a line or control the terminal."""
+    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

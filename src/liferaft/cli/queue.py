@@ -1,0 +1,205 @@
+"""`liferaft queue`: put jobs into queues, work on them, and list them."""
+
+import sys
+from typing import Annotated
+
+import msgspec
+from cyclopts import App, Parameter
+
+import liferaft
+from liferaft.cli.command import Runner
+from liferaft.cli.connection import UNSET, ConnectionOptions
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report, table
+from liferaft.recipes import AsyncJobs, JobQueue, Jobs, Task
+from liferaft.recipes.queue import Counts, State
+
+queue = App(name="queue", help="Put jobs into queues, work on them, and list them.")
+
+
+@queue.command
+def put(
+    name: str,
+    value: Annotated[str | None, Parameter(allow_leading_hyphen=True)] = None,
+    /,
+    *,
+    priority: int = 0,
+    delay: float = 0.0,
+    key: str | None = None,
+    attempts: int = 5,
+    backoff: float = 1.0,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Add a job, and print its id.
+
+    Parameters
+    ----------
+    name
+        Name of the queue.
+    value
+        The job as JSON; other text becomes a string. By default it is read from standard input.
+    priority
+        Jobs with a higher priority are taken first.
+    delay
+        Seconds before the job becomes ready.
+    key
+        Idempotency key: for 24 hours, a job with the same key is not added again.
+    attempts
+        Number of failures after which the job becomes a dead letter.
+    backoff
+        Seconds between the first failure and the next attempt. The pause doubles each time.
+    """
+    text = sys.stdin.read() if value is None else value
+    try:
+        job: object = msgspec.json.decode(text, type=msgspec.Raw)
+    except ValueError:
+        job = text
+    with Jobs(connection.client(), name) as jobs:
+        job_id = jobs.put(
+            job, priority=priority, delay=delay, key=key, attempts=attempts, backoff=backoff
+        )
+    report(json, {"id": job_id}, f"job {job_id}")
+    return ExitStatus.OK
+
+
+@queue.command
+def take(
+    name: str,
+    /,
+    *,
+    wait: float | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Print the next job and complete it. The exit status is 75 if there was none in time.
+
+    The job is lost if your script fails afterwards. `liferaft queue work` repeats such jobs.
+
+    Parameters
+    ----------
+    name
+        Name of the queue.
+    wait
+        Seconds to wait for a job; with 0, do not wait. By default there is no limit.
+    """
+    with Jobs(connection.client(), name) as jobs, jobs.take(timeout=wait) as task:
+        report(json, {"id": task.id, "attempt": task.attempt, "value": task.value}, _text(task))
+    return ExitStatus.OK
+
+
+@queue.command
+def work(
+    name: str, /, *command: str, visibility: float = 30.0, connection: ConnectionOptions = UNSET
+) -> int:
+    """Run a command for each job, until SIGTERM or Ctrl-C: `liferaft queue work mail -- ./send`.
+
+    The command reads the job from standard input, and its id from LIFERAFT_JOB. Exit status 0
+    completes the job, and any other is a failed attempt. The command is stopped if the job is lost.
+
+    Parameters
+    ----------
+    name
+        Name of the queue.
+    command
+        The command and its arguments, after --.
+    visibility
+        Seconds after which another worker gets the job if this machine fails.
+    """
+    runner = Runner(command, visibility)
+
+    async def handle(task: Task) -> None:
+        variables = {"LIFERAFT_JOB": str(task.id)}
+        await runner.run_checked(task.token, task, variables, f"{_text(task)}\n".encode())
+
+    async def serve() -> int:
+        async with AsyncJobs(connection.client(), name, visibility=visibility) as jobs:
+            await jobs.work(handle)
+
+    return runner.main(serve)
+
+
+@queue.command(name="list")
+def show(
+    name: str = "",
+    /,
+    *,
+    state: State | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """List all queues with their numbers of jobs, or the jobs of one queue.
+
+    Parameters
+    ----------
+    name
+        Name of the queue whose jobs to list.
+    state
+        List only the jobs in this state.
+    """
+    if not name:
+        queues = _queues(connection)
+        head = ("QUEUE", "READY", "DELAYED", "RUNNING", "DEAD", "IDLE WORKERS")
+        rows = [msgspec.structs.astuple(each) for each in queues]
+        report(json, queues, table([head, *rows]) if rows else "no queue has jobs")
+        return ExitStatus.OK
+    states: tuple[State, ...] = (state,) if state else ("running", "ready", "delayed", "dead")
+    with Jobs(connection.client(), name) as jobs:
+        found = [job for each in states for job in jobs.jobs(each)]
+    rows = [(j.id, j.state, j.priority, j.attempt, j.body[:60], j.error[:80]) for j in found]
+    report(json, found, table([("ID", "STATE", "PRIORITY", "ATTEMPTS", "VALUE", "ERROR"), *rows]))
+    return ExitStatus.OK
+
+
+@queue.command
+def retry(
+    name: str, job: int, /, *, connection: ConnectionOptions = UNSET, json: Json = False
+) -> int:
+    """Give a dead letter all its attempts again. The exit status is 1 if the job is not one.
+
+    Parameters
+    ----------
+    name
+        Name of the queue.
+    job
+        Id of the job.
+    """
+    with Jobs(connection.client(), name) as jobs:
+        is_done = jobs.retry(job)
+    report(json, is_done, f"job {job} is {'ready' if is_done else f'not a dead letter of {name}'}")
+    return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
+
+
+@queue.command
+def delete(
+    name: str, job: int, /, *, connection: ConnectionOptions = UNSET, json: Json = False
+) -> int:
+    """Delete a job. The exit status is 1 if it did not exist.
+
+    Parameters
+    ----------
+    name
+        Name of the queue.
+    job
+        Id of the job.
+    """
+    with Jobs(connection.client(), name) as jobs:
+        is_done = jobs.delete(job)
+    report(json, is_done, f"job {job} {'was deleted' if is_done else f'is not in {name}'}")
+    return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
+
+
+def _text(task: Task) -> str:
+    """Return a string job without its quotes, and any other job as JSON."""
+    value = task.value
+    return value if isinstance(value, str) else task.body
+
+
+def _queues(connection: ConnectionOptions) -> list[Counts]:
+    stub, found = connection.client().connect(JobQueue), list[Counts]()
+    try:
+        while page := stub.queues(found[-1].queue if found else ""):
+            found += page
+    finally:
+        liferaft.close(stub)
+    return found

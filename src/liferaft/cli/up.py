@@ -1,0 +1,206 @@
+"""`liferaft up`: a cluster on this machine, in one terminal."""
+
+import asyncio
+import re
+import signal
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import cycle
+from pathlib import Path
+from typing import Annotated, Final
+
+from cyclopts import Parameter
+from cyclopts.validators import Number
+from msgspec.structs import replace
+from rich.console import Console
+from rich.text import Text
+
+from liferaft.cli.connection import ConnectionOptions, ask_leader
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
+from liferaft.errors import ConfigurationError
+from liferaft.operating_system import check_can_run_node
+from liferaft.ops.child import ChildProcess
+from liferaft.ops.loader import load_objects
+from liferaft.ops.local_cluster import STOP_TIMEOUT
+from liferaft.ops.settings import (
+    ADDRESS_DEFAULT,
+    environment_without_settings,
+    find_config,
+    read_client_settings,
+    read_settings,
+)
+from liferaft.recipes import CLASSES
+from liferaft.transport.address import parse_addresses
+
+RESTART_PAUSE: Final = 5.0
+"""Seconds before a killed node is started again, in which the user can watch the others go on."""
+
+START_TIMEOUT: Final = 600.0
+
+_COLORS: Final = ("cyan", "magenta", "green", "blue", "bright_cyan")
+_LEVEL_STYLES: Final = {"WARNING": "yellow", "ERROR": "red", "CRITICAL": "red"}
+_LOG_LINE: Final = re.compile(r"\S+ (?P<time>[\d:]+),\d+ (?P<level>[A-Z]+) \S+: (?P<text>.*)")
+
+
+def up(
+    *classes: str,
+    nodes: Annotated[int | None, Parameter(validator=Number(gte=1, lte=9))] = None,
+    recipes: bool = False,
+    data: Path = Path("liferaft-data"),
+    address: str = "",
+    config: str = "",
+    json: Json = False,
+) -> int:
+    """Run a cluster on this machine until Ctrl-C, for development.
+
+    The other commands and the recipes' helpers find this cluster without options. It keeps its data
+    for the next start. If you kill a node, it is started again after 5 seconds.
+
+    Parameters
+    ----------
+    classes
+        Your classes to host, as module:Class or NAME=module:Class. Without any, the cluster hosts
+        the recipes: locks, a key-value store, queues, schedules, rate limits and counters.
+    nodes
+        Number of nodes; by default one for each address, which is three.
+    recipes
+        Host the recipes in addition to your classes.
+    data
+        Directory for the data of all nodes.
+    address
+        Addresses of the nodes, by default 127.0.0.1:7401 to 7403. Further nodes take the following
+        ports.
+    config
+        Configuration file, of which only address, peers, object and recipes are used.
+    """
+    check_can_run_node()
+    file = find_config(config)
+    configured = read_client_settings(file)["address"]
+    addresses = _addresses(address or configured, nodes)
+    hosted = read_settings(file)
+    classes = classes or tuple(hosted.get("object") or ())
+    has_recipes = recipes or hosted.get("recipes", False) or not classes
+    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
+    names = list(load_objects(classes, CLASSES if has_recipes else {}))
+    existing = sorted(each.parent.name for each in data.glob("*/identity"))
+    if existing and existing != list(addresses):
+        raise ConfigurationError(
+            f"{data} has the data of {len(existing)} nodes: pass --nodes {len(existing)}, or start"
+            " a new cluster with another --data"
+        )
+    options = [f"--object={each}" for each in classes] + ["--recipes"] * has_recipes
+    cluster = _Cluster(addresses, data, options, Console(stderr=True, soft_wrap=True))
+    is_found = addresses["n1"] in configured.split(",")
+
+    def announce() -> None:
+        contacts = ",".join(addresses.values())
+        facts = {"address": contacts, "objects": names, "data": str(data), "pids": cluster.pids}
+        steps = [] if is_found else [f"export LIFERAFT_ADDRESS={contacts}"]
+        steps += ["liferaft status"]
+        steps += ["liferaft lock deploy -- sleep 5", "liferaft kv put color blue"] * has_recipes
+        steps += [f"liferaft describe {names[0]}"] * bool(classes)
+        lines = [f"The cluster is ready at {contacts}", f"It hosts {', '.join(names)}."]
+        lines += [f"Ctrl-C stops it, and its data stays in {data}. In another terminal, try:"]
+        report(json, facts, "\n".join([*lines, *(f"  {step}" for step in steps)]))
+
+    asyncio.run(cluster.run(announce))
+    return ExitStatus.OK
+
+
+def _addresses(text: str, count: int | None) -> dict[str, str]:
+    given = parse_addresses(text)
+    if not all(each.kind == "tcp" and each.is_loopback for each in given):
+        raise ConfigurationError(
+            f"the configured address is {text}, but `liferaft up` listens only on this machine:"
+            f" pass --address {ADDRESS_DEFAULT}, or use `liferaft node`"
+        )
+    count, last = count or len(given), given[-1]
+    chosen = [*given, *(replace(last, port=last.port + step) for step in range(1, count))][:count]
+    return {f"n{number}": str(each) for number, each in enumerate(chosen, 1)}
+
+
+class _Cluster:
+    """The processes of the nodes, and their log on the terminal."""
+
+    def __init__(
+        self, addresses: dict[str, str], data: Path, options: Sequence[str], console: Console
+    ) -> None:
+        self._addresses = addresses
+        self._data = data
+        self._options = options
+        self._console = console
+        self._colors = dict(zip(addresses, cycle(_COLORS), strict=False))
+        self._children: dict[str, ChildProcess] = {}
+        self._stop = asyncio.Event()
+
+    @property
+    def pids(self) -> dict[str, int]:
+        return {node: child.pid for node, child in self._children.items()}
+
+    async def run(self, announce: Callable[[], None]) -> None:
+        """Run the nodes until a signal arrives. Raises `ConfigurationError` if one fails."""
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, self._stop.set)
+        listening = {node: asyncio.Event() for node in self._addresses}
+        runs = [asyncio.create_task(self._run_node(*each)) for each in listening.items()]
+        ready = asyncio.create_task(self._wait_ready(list(listening.values()), announce))
+        await self._stop.wait()
+        ready.cancel()
+        await asyncio.gather(*(child.stop(STOP_TIMEOUT) for child in self._children.values()))
+        for outcome in await asyncio.gather(*runs, ready, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+        self._console.print(Text(f"The cluster has stopped. Its data is in {self._data}."))
+
+    async def _wait_ready(self, events: list[asyncio.Event], announce: Callable[[], None]) -> None:
+        for event in events:
+            await event.wait()
+        connection = ConnectionOptions(
+            address=",".join(self._addresses.values()), timeout=START_TIMEOUT
+        )
+        await ask_leader(connection, lambda admin: admin.status())
+        announce()
+
+    async def _run_node(self, node: str, listening: asyncio.Event) -> None:
+        peers = ",".join(map("=".join, self._addresses.items()))
+        command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin", *self._options]
+        command += [f"--id={node}", f"--peers={peers}", f"--data={self._data / node}"]
+        try:
+            while not self._stop.is_set():
+                child = self._children[node] = await ChildProcess.start(
+                    command, env=environment_without_settings(), merges_output=True
+                )
+                if self._stop.is_set():
+                    child.close_stdin()
+                async for line in child.lines():
+                    if line.startswith(f"node {node} of cluster"):
+                        listening.set()
+                        line = f"{line}, process {child.pid}"  # noqa: PLW2901
+                    self._print(node, line)
+                status = await child.wait()
+                if self._stop.is_set():
+                    return
+                if status > 0:
+                    raise ConfigurationError(
+                        f"{node} ended with status {status}: see its last lines above. A cluster"
+                        " with other classes or addresses needs another --data"
+                    )
+                self._print(node, f"ended; it starts again in {RESTART_PAUSE:g} s", "WARNING")
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._stop.wait(), RESTART_PAUSE)
+        finally:
+            self._stop.set()
+
+    def _print(self, node: str, line: str, level: str = "") -> None:
+        parts = _LOG_LINE.fullmatch(line)
+        clock, level, text = parts.groups() if parts else (time.strftime("%H:%M:%S"), level, line)
+        style = _LEVEL_STYLES.get(level, "")
+        self._console.print(
+            Text.assemble(
+                (clock, "dim"), (f" {node} ", f"bold {self._colors[node]}"), (text, style)
+            )
+        )

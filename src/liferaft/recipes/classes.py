@@ -1,0 +1,16 @@
+"""The classes that a node hosts as the recipes."""
+
+from typing import Final
+
+from liferaft.recipes.coordination import Coordination
+from liferaft.recipes.counter import Counter
+from liferaft.recipes.kv import KeyValue
+from liferaft.recipes.limiter import RateLimiter
+from liferaft.recipes.queue import JobQueue
+from liferaft.recipes.schedule import Schedule
+
+CLASSES: Final[dict[str, type]] = {
+    each.__name__: each
+    for each in (Coordination, KeyValue, JobQueue, Schedule, RateLimiter, Counter)
+}
+"""The replicated classes by object name, as `liferaft.Node` and `SimulatedCluster` take them."""

@@ -1,0 +1,320 @@
+"""`Coordination`: sessions, and their claims to names. `Session` is its helper for clients.
+
+Locks, semaphores, elections, registries and barriers are one structure. A session *claims* a name,
+and the claims to a name are granted in the order of their arrival, as far as the kind of the claim
+allows. Each grant gets a greater fencing token than all earlier ones. When a session is not renewed
+in time, a timer removes it with all its claims.
+
+A client may be paused for longer than its session lasts, continue, and still act as the holder. No
+lock can prevent that, but the protected resource can: it rejects a token that is smaller than one
+that it has seen (`Fence`). See Burrows, "The Chubby lock service" (2006), section 2.4.
+"""
+
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final, Literal
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from liferaft import NotYet, after, cancel_timer, changed, depends_on, generation, query, raises
+from liferaft.recipes import table
+from liferaft.recipes.errors import (
+    BadInput,
+    LimitReached,
+    LockLost,
+    NotGranted,
+    StaleToken,
+    check_name,
+    check_range,
+    check_room,
+    check_seconds,
+)
+
+Kind = Literal["lock", "read", "semaphore", "member", "barrier"]
+"""A "lock" has one holder, or any number of holders of the kind "read". A "semaphore" has up to
+`size` holders. Every "member" is granted at once. A "barrier" grants `size` claims together."""
+
+TTL_MIN: Final = 0.1
+VALUE_CHARACTERS_MAX: Final = 1024
+SESSIONS_MAX: Final = 100_000
+SESSION_CLAIMS_MAX: Final = 500
+"""The end of a session releases all its claims in one step, which must be short."""
+NAME_CLAIMS_MAX: Final = 5000
+NAMES_PER_PAGE: Final = 500
+
+
+class Claim(Struct, frozen=True, gc=False):
+    """A claim to a name. `owner` describes the client, and `token` is 0 while the claim waits."""
+
+    session: int
+    number: int
+    kind: Kind
+    owner: str
+    value: str
+    token: int = 0
+
+
+class Claims(Struct, frozen=True):
+    """The claims to one name, each list in the order of arrival."""
+
+    name: str
+    size: int
+    holders: list[Claim]
+    waiters: list[Claim]
+
+
+class _Name(Struct):
+    """A name that has claims. They are stored by session and number."""
+
+    key: str
+    kind: Kind
+    size: int
+    holders: dict[tuple[int, int], Claim] = {}
+    waiters: dict[tuple[int, int], Claim] = {}
+
+
+class _Session(Struct):
+    owner: str
+    ttl: float
+    names: dict[int, str] = {}
+    revoked: list[int] = []
+    last_number: int = 0
+
+
+class Coordination:
+    """Sessions and their claims. `session` is the result of `open`."""
+
+    def __init__(self) -> None:
+        self._sessions: dict[int, _Session] = {}
+        self._names: list[list[_Name]] = []
+        self._last_token: int = 0
+
+    @raises(BadInput, LimitReached)
+    def open(self, owner: str, ttl: float) -> int:
+        """Open a session that ends `ttl` seconds after its last renewal."""
+        check_name("the owner", owner)
+        check_seconds("ttl", ttl, TTL_MIN)
+        check_room("sessions", len(self._sessions), SESSIONS_MAX)
+        session = self._next_token()
+        after(ttl, self.close, session)
+        self._sessions[session] = _Session(owner, ttl)
+        return session
+
+    @raises(LockLost)
+    def renew(self, session: int) -> list[int]:
+        """Extend a session, and return the numbers of its claims that were released by force."""
+        found = self._living(session)
+        after(found.ttl, self.close, session)
+        return list(found.revoked)
+
+    def close(self, session: int) -> None:
+        """End a session, and release its claims."""
+        if found := self._sessions.get(session):
+            cancel_timer(self.close, session)
+            # Newer claims go first, so that none is granted by the release of an older one.
+            for number in reversed(list(found.names)):
+                self._remove(session, number)
+            del self._sessions[session]
+
+    @raises(BadInput, LimitReached, LockLost, NotGranted)
+    def claim(
+        self,
+        session: int,
+        number: int,
+        name: str,
+        kind: Kind = "lock",
+        size: int = 1,
+        value: str = "",
+        may_wait: bool = True,
+    ) -> int:
+        """Claim a name. Return the token, or 0 if the claim waits; see `granted`.
+
+        The client chooses `number`, so it can repeat or release a claim whose outcome is unknown.
+        A new claim needs a greater number than the session has claimed or released before, and
+        raises `LockLost` otherwise. So a delayed claim cannot take effect after its release.
+
+        Without `may_wait`, a claim that would wait raises `NotGranted` instead.
+        """
+        check_name("the name", name)
+        check_range("size", size, 1, NAME_CLAIMS_MAX if kind in ("semaphore", "barrier") else 1)
+        check_range("the length of the value", len(value), 0, VALUE_CHARACTERS_MAX)
+        owner = self._living(session)
+        if owner.names.get(number) == name:
+            return self._claim(session, number).token
+        if number <= owner.last_number:
+            raise LockLost(f"claim {number} was released or overtaken: claim with a new number")
+        wanted = _Name(name, "lock" if kind == "read" else kind, size)
+        found = table.find(self._names, name) or wanted
+        if (found.kind, found.size) != (wanted.kind, wanted.size):
+            raise BadInput(
+                f"{name!r} is in use as {_describe(found)}, not as {_describe(wanted)}. Nothing was"
+                " changed: use the same kind and size in all clients, or another name"
+            )
+        check_room("claims of this session", len(owner.names), SESSION_CLAIMS_MAX)
+        check_room(f"claims to {name!r}", len(found.holders) + len(found.waiters), NAME_CLAIMS_MAX)
+        claim = Claim(session, number, kind, owner.owner, value)
+        if not (may_wait or _is_granted_at_once(found, claim)):
+            holders = ", ".join(each.owner for each in islice(found.holders.values(), 3))
+            reason = "lacks participants" if kind == "barrier" else f"is held by {holders}"
+            raise NotGranted(f"{name!r} {reason}")
+        owner.last_number, owner.names[number] = number, name
+        found.waiters[session, number] = claim
+        table.store(self._names, found)
+        self._grant(found)
+        return self._claim(session, number).token
+
+    def release(self, session: int, number: int) -> None:
+        """Release a claim, whether it is granted, waits, or has not arrived yet."""
+        if owner := self._sessions.get(session):
+            owner.last_number = max(owner.last_number, number)
+            if number in owner.names:
+                self._remove(session, number)
+
+    @raises(BadInput, LockLost)
+    def proclaim(self, session: int, name: str, token: int, value: str) -> None:
+        """Change the value of a granted claim, such as the address of a leader."""
+        check_range("the length of the value", len(value), 0, VALUE_CHARACTERS_MAX)
+        found = table.find(self._names, name)
+        for key, claim in found.holders.items() if found else ():
+            if found and (claim.session, claim.token) == (session, token):
+                found.holders[key] = replace(claim, value=value)
+                changed(name)
+                return
+        raise LockLost(f"token {token} no longer holds {name!r}. Nothing was changed")
+
+    def revoke(self, name: str) -> list[Claim]:
+        """Release a name by force, and return the claims that held it.
+
+        Each holder learns this from its next renewal, stops its work and releases the claim. If it
+        does not, a timer removes the claim when the holder's last renewal before this call has run
+        out. So even a forced release never makes two holders.
+        """
+        holders = self.holders(name)
+        for claim in holders:
+            owner = self._sessions[claim.session]
+            if claim.number not in owner.revoked:
+                after(owner.ttl, self.release, claim.session, claim.number)
+                owner.revoked.append(claim.number)
+        return holders
+
+    @query
+    @raises(LockLost)
+    def granted(self, session: int, number: int) -> int:
+        """Wait until a claim is granted, and return its token."""
+        # Only the grant of this claim wakes the query, however many other claims wait.
+        depends_on((session, number))
+        token = self._claim(session, number).token
+        if not token:
+            raise NotYet
+        return token
+
+    @query
+    def holders(self, name: str) -> list[Claim]:
+        """Return the granted claims to a name, the oldest first."""
+        depends_on(name)
+        found = table.find(self._names, name)
+        return list(found.holders.values()) if found else []
+
+    @query
+    def is_held(self, name: str, token: int) -> bool:
+        """Return whether a claim with this token holds the name."""
+        return any(claim.token == token for claim in self.holders(name))
+
+    @query
+    def names(self, after_name: str = "") -> list[Claims]:
+        """Return a page of the names that have claims, in order. The last page is empty."""
+        page: list[Claims] = []
+        room = NAME_CLAIMS_MAX
+        for each in islice(table.rows(self._names, after_name + "\0"), NAMES_PER_PAGE):
+            holders, waiters = list(each.holders.values()), list(each.waiters.values())
+            room -= len(holders) + len(waiters)
+            if room < 0:
+                break
+            page.append(Claims(each.key, each.size, holders, waiters))
+        return page
+
+    def _living(self, session: int) -> _Session:
+        # A session from before a restore must end: its client believes in claims that the restored
+        # state does not have.
+        if session not in self._sessions or session < generation():
+            raise LockLost(f"session {session} has ended with all its claims: open a new one")
+        return self._sessions[session]
+
+    def _claim(self, session: int, number: int) -> Claim:
+        name = self._living(session).names.get(number)
+        found = None if name is None else table.find(self._names, name)
+        if found is None:
+            raise LockLost(f"claim {number} of session {session} was released")
+        return found.holders.get((session, number)) or found.waiters[session, number]
+
+    def _remove(self, session: int, number: int) -> None:
+        owner = self._sessions[session]
+        found = table.find(self._names, owner.names.pop(number))
+        assert found is not None
+        if number in owner.revoked:
+            owner.revoked.remove(number)
+            cancel_timer(self.release, session, number)
+        if found.holders.pop((session, number), None):
+            changed(found.key)
+        found.waiters.pop((session, number), None)
+        changed((session, number))
+        self._grant(found)
+        if not (found.holders or found.waiters):
+            table.remove(self._names, found.key)
+
+    def _grant(self, name: _Name) -> None:
+        """Grant the first waiting claims that fit.
+
+        No claim overtakes another, so readers that keep arriving cannot starve a writer.
+        """
+        if name.kind == "barrier":
+            if len(name.waiters) == name.size:
+                self._admit(name, list(name.waiters), self._next_token())
+            return
+        while name.waiters:
+            key, first = next(iter(name.waiters.items()))
+            if not _fits(name, first):
+                break
+            self._admit(name, [key], self._next_token())
+
+    def _admit(self, name: _Name, keys: list[tuple[int, int]], token: int) -> None:
+        for key in keys:
+            name.holders[key] = replace(name.waiters.pop(key), token=token)
+        changed(name.key, *keys)
+
+    def _next_token(self) -> int:
+        self._last_token = max(self._last_token + 1, generation())
+        return self._last_token
+
+
+def _fits(name: _Name, claim: Claim) -> bool:
+    """Return whether the claim can hold the name together with its present holders."""
+    if claim.kind == "member" or len(name.holders) < name.size:
+        return True
+    return claim.kind == "read" == next(iter(name.holders.values())).kind
+
+
+def _is_granted_at_once(name: _Name, claim: Claim) -> bool:
+    if name.kind == "barrier":
+        return len(name.waiters) + 1 == name.size
+    return not name.waiters and _fits(name, claim)
+
+
+def _describe(name: _Name) -> str:
+    if name.kind in ("semaphore", "barrier"):
+        return f"a {name.kind} of size {name.size}"
+    return "a lock" if name.kind == "lock" else "a registry"
+
+
+@dataclass
+class Fence:
+    """The greatest token that a protected object has seen. Make it an attribute of that object."""
+
+    greatest: int = 0
+
+    def check(self, token: int) -> None:
+        """Accept the token, or raise `StaleToken` if a newer one was used before."""
+        if token < self.greatest:
+            raise StaleToken(token, self.greatest)
+        self.greatest = token

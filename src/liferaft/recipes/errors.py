@@ -1,0 +1,126 @@
+"""The exceptions of the recipes, and the checks of their input.
+
+    LiferaftError
+    `-- RecipeError
+        |-- BadInput (ValueError)         an argument is invalid; nothing was changed
+        |   |-- NoSuchLease (LookupError)
+        |   |-- NoSuchKey (LookupError)
+        |   |-- Compacted                 the revision is no longer in the history
+        |   `-- FutureRevision            the revision does not exist yet
+        |-- LimitReached                  the object is full; nothing was changed
+        |-- NotGranted (TimeoutError)     no lock, job or permit within the timeout
+        |-- Lost                          stop the work: another client may do it now
+        |   |-- LockLost
+        |   |-- JobLost
+        |   `-- LeaseLost
+        `-- StaleToken                    a newer fencing token was used; nothing was changed
+
+A command that raises keeps its earlier changes. So each command checks all of its input first.
+"""
+
+from typing import Final
+
+from liferaft import LiferaftError
+
+NAME_CHARACTERS_MAX: Final = 256
+
+SECONDS_MAX: Final = 10**9
+"""The longest duration, about 30 years."""
+
+
+class RecipeError(LiferaftError):
+    """Base class of the exceptions of the recipes."""
+
+
+class BadInput(RecipeError, ValueError):
+    """An argument is invalid. Nothing was changed."""
+
+
+class NoSuchLease(BadInput, LookupError):
+    """The lease has ended, or was never granted. Nothing was changed."""
+
+
+class NoSuchKey(BadInput, LookupError):
+    """A `Put` keeps the value or the lease of a key that does not exist. Nothing was changed."""
+
+
+class Compacted(BadInput):
+    """The revision is no longer in the history, which begins at the revision `oldest`."""
+
+    oldest: int
+
+    def __init__(self, revision: int, oldest: int) -> None:
+        super().__init__(
+            f"revision {revision} was compacted, and the history begins at {oldest}: read the keys"
+            " again, and continue from the revision of that read"
+        )
+        self.oldest = oldest
+
+
+class FutureRevision(BadInput):
+    """The store has not reached the revision yet. Nothing was changed."""
+
+
+class LimitReached(RecipeError):
+    """The object cannot hold more claims, jobs, leases or names. Nothing was changed."""
+
+
+class NotGranted(RecipeError, TimeoutError):
+    """The lock, job or permit was not available within the timeout. The client holds nothing."""
+
+
+class Lost(RecipeError):
+    """The client no longer holds what it was granted, and must stop its work."""
+
+
+class LockLost(Lost):
+    """A lock, a leadership or a place in a semaphore was lost, with its session or by force."""
+
+
+class JobLost(Lost):
+    """The visibility timeout of a job has passed, or the job was deleted."""
+
+
+class LeaseLost(Lost):
+    """A lease of the key-value store has ended, and its keys are deleted."""
+
+
+class StaleToken(RecipeError):
+    """The lock was granted again after this token was issued. Nothing was changed."""
+
+    token: int
+    greatest: int
+
+    def __init__(self, token: int, greatest: int) -> None:
+        super().__init__(
+            f"token {token} is older than token {greatest}, so its client has lost the lock"
+        )
+        self.token = token
+        self.greatest = greatest
+
+
+def check_name(subject: str, name: str) -> None:
+    """Raise `BadInput` unless the name has 1 to `NAME_CHARACTERS_MAX` characters."""
+    check_range(f"the length of {subject}", len(name), 1, NAME_CHARACTERS_MAX)
+
+
+def check_seconds(subject: str, seconds: float, least: float = 0) -> None:
+    """Raise `BadInput` unless the duration is from `least` to `SECONDS_MAX`."""
+    check_range(subject, seconds, least, SECONDS_MAX)
+
+
+def check_range(subject: str, number: float, least: float, most: float) -> None:
+    """Raise `BadInput` unless `least <= number <= most`, which NaN never fulfils."""
+    if not least <= number <= most:
+        raise BadInput(
+            f"{subject} is {number:,}, but must be from {least:,} to {most:,}. Nothing was changed"
+        )
+
+
+def check_room(subject: str, count: int, most: int) -> None:
+    """Raise `LimitReached` if one more item would exceed the limit."""
+    if count >= most:
+        raise LimitReached(
+            f"there are {count:,} {subject}, which is the limit. Nothing was changed: try again"
+            " when there are fewer"
+        )

@@ -1,0 +1,296 @@
+"""Makes a blocking helper from an async one, so that each recipe's logic exists once.
+
+The async helper runs on liferaft's background loop. The user's code, such as the body of a `with`
+block or the handler of a job, runs on the user's thread: the async helper awaits a function that
+hands its argument to that thread and waits for the answer (`_Call`).
+
+A thread cannot be cancelled. If the async helper cancels the user's code, the grant is marked as
+lost, and the cancellation takes effect when the code has returned.
+"""
+
+import asyncio
+import concurrent.futures
+import functools
+import os
+import queue
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, contextmanager
+from contextvars import ContextVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias, TypeVar, cast
+
+import liferaft
+from liferaft.recipes.errors import Lost
+from liferaft.recipes.helpers.base import AsyncHelper, Grant, log, lose
+
+HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
+ResultT = TypeVar("ResultT")
+ValueT = TypeVar("ValueT")
+Params = ParamSpec("Params")
+
+HandOver: TypeAlias = Callable[[Any], Awaitable[Any]]
+
+calling_thread: Final[ContextVar[int | None]] = ContextVar("liferaft_thread", default=None)
+"""The id of the thread for which an async helper runs, or None if a task uses it directly."""
+
+_CLOSED: Final = "the helper is closed"
+
+
+class Blocking(Generic[HelperT]):
+    """Base class of the blocking helpers. Threads can share one.
+
+    It connects at the first call, or in `with`. A forked process gets its own connection and holds
+    none of its parent's grants, so a helper can be a global variable of a web application.
+    """
+
+    def __init__(self, make: Callable[[], HelperT]) -> None:
+        self._make = make
+        self._helper = make()
+        self._loop: liferaft.BackgroundLoop | None = None
+        self._pid = os.getpid()
+        self._starting = threading.Lock()
+        self._calls: set[asyncio.Task[Any]] = set()
+        self._is_closed = False
+
+    def __enter__(self) -> Self:
+        try:
+            self._run(lambda helper: helper.__aenter__())
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the helper. Calls that other threads are in raise `liferaft.StubClosed`."""
+
+        async def close() -> None:
+            for task in self._calls:
+                task.cancel()
+            await self._helper.close()
+
+        with self._starting:
+            loop, self._loop, self._is_closed = self._loop, None, True
+        if loop is not None and self._pid == os.getpid():
+            with closing(loop):
+                loop.run(close())
+
+    def _started(self) -> liferaft.BackgroundLoop:
+        with self._starting:
+            if self._is_closed:
+                raise liferaft.StubClosed(_CLOSED)
+            if self._pid != os.getpid():
+                _inherited.append(self._helper)
+                self._helper, self._loop, self._calls = self._make(), None, set()
+                self._pid = os.getpid()
+            self._loop = self._loop or liferaft.BackgroundLoop()
+            return self._loop
+
+    def _run(self, start: Callable[[HelperT], Awaitable[ResultT]]) -> ResultT:
+        async def run() -> ResultT:
+            self._track(asyncio.current_task())
+            return await start(self._helper)
+
+        try:
+            return self._started().run(run())
+        except concurrent.futures.CancelledError:
+            raise liferaft.StubClosed(_CLOSED) from None
+
+    def _track(self, task: asyncio.Task[Any] | None) -> None:
+        assert task is not None
+        self._calls.add(task)
+        task.add_done_callback(self._calls.discard)
+
+    def _call_back(
+        self,
+        start: Callable[[HelperT, HandOver], Coroutine[Any, Any, object]],
+        function: Callable[[Any], ResultT],
+        threads: int = 1,
+    ) -> ResultT:
+        """Run `start` with an async form of `function`, which runs here or on `threads`."""
+
+        def answer(request: _Request) -> None:
+            with call.answering(request):
+                request.result = function(request.value)
+
+        # The pool starts its threads on first use. It is closed last, after the call has ended.
+        with concurrent.futures.ThreadPoolExecutor(threads) as pool, self._call(start) as call:
+            for request in call.requests():
+                if threads == 1:
+                    answer(request)
+                else:
+                    pool.submit(answer, request)
+            # `start` returns the result of `function`, or never.
+            return cast("ResultT", call.result())
+
+    @contextmanager
+    def _enter(
+        self, make: Callable[[HelperT], AbstractAsyncContextManager[ValueT]]
+    ) -> Iterator[ValueT]:
+        async def hold(helper: HelperT, hand_over: HandOver) -> None:
+            async with make(helper) as value:
+                await hand_over(value)
+
+        with self._call(hold) as call:
+            for request in call.requests():
+                with call.answering(request):
+                    yield request.value
+            call.result()
+
+    def _iterate(self, make: Callable[[HelperT], AsyncIterator[ValueT]]) -> Iterator[ValueT]:
+        self._started()
+        values = make(self._helper)
+        while True:
+            try:
+                yield self._run(lambda _: anext(values))
+            except StopAsyncIteration:
+                return
+
+    @contextmanager
+    def _call(
+        self, start: Callable[[HelperT, HandOver], Coroutine[Any, Any, ResultT]]
+    ) -> Iterator["_Call[ResultT]"]:
+        thread = threading.get_ident()
+
+        async def begin() -> _Call[ResultT]:
+            calling_thread.set(thread)
+            call = _Call(loop, functools.partial(start, self._helper))
+            self._track(call.task)
+            return call
+
+        self._started()
+        # The call needs the loop until it has ended, even if another thread closes the helper.
+        with closing(liferaft.BackgroundLoop()) as loop:
+            call = loop.run(begin())
+            try:
+                yield call
+            finally:
+                call.finish()
+
+
+_inherited: Final[list[object]] = []
+"""The helpers of the parent process. Collecting one would run the cleanup of its tasks here."""
+
+
+class _Request:
+    """One run of the user's code: its argument, and its result or exception."""
+
+    def __init__(self, value: object) -> None:
+        self.value: Any = value
+        self.result: object = None
+        self.error: BaseException | None = None
+        self.answered: concurrent.futures.Future[None] = concurrent.futures.Future()
+
+
+class _Call(Generic[ResultT]):
+    """A task on the loop that asks the calling thread to run the user's code."""
+
+    def __init__(
+        self,
+        loop: liferaft.BackgroundLoop,
+        start: Callable[[HandOver], Coroutine[Any, Any, ResultT]],
+    ) -> None:
+        self._loop = loop
+        self._requests: queue.SimpleQueue[_Request | None] = queue.SimpleQueue()
+        self._interrupt: BaseException | None = None
+        self.task = asyncio.create_task(start(self._hand_over))
+        self.task.add_done_callback(lambda _: self._requests.put(None))
+
+    def requests(self) -> Iterator[_Request]:
+        """Yield the requests until the task has ended."""
+        return iter(self._requests.get, None)
+
+    @contextmanager
+    def answering(self, request: _Request) -> Iterator[None]:
+        """Answer the request when the block ends. `result` raises the block's exception."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - `_hand_over` raises it
+            request.error = error
+        except BaseException as error:  # noqa: BLE001 - KeyboardInterrupt, SystemExit
+            self._interrupt = error
+            self._loop.run(self._cancel())
+        finally:
+            request.answered.set_result(None)
+
+    def result(self) -> ResultT:
+        """Return the result of the ended task, or raise its exception."""
+        if self._interrupt is not None:
+            raise self._interrupt
+        if self.task.cancelled():
+            raise liferaft.StubClosed(_CLOSED)
+        return self.task.result()
+
+    def finish(self) -> None:
+        """Cancel the task if this thread was interrupted, and wait for its cleanup."""
+        if not self.task.done():
+            self._loop.run(self._cancel())
+            for request in self.requests():
+                request.answered.set_result(None)
+
+    async def _cancel(self) -> None:
+        self.task.cancel()
+
+    async def _hand_over(self, value: object) -> object:
+        request, cancellation = _Request(value), None
+        answered = asyncio.wrap_future(request.answered)
+        self._requests.put(request)
+        while not answered.done():
+            try:
+                await asyncio.shield(answered)
+            except asyncio.CancelledError as error:
+                cancellation = error
+                if isinstance(value, Grant):
+                    lose(value)
+        if cancellation is not None:
+            # The cancellation must win, or a worker that is being stopped would take another job.
+            if request.error is not None and not isinstance(request.error, Lost):
+                log.error(
+                    "an exception occurred while the work was stopped", exc_info=request.error
+                )
+            raise cancellation
+        if request.error is not None:
+            raise request.error
+        return request.result
+
+
+def blocking(
+    method: Callable[Concatenate[HelperT, Params], Awaitable[ResultT]],
+) -> Callable[Concatenate[Blocking[HelperT], Params], ResultT]:
+    """Return the blocking form of an async method."""
+
+    @functools.wraps(method)
+    def call(self: Blocking[HelperT], /, *args: Params.args, **kwargs: Params.kwargs) -> ResultT:
+        return self._run(lambda helper: method(helper, *args, **kwargs))
+
+    return call
+
+
+def blocking_context(
+    method: Callable[Concatenate[HelperT, Params], AbstractAsyncContextManager[ValueT]],
+) -> Callable[Concatenate[Blocking[HelperT], Params], AbstractContextManager[ValueT, None]]:
+    """Return the form for `with` of a method for `async with`."""
+
+    @functools.wraps(method)
+    def call(
+        self: Blocking[HelperT], /, *args: Params.args, **kwargs: Params.kwargs
+    ) -> AbstractContextManager[ValueT, Any]:
+        return self._enter(lambda helper: method(helper, *args, **kwargs))
+
+    return call
+
+
+def blocking_iterator(
+    method: Callable[Concatenate[HelperT, Params], AsyncIterator[ValueT]],
+) -> Callable[Concatenate[Blocking[HelperT], Params], Iterator[ValueT]]:
+    """Return the form for `for` of a method for `async for`."""
+
+    @functools.wraps(method)
+    def call(
+        self: Blocking[HelperT], /, *args: Params.args, **kwargs: Params.kwargs
+    ) -> Iterator[ValueT]:
+        return self._iterate(lambda helper: method(helper, *args, **kwargs))
+
+    return call

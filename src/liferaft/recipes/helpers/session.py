@@ -1,0 +1,427 @@
+"""`Session` and `AsyncSession`: locks, semaphores, elections, registries and barriers.
+
+The helper opens a session of `Coordination`, and renews it. If the session is lost, all its grants
+are lost. The helper then opens a new one for the claims that wait, for registrations, and for later
+calls. One helper is enough for a process.
+"""
+
+import asyncio
+import itertools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypeVar
+
+from typing_extensions import override
+
+import liferaft
+from liferaft.recipes.coordination import TTL_MIN, Claim, Claims, Coordination, Kind
+from liferaft.recipes.errors import LockLost, check_name, check_seconds
+from liferaft.recipes.helpers.base import (
+    TEMPORARY,
+    AsyncHelper,
+    Cluster,
+    Grant,
+    Renewal,
+    State,
+    guarded_by,
+    log,
+    lose,
+    pause_after,
+    persist,
+    waiting_for,
+)
+from liferaft.recipes.helpers.blocking import (
+    Blocking,
+    blocking,
+    blocking_context,
+    blocking_iterator,
+    calling_thread,
+)
+
+ResultT = TypeVar("ResultT")
+
+
+@dataclass
+class _Open:
+    """One session in the cluster, with its claims by number."""
+
+    id: int
+    renewal: Renewal = field(init=False)
+    claims: "dict[int, _Held]" = field(default_factory=dict)
+
+
+class _Held(Grant):
+    def __init__(self, session: _Open, number: int, name: str) -> None:
+        super().__init__(0, session.renewal, f"the claim to {name!r}", LockLost)
+        self.session, self.number, self.name = session, number, name
+
+
+class AsyncSession(AsyncHelper[Coordination]):
+    """Locks, semaphores, elections, registries and barriers for asyncio.
+
+    `timeout` limits the wait for a grant in seconds, and then raises `NotGranted`. With 0 the call
+    does not wait. With None it waits without a limit, also through outages. If the grant is lost,
+    the body of `async with` is cancelled, and the statement raises `LockLost`.
+
+    Args:
+        cluster: the addresses of the nodes or a `liferaft.Client`; by default the configured ones.
+        ttl: seconds after which the cluster ends the session without a renewal. It is the longest
+            wait for a lock whose holder has died.
+        on_state: called on the event loop with each new `state`. It must not block.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster = "",
+        *,
+        ttl: float = 15.0,
+        on_state: Callable[[State], object] | None = None,
+    ) -> None:
+        check_seconds("ttl", ttl, TTL_MIN)
+        super().__init__(Coordination, cluster)
+        self._ttl = ttl
+        self._on_state = on_state
+        self._session: _Open | None = None
+        self._opening = asyncio.Lock()
+        self._numbers = itertools.count(1)
+        self._reentrant: dict[tuple[str, object], Grant] = {}
+        self._registrations: dict[str, asyncio.Task[None]] = {}
+
+    @property
+    def state(self) -> State:
+        """The state of the session, which is "lost" before the first claim.
+
+        In the state "suspended", a renewal is overdue, but the grants are still valid.
+        """
+        return "lost" if self._session is None else self._session.renewal.state
+
+    @override
+    async def close(self) -> None:
+        """End the session, which releases all its claims at once."""
+        session, self._session, self._is_closed = self._session, None, True
+        for task in self._registrations.values():
+            task.cancel()
+        try:
+            if session is not None and self._stub is not None and session.renewal.seconds_left:
+                session.renewal.set_state("lost")
+                await self._deliver(partial(liferaft.acall, self._stub.close, session.id), 0)
+        finally:
+            await super().close()
+
+    # Locks.
+
+    @asynccontextmanager
+    async def lock(
+        self, name: str, *, timeout: float | None = None, value: str = "", reentrant: bool = False
+    ) -> AsyncIterator[Grant]:
+        """Hold a lock that has one holder. Clients get it in the order in which they asked.
+
+        `members` shows `value` to other clients. With `reentrant`, a task or thread that already
+        holds the lock in this way gets the same grant again, instead of waiting for itself.
+        """
+        key = name, calling_thread.get() or asyncio.current_task()
+        if reentrant and key in self._reentrant:
+            self._reentrant[key].check()
+            yield self._reentrant[key]
+            return
+        async with self._holding(name, "lock", 1, value, timeout) as grant:
+            if reentrant:
+                self._reentrant[key] = grant
+            try:
+                yield grant
+            finally:
+                self._reentrant.pop(key, None)
+
+    def write_lock(
+        self, name: str, *, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[Grant]:
+        """Hold a lock alone. This is `lock`, under the name that goes with `read_lock`."""
+        return self.lock(name, timeout=timeout)
+
+    def read_lock(
+        self, name: str, *, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[Grant]:
+        """Hold a lock together with other readers. A reader waits behind an earlier writer."""
+        return self._holding(name, "read", 1, "", timeout)
+
+    def semaphore(
+        self, name: str, size: int, *, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[Grant]:
+        """Hold one of `size` places. Raises `BadInput` if other claims have another size."""
+        return self._holding(name, "semaphore", size, "", timeout)
+
+    # Elections.
+
+    async def lead(
+        self,
+        name: str,
+        function: Callable[[Grant], Awaitable[ResultT]],
+        *,
+        value: str = "",
+        timeout: float | None = None,
+    ) -> ResultT:
+        """Become the leader, await `function(grant)`, resign, and return the function's result.
+
+        If the leadership is lost, the function is cancelled, and the client stands for election
+        again. `timeout` limits each election.
+        """
+        while True:
+            async with self._claimed(name, "lock", 1, value, timeout) as grant:
+                try:
+                    async with guarded_by(grant):
+                        return await function(grant)
+                except LockLost:
+                    if not grant.is_lost:
+                        raise  # The function has lost another lock.
+                    log.warning("lost the leadership of %r; standing for election again", name)
+
+    async def leader(self, name: str) -> Claim | None:
+        """Return the claim of the present leader, or None."""
+        return next(iter(await self.members(name)), None)
+
+    async def proclaim(self, grant: Grant, value: str) -> None:
+        """Change the value that other clients see for a grant. Raises `LockLost`."""
+        grant.check()
+        assert isinstance(grant, _Held), "the grant must come from a session"
+        stub = await self._connected()
+        await liferaft.acall(stub.proclaim, grant.session.id, grant.name, grant.token, value)
+
+    # Registries.
+
+    async def register(self, name: str, value: str = "", *, timeout: float | None = None) -> None:
+        """Be one of the `members` of `name` until `unregister` or `close`.
+
+        After a lost session the helper registers again. A second call replaces the registration.
+        """
+
+        async def stay(held: _Held) -> None:
+            try:
+                while True:
+                    with suppress(LockLost):
+                        async with guarded_by(held):
+                            await asyncio.Event().wait()
+                    await self._release(held)
+                    held = await self._acquire(name, "member", 1, value, None)
+            finally:
+                await self._release(held)
+
+        held = await self._acquire(name, "member", 1, value, timeout)
+        old, self._registrations[name] = self._registrations.get(name), self._start(stay(held))
+        await _stop(old)
+
+    async def unregister(self, name: str) -> None:
+        """End the registration under this name, if there is one."""
+        await _stop(self._registrations.pop(name, None))
+
+    async def members(self, name: str) -> list[Claim]:
+        """Return the members of a registry, or the holders of any other name, the oldest first."""
+        check_name("the name", name)
+        return await liferaft.acall((await self._connected()).holders, name)
+
+    async def watch(self, name: str) -> AsyncIterator[list[Claim]]:
+        """Yield the present `members`, and then each change. A brief state may be skipped."""
+        check_name("the name", name)
+        changes = liferaft.watch((await self._connected()).holders, name)
+        while True:
+            yield await persist(changes.__anext__)
+
+    # Barriers.
+
+    async def barrier(self, name: str, size: int, *, timeout: float | None = None) -> None:
+        """Wait until `size` clients wait here. A client whose session has ended does not count."""
+        await self._release(await self._acquire(name, "barrier", size, "", timeout))
+
+    @asynccontextmanager
+    async def double_barrier(
+        self, name: str, size: int, *, timeout: float | None = None
+    ) -> AsyncIterator[Grant]:
+        """Enter as with `barrier`. At the end, wait until the others have left or have died."""
+        async with self._holding(name, "barrier", size, "", timeout) as grant:
+            yield grant
+        changes = liferaft.watch((await self._connected()).is_held, name, grant.token)
+        async with waiting_for(f"the end of {name!r}", timeout):
+            while timeout != 0 and await persist(changes.__anext__):
+                pass
+
+    # For resources and operators.
+
+    async def is_held(self, name: str, token: int) -> bool:
+        """Return whether this token holds the name now."""
+        return await liferaft.acall((await self._connected()).is_held, name, token)
+
+    async def claims(self) -> list[Claims]:
+        """Return all names that are in use, with their holders and waiters."""
+        stub = await self._connected()
+        found: list[Claims] = []
+        while page := await liferaft.acall(stub.names, found[-1].name if found else ""):
+            found += page
+        return found
+
+    async def force_release(self, name: str) -> list[Claim]:
+        """Take a name from its holders, and return their claims once they are gone.
+
+        That takes up to their `ttl`, so that they can stop their work first.
+        """
+        stub = await self._connected()
+        revoked = await liferaft.acall(stub.revoke, name)
+        tokens = {claim.token for claim in revoked}
+        changes = liferaft.watch(stub.holders, name)
+        while tokens.intersection(claim.token for claim in await persist(changes.__anext__)):
+            pass
+        return revoked
+
+    # Claims.
+
+    @asynccontextmanager
+    async def _holding(
+        self, name: str, kind: Kind, size: int, value: str, timeout: float | None
+    ) -> AsyncIterator[Grant]:
+        async with self._claimed(name, kind, size, value, timeout) as grant, guarded_by(grant):
+            yield grant
+
+    @asynccontextmanager
+    async def _claimed(
+        self, name: str, kind: Kind, size: int, value: str, timeout: float | None
+    ) -> AsyncIterator[Grant]:
+        held = await self._acquire(name, kind, size, value, timeout)
+        try:
+            yield held
+        finally:
+            await self._release(held)
+
+    async def _acquire(
+        self, name: str, kind: Kind, size: int, value: str, timeout: float | None
+    ) -> _Held:
+        stub = await self._connected()
+        async with waiting_for(repr(name), timeout):
+            while True:
+                try:
+                    held = _Held(await self._open(stub), next(self._numbers), name)
+                    await self._claim(stub, held, kind, size, value, may_wait=timeout != 0)
+                except LockLost:
+                    continue  # The session was lost during the wait: claim again.
+                except TEMPORARY as error:
+                    if timeout == 0:
+                        raise
+                    await pause_after(error)
+                else:
+                    return held
+
+    async def _claim(
+        self, stub: Coordination, held: _Held, kind: Kind, size: int, value: str, *, may_wait: bool
+    ) -> None:
+        identity = held.session.id, held.number
+        held.session.claims[held.number] = held
+        arguments = *identity, held.name, kind, size, value, may_wait
+        try:
+            async with guarded_by(held):
+                held.token = await persist(lambda: liferaft.acall(stub.claim, *arguments))
+                if not held.token:
+                    held.token = await persist(liferaft.watch(stub.granted, *identity).__anext__)
+        except BaseException:
+            # Without a release, a cancelled claim could be granted, and would then hold the name
+            # until the session ends.
+            await self._release(held)
+            raise
+
+    async def _release(self, held: _Held) -> None:
+        lose(held)
+        stub, session = self._stub, held.session
+        if session.claims.pop(held.number, None) and stub is not None and not self._is_closed:
+            await self._deliver(partial(liferaft.acall, stub.release, session.id, held.number))
+
+    # The session.
+
+    async def _open(self, stub: Coordination) -> _Open:
+        async with self._opening:
+            await self._connected()  # raises if the helper was closed meanwhile
+            if self._session is None or not self._session.renewal.seconds_left:
+                if self._session is not None:
+                    self._session.renewal.set_state("lost")
+                began = self._client.monotonic()
+                session = _Open(await liferaft.acall(stub.open, self._client.new_name(), self._ttl))
+                renew, report = partial(self._renew, stub, session), partial(self._report, session)
+                session.renewal = self._keep(self._ttl, began, renew, report)
+                self._session = session
+                report("connected")
+            return self._session
+
+    async def _renew(self, stub: Coordination, session: _Open) -> None:
+        for number in await liferaft.acall(stub.renew, session.id):
+            if number in session.claims:
+                lose(session.claims[number])
+
+    def _report(self, session: _Open, state: State) -> None:
+        if state == "lost":
+            for held in session.claims.values():
+                lose(held)
+        if state != "connected" and not (self._is_closed or session.renewal.task.cancelling()):
+            log.warning("session %d is %s", session.id, state)
+        if self._on_state is not None:
+            # A separate callback keeps an exception of the user's function out of the renewal.
+            asyncio.get_running_loop().call_soon(self._on_state, state)
+
+
+async def _stop(task: asyncio.Task[None] | None) -> None:
+    if task is not None:
+        await asyncio.sleep(0)  # A task that has not started would skip its cleanup.
+        task.cancel()
+        await asyncio.wait([task])
+
+
+class Session(Blocking[AsyncSession]):
+    """Locks, semaphores, elections, registries and barriers for blocking code.
+
+    It has the parameters and methods of `AsyncSession`. Blocking code cannot be cancelled, so it
+    must call `grant.check()` or `grant.wait_lost(seconds)` between its steps. If the grant was lost
+    in a `with` block, the statement raises `LockLost` at its end.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster = "",
+        *,
+        ttl: float = 15.0,
+        on_state: Callable[[State], object] | None = None,
+    ) -> None:
+        super().__init__(partial(AsyncSession, cluster, ttl=ttl, on_state=on_state))
+
+    @property
+    def state(self) -> State:
+        """The state of the session; see `AsyncSession.state`."""
+        return self._helper.state
+
+    def lead(
+        self,
+        name: str,
+        function: Callable[[Grant], ResultT],
+        *,
+        value: str = "",
+        timeout: float | None = None,
+    ) -> ResultT:
+        """Become the leader, call `function(grant)`, resign, and return the function's result.
+
+        When `grant.is_lost` becomes true, the function must return or raise `LockLost`. The client
+        then stands for election again.
+        """
+        return self._call_back(
+            lambda session, call: session.lead(name, call, value=value, timeout=timeout), function
+        )
+
+    lock = blocking_context(AsyncSession.lock)
+    read_lock = blocking_context(AsyncSession.read_lock)
+    write_lock = blocking_context(AsyncSession.write_lock)
+    semaphore = blocking_context(AsyncSession.semaphore)
+    leader = blocking(AsyncSession.leader)
+    proclaim = blocking(AsyncSession.proclaim)
+    register = blocking(AsyncSession.register)
+    unregister = blocking(AsyncSession.unregister)
+    members = blocking(AsyncSession.members)
+    watch = blocking_iterator(AsyncSession.watch)
+    barrier = blocking(AsyncSession.barrier)
+    double_barrier = blocking_context(AsyncSession.double_barrier)
+    is_held = blocking(AsyncSession.is_held)
+    claims = blocking(AsyncSession.claims)
+    force_release = blocking(AsyncSession.force_release)

@@ -1,0 +1,243 @@
+"""`Store` and `AsyncStore`: the helpers of `KeyValue`. They add `str`, paging and renewals."""
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import AnyStr, Generic
+
+import liferaft
+from liferaft.recipes.errors import BadInput, LeaseLost, NoSuchLease
+from liferaft.recipes.helpers.base import (
+    TEMPORARY,
+    AsyncHelper,
+    Cluster,
+    Grant,
+    State,
+    guarded_by,
+    lose,
+    pause_after,
+)
+from liferaft.recipes.helpers.blocking import (
+    Blocking,
+    blocking,
+    blocking_context,
+)
+from liferaft.recipes.kv import (
+    KEYS_MAX,
+    Compare,
+    Entry,
+    KeyValue,
+    Operation,
+    Outcome,
+    Put,
+    Status,
+    Transaction,
+    end_of,
+)
+
+
+@dataclass(frozen=True)
+class Change(Generic[AnyStr]):
+    """A key and its new value, which is None if the key was deleted."""
+
+    key: AnyStr
+    value: AnyStr | None
+    revision: int
+
+
+class AsyncStore(AsyncHelper[KeyValue]):
+    """The key-value store for asyncio.
+
+    Keys and values are `bytes` or `str`, which is stored as UTF-8. Results have the type of the key
+    or prefix in the call. `cluster` is the addresses of the nodes or a `liferaft.Client`.
+    """
+
+    def __init__(self, cluster: Cluster = "") -> None:
+        super().__init__(KeyValue, cluster)
+
+    async def put(self, key: str | bytes, value: str | bytes, *, lease: Grant | int = 0) -> int:
+        """Set a key, and return the new revision. The key is deleted when its `lease` ends."""
+        stub, lease_id = await self._connected(), lease.token if isinstance(lease, Grant) else lease
+        return await liferaft.acall(stub.put, _encoded(key), _encoded(value), lease_id)
+
+    async def get(self, key: AnyStr) -> AnyStr | None:
+        """Return the value of a key, or None if the key does not exist."""
+        value = await liferaft.acall((await self._connected()).get, _encoded(key))
+        return None if value is None else _like(key, value)
+
+    async def entry(self, key: str | bytes, *, revision: int = 0) -> Entry | None:
+        """Return a key with its revisions, as it is now or as it was at `revision`."""
+        page = await liferaft.acall((await self._connected()).range, _encoded(key), None, revision)
+        return next(iter(page.entries), None)
+
+    async def delete(self, key: str | bytes) -> bool:
+        """Delete a key, and return whether it existed."""
+        return await liferaft.acall((await self._connected()).delete, _encoded(key))
+
+    async def delete_prefix(self, prefix: str | bytes) -> int:
+        """Delete all keys with this prefix, 1,000 in each revision, and return their number."""
+        stub, start, total = await self._connected(), _encoded(prefix), 0
+        while True:
+            count = await liferaft.acall(stub.delete_page, start, end_of(start))
+            total += count
+            if count < KEYS_MAX:
+                return total
+
+    async def swap(
+        self,
+        key: str | bytes,
+        expected: str | bytes | None,
+        value: str | bytes,
+        *,
+        lease: Grant | int = 0,
+    ) -> bool:
+        """Set a key if its value is `expected` (None: no key), and return whether it was."""
+        key, lease_id = _encoded(key), lease.token if isinstance(lease, Grant) else lease
+        compare = (
+            Compare(key, "version", "==", 0)
+            if expected is None
+            else Compare(key, "value", "==", _encoded(expected))
+        )
+        return (await self.transact([compare], [Put(key, _encoded(value), lease_id)])).succeeded
+
+    async def transact(
+        self,
+        compare: Sequence[Compare] = (),
+        success: Sequence[Operation] = (),
+        failure: Sequence[Operation] = (),
+    ) -> Outcome:
+        """Execute `success` if all comparisons hold, and `failure` otherwise, as one change."""
+        transaction = Transaction(list(compare), list(success), list(failure))
+        return await liferaft.acall((await self._connected()).transact, transaction)
+
+    async def items(
+        self, prefix: AnyStr, *, revision: int = 0
+    ) -> AsyncIterator[tuple[AnyStr, AnyStr]]:
+        """Yield the keys with this prefix and their values, in order and all of one revision."""
+        stub = await self._connected()
+        start: bytes | None = _encoded(prefix)
+        end = end_of(_encoded(prefix))
+        while start is not None:
+            page = await liferaft.acall(stub.range, start, end, revision)
+            start, revision = page.next, page.revision
+            for entry in page.entries:
+                yield _like(prefix, entry.key), _like(prefix, entry.value)
+
+    async def watch(self, prefix: AnyStr, *, revision: int = 0) -> AsyncIterator[Change[AnyStr]]:
+        """Yield each change of the keys with this prefix once, in order, from `revision` on.
+
+        Without `revision`, the watch first yields the present keys, and then all later changes. It
+        continues through outages. It raises `Compacted` if it falls behind the history, and
+        `liferaft.ClusterReplaced` if the cluster was restored from a backup.
+        """
+        stub, start, position = await self._connected(), _encoded(prefix), 0
+        if not revision:
+            present = (await self.status()).revision
+            async for key, value in self.items(prefix, revision=present):
+                yield Change(key, value, present)
+            revision = present + 1
+        while True:
+            try:
+                page = await anext(
+                    liferaft.watch(stub.changes, start, end_of(start), revision, position)
+                )
+            except liferaft.ClusterReplaced:
+                raise
+            except TEMPORARY as error:
+                await pause_after(error)
+                continue
+            revision, position = page.revision, page.position
+            for event in page.events:
+                entry = event.entry
+                new = None if event.is_delete else _like(prefix, entry.value)
+                yield Change(_like(prefix, entry.key), new, entry.mod_revision)
+
+    @asynccontextmanager
+    async def lease(self, ttl: float = 15.0) -> AsyncIterator[Grant]:
+        """Hold a lease for `put`, and renew it. Its keys are deleted when the block ends.
+
+        If this process dies, they are deleted after `ttl` seconds. If the lease is lost, the block
+        is cancelled, and the statement raises `LeaseLost`. The grant's `token` is the lease's id.
+        """
+
+        async def call(method: Callable[[int], object]) -> None:
+            try:
+                await liferaft.acall(method, lease)
+            except NoSuchLease as error:
+                raise LeaseLost(str(error)) from error
+
+        def report(state: State) -> None:
+            if state == "lost":
+                lose(grant)
+
+        stub, began = await self._connected(), self._client.monotonic()
+        lease = await liferaft.acall(stub.grant, ttl)
+        renewal = self._keep(ttl, began, partial(call, stub.renew), report)
+        grant = Grant(lease, renewal, f"lease {lease}", LeaseLost)
+        try:
+            async with guarded_by(grant):
+                yield grant
+        finally:
+            lose(grant)
+            renewal.task.cancel()
+            await self._deliver(partial(call, stub.revoke))
+
+    async def grant(self, ttl: float) -> int:
+        """Return the id of a lease that is not renewed: its keys expire after `ttl` seconds."""
+        return await liferaft.acall((await self._connected()).grant, ttl)
+
+    async def status(self) -> Status:
+        """Return the present revision, the oldest one, and the numbers of keys and leases."""
+        return await liferaft.acall((await self._connected()).status)
+
+    async def compact(self, revision: int) -> None:
+        """Drop the history before `revision`."""
+        await liferaft.acall((await self._connected()).compact, revision)
+
+
+class Store(Blocking[AsyncStore]):
+    """The key-value store for blocking code. It has the methods of `AsyncStore`."""
+
+    def __init__(self, cluster: Cluster = "") -> None:
+        super().__init__(partial(AsyncStore, cluster))
+
+    def get(self, key: AnyStr) -> AnyStr | None:
+        """Return the value of a key, or None if the key does not exist."""
+        return self._run(lambda store: store.get(key))
+
+    def items(self, prefix: AnyStr, *, revision: int = 0) -> Iterator[tuple[AnyStr, AnyStr]]:
+        """Yield the keys with this prefix and their values; see `AsyncStore.items`."""
+        return self._iterate(lambda store: store.items(prefix, revision=revision))
+
+    def watch(self, prefix: AnyStr, *, revision: int = 0) -> Iterator[Change[AnyStr]]:
+        """Yield each change of the keys with this prefix; see `AsyncStore.watch`."""
+        return self._iterate(lambda store: store.watch(prefix, revision=revision))
+
+    put = blocking(AsyncStore.put)
+    entry = blocking(AsyncStore.entry)
+    delete = blocking(AsyncStore.delete)
+    delete_prefix = blocking(AsyncStore.delete_prefix)
+    swap = blocking(AsyncStore.swap)
+    transact = blocking(AsyncStore.transact)
+    lease = blocking_context(AsyncStore.lease)
+    grant = blocking(AsyncStore.grant)
+    status = blocking(AsyncStore.status)
+    compact = blocking(AsyncStore.compact)
+
+
+def _encoded(text: str | bytes) -> bytes:
+    try:
+        return text.encode() if isinstance(text, str) else text
+    except UnicodeEncodeError as error:
+        raise BadInput(f"the text is not valid Unicode: {error}. Nothing was changed") from None
+
+
+def _like(key: AnyStr, data: bytes) -> AnyStr:
+    """Return the data with the type of `key`."""
+    if isinstance(key, bytes):
+        return data
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise BadInput(f"{key!r} has data that is not UTF-8: read it with a key of bytes") from None

@@ -1,0 +1,387 @@
+"""`JobQueue`: named queues of jobs that are executed at least once. `Jobs` is its helper.
+
+    put --> delayed --> ready --> running --> completed, and deleted
+               ^                     |
+               `---- back-off -------+--> dead, after its last attempt
+
+A worker takes a job for a *visibility timeout*, and extends it while it works. If the timeout
+passes, the attempt has failed. Each attempt has its own token.
+
+An idle worker gets a *ticket*, and waits until `called` returns for it. A new job calls one ticket,
+so it wakes one worker. The worker then takes the job with a command. A ticket holds no job, so a
+worker that died while it waited costs no attempt.
+
+All due times are in one table, and one timer handles them in slices. With a timer for each job, a
+million jobs that are due together would stop the cluster for seconds.
+"""
+
+from itertools import islice
+from typing import Final, Literal, get_args
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from liferaft import (
+    NotYet,
+    after,
+    cancel_timer,
+    changed,
+    depends_on,
+    generation,
+    monotonic,
+    now,
+    query,
+    raises,
+)
+from liferaft.recipes import table
+from liferaft.recipes.errors import (
+    BadInput,
+    JobLost,
+    LimitReached,
+    check_name,
+    check_range,
+    check_room,
+    check_seconds,
+)
+
+State = Literal["dead", "delayed", "ready", "running"]
+
+BODY_CHARACTERS_MAX: Final = 256 * 1024
+ERROR_CHARACTERS_MAX: Final = 1000
+ITEMS_MAX: Final = 3_000_000
+"""The jobs and idempotency keys of all queues together."""
+TICKETS_MAX: Final = 10_000
+"""The idle workers of one queue."""
+WAIT_MAX: Final = 60.0
+VISIBILITY_MIN: Final = 0.1
+BACKOFF_MAX: Final = 3600.0
+KEY_SECONDS: Final = 24 * 3600.0
+DEAD_SECONDS: Final = 7 * 24 * 3600.0
+JOBS_PER_PAGE: Final = 100
+
+_SLICE: Final = 100
+"""The due jobs and keys that one run of the timer handles."""
+
+_CALL_SECONDS: Final = 0.25
+"""If a job is still ready this long after a ticket was called, that worker may have died."""
+
+_PRIORITY_MAX: Final = 2**31
+_TOO_LONG: Final = "the visibility timeout passed: the worker died, or lost its connection"
+
+
+class Job(Struct, frozen=True, gc=False):
+    """A job. `attempt` counts how often it was taken, and `error` describes the last failure.
+
+    `token` belongs to the last attempt. `due` is the log time at which the state ends, or 0.
+    """
+
+    id: int
+    queue: str
+    body: str
+    priority: int
+    attempts_max: int
+    backoff: float
+    added_wall: float
+    state: State = "ready"
+    attempt: int = 0
+    token: int = 0
+    due: float = 0.0
+    error: str = ""
+
+    @property
+    def key(self) -> int:
+        """The key in the table of jobs."""
+        return self.id
+
+
+class Counts(Struct, frozen=True):
+    """The number of jobs of a queue in each state, and of its idle workers."""
+
+    queue: str
+    ready: int
+    delayed: int
+    running: int
+    dead: int
+    idle_workers: int
+
+
+class _Place(Struct, frozen=True, gc=False, array_like=True):
+    """The place of a job in its queue. `rank` is the negative priority."""
+
+    queue: str
+    state: str
+    rank: int
+    id: int
+
+    @property
+    def key(self) -> tuple[str, str, int, int]:
+        return self.queue, self.state, self.rank, self.id
+
+
+class _Key(Struct, frozen=True, gc=False, array_like=True):
+    queue: str
+    name: str
+    id: int
+
+    @property
+    def key(self) -> tuple[str, str]:
+        return self.queue, self.name
+
+
+class _Due(Struct, frozen=True, gc=False, array_like=True):
+    """The end of the state of a job, or with `name` the end of its idempotency key."""
+
+    at: float
+    id: int
+    name: str = ""
+    queue: str = ""
+
+    @property
+    def key(self) -> tuple[float, int, str]:
+        return self.at, self.id, self.name
+
+
+class JobQueue:
+    """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
+
+    def __init__(self) -> None:
+        self._jobs: list[list[Job]] = []
+        self._places: list[list[_Place]] = []
+        self._keys: list[list[_Key]] = []
+        self._due: list[list[_Due]] = []
+        self._tickets: dict[str, dict[int, None]] = {}
+        self._item_count: int = 0
+        self._last_id: int = 0
+        self._last_number: int = 0
+
+    @raises(BadInput, LimitReached)
+    def put(
+        self,
+        queue: str,
+        body: str,
+        priority: int = 0,
+        delay: float = 0.0,
+        key: str | None = None,
+        attempts: int = 5,
+        backoff: float = 1.0,
+    ) -> int:
+        """Add a job, and return its id.
+
+        Jobs with a higher `priority` are taken first, and otherwise the oldest. The pause after the
+        first failed attempt is `backoff` seconds, and doubles each time. If the queue got a job
+        with the same `key` within `KEY_SECONDS`, nothing is added, and that job's id is returned.
+        """
+        check_name("the queue's name", queue)
+        check_range("the length of the job", len(body), 0, BODY_CHARACTERS_MAX)
+        check_range("priority", priority, -_PRIORITY_MAX, _PRIORITY_MAX)
+        check_seconds("delay", delay)
+        check_range("attempts", attempts, 1, 1000)
+        check_range("backoff", backoff, 0, BACKOFF_MAX)
+        if key is not None:
+            check_name("the key", key)
+            if earlier := table.find(self._keys, (queue, key)):
+                return earlier.id
+        check_room("jobs and idempotency keys", self._item_count, ITEMS_MAX)
+        self._last_id = max(self._last_id + 1, generation())
+        job = Job(self._last_id, queue, body, priority, attempts, backoff, now())
+        self._item_count += 1
+        self._enter(job, "delayed" if delay else "ready", delay)
+        if key is not None:
+            self._item_count += 1
+            table.store(self._keys, _Key(queue, key, job.id))
+            self._schedule(_Due(monotonic() + KEY_SECONDS, job.id, key, queue))
+        return job.id
+
+    @raises(BadInput, LimitReached)
+    def take(self, queue: str, visibility: float, wait: float = 0.0) -> Job | int:
+        """Return the first ready job, which no other worker gets for `visibility` seconds.
+
+        If no job is ready, return a ticket for `called` that lasts `wait` seconds.
+        """
+        check_name("the queue's name", queue)
+        check_seconds("visibility", visibility, VISIBILITY_MIN)
+        check_range("wait", wait, 0, WAIT_MAX)
+        if job := self._first_ready(queue):
+            self._leave(job)
+            job = replace(job, attempt=job.attempt + 1, token=self._next_number())
+            return self._enter(job, "running", visibility)
+        if not wait:
+            return 0
+        check_room(f"idle workers of {queue!r}", len(self._tickets.get(queue, ())), TICKETS_MAX)
+        ticket = self._next_number()
+        after(wait, self._call, queue, ticket)
+        self._tickets.setdefault(queue, {})[ticket] = None
+        return ticket
+
+    @query
+    def called(self, queue: str, ticket: int) -> None:
+        """Wait until a job is ready for this ticket, or the ticket has run out."""
+        depends_on((queue, ticket))
+        if ticket in self._tickets.get(queue, ()):
+            raise NotYet
+
+    @raises(BadInput, JobLost)
+    def extend(self, job_id: int, token: int, visibility: float) -> None:
+        """Keep a running job for `visibility` seconds from now."""
+        check_seconds("visibility", visibility, VISIBILITY_MIN)
+        job = self._running(job_id, token)
+        self._leave(job)
+        self._enter(job, "running", visibility)
+
+    @raises(JobLost)
+    def complete(self, job_id: int, token: int) -> None:
+        """Delete a finished job. The call may be repeated, and counts until the next attempt."""
+        job = table.find(self._jobs, job_id)
+        if job is None:
+            return
+        if not 0 < job.token == token:
+            raise JobLost(f"job {job_id} was taken by another worker. Nothing was changed")
+        self.delete(job.queue, job_id)
+
+    @raises(JobLost)
+    def fail(self, job_id: int, token: int, error: str) -> None:
+        """End an attempt. The job runs again after its back-off, or becomes a dead letter."""
+        self._fail(self._running(job_id, token), error[:ERROR_CHARACTERS_MAX])
+
+    @raises(JobLost)
+    def give_back(self, job_id: int, token: int) -> None:
+        """Make a running job ready again, without counting the attempt."""
+        job = self._running(job_id, token)
+        self._leave(job)
+        self._enter(replace(job, attempt=job.attempt - 1), "ready")
+
+    def retry(self, queue: str, job_id: int) -> bool:
+        """Give a dead letter all its attempts again; return whether the job was a dead letter."""
+        job = table.find(self._jobs, job_id)
+        if job is None or (job.queue, job.state) != (queue, "dead"):
+            return False
+        self._leave(job)
+        self._enter(replace(job, attempt=0), "ready")
+        return True
+
+    def delete(self, queue: str, job_id: int) -> bool:
+        """Delete a job in any state, and return whether the queue had it."""
+        job = table.find(self._jobs, job_id)
+        if job is None or job.queue != queue:
+            return False
+        self._leave(job)
+        table.remove(self._jobs, job_id)
+        self._item_count -= 1
+        return True
+
+    @query
+    def jobs(self, queue: str, state: State, last: tuple[int, int] | None = None) -> list[Job]:
+        """Return a page of the jobs in one state, in the order in which workers would take them.
+
+        For the next page, pass the priority and the id of the last job. The last page is empty.
+        """
+        start = (queue, state) if last is None else (queue, state, -last[0], last[1] + 1)
+        places = islice(table.rows(self._places, start, (queue, state + "\0")), JOBS_PER_PAGE)
+        return [job for place in places if (job := table.find(self._jobs, place.id))]
+
+    @query
+    def counts(self, queue: str) -> Counts:
+        """Return the number of jobs of a queue in each state."""
+        counts = {
+            state: table.count(self._places, (queue, state), (queue, state + "\0"))
+            for state in get_args(State)
+        }
+        return Counts(queue, idle_workers=len(self._tickets.get(queue, ())), **counts)
+
+    @query
+    def queues(self, after_name: str = "") -> list[Counts]:
+        """Return a page of the queues that have jobs, in order. The last page is empty."""
+        page: list[Counts] = []
+        while len(page) < JOBS_PER_PAGE:
+            first = next(table.rows(self._places, (after_name + "\0",)), None)
+            if first is None:
+                break
+            after_name = first.queue
+            page.append(self.counts(after_name))
+        return page
+
+    def _next_number(self) -> int:
+        """Return a new token or ticket."""
+        self._last_number = max(self._last_number + 1, generation())
+        return self._last_number
+
+    def _first_ready(self, queue: str) -> Job | None:
+        first = next(table.rows(self._places, (queue, "ready"), (queue, "ready\0")), None)
+        return None if first is None else table.find(self._jobs, first.id)
+
+    def _running(self, job_id: int, token: int) -> Job:
+        job = table.find(self._jobs, job_id)
+        if job is None or (job.state, job.token) != ("running", token):
+            raise JobLost(
+                f"job {job_id} was deleted, or its visibility timeout has passed. Nothing was"
+                " changed: stop the work on it"
+            )
+        return job
+
+    def _fail(self, job: Job, error: str) -> None:
+        self._leave(job)
+        job = replace(job, error=error)
+        if job.attempt >= job.attempts_max:
+            self._enter(job, "dead", DEAD_SECONDS)
+        else:
+            self._enter(job, "delayed", min(BACKOFF_MAX, job.backoff * 2.0 ** (job.attempt - 1)))
+
+    def _enter(self, job: Job, state: State, seconds: float = 0.0) -> Job:
+        """Store a job in a new state, which ends after `seconds` unless it is "ready"."""
+        job = replace(job, state=state, due=0.0 if state == "ready" else monotonic() + seconds)
+        table.store(self._jobs, job)
+        table.store(self._places, _Place(job.queue, state, -job.priority, job.id))
+        if state != "ready":
+            self._schedule(_Due(job.due, job.id))
+        elif tickets := self._tickets.get(job.queue):
+            self._call(job.queue, next(iter(tickets)))
+            after(_CALL_SECONDS, self._call_more, job.queue, 2)
+        return job
+
+    def _leave(self, job: Job) -> None:
+        table.remove(self._places, (job.queue, job.state, -job.priority, job.id))
+        table.remove(self._due, (job.due, job.id, ""))
+
+    def _call(self, queue: str, ticket: int) -> None:
+        cancel_timer(self._call, queue, ticket)
+        tickets = self._tickets[queue]
+        del tickets[ticket]
+        if not tickets:
+            del self._tickets[queue]
+        changed((queue, ticket))
+
+    def _call_more(self, queue: str, count: int) -> None:
+        """Call more and more tickets while a job stays ready, because some workers have died."""
+        if queue in self._tickets and self._first_ready(queue):
+            after(_CALL_SECONDS, self._call_more, queue, min(4 * count, _SLICE))
+            for ticket in list(islice(self._tickets[queue], count)):
+                self._call(queue, ticket)
+
+    def _schedule(self, due: _Due) -> None:
+        table.store(self._due, due)
+        if self._due[0][0] is due:
+            self._arm()
+
+    def _arm(self) -> None:
+        if self._due:
+            after(max(0.0, self._due[0][0].at - monotonic()), self._handle_due)
+
+    def _handle_due(self) -> None:
+        for due in list(islice(table.rows(self._due, (0.0,)), _SLICE)):
+            if due.at > monotonic():
+                break
+            if due.name:
+                table.remove(self._due, due.key)
+                table.remove(self._keys, (due.queue, due.name))
+                self._item_count -= 1
+                continue
+            job = table.find(self._jobs, due.id)
+            assert job is not None
+            if job.state == "dead":
+                self.delete(job.queue, job.id)
+            elif job.state == "running":
+                self._fail(job, _TOO_LONG)
+            else:
+                self._leave(job)
+                self._enter(job, "ready")
+        self._arm()

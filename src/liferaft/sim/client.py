@@ -1,0 +1,62 @@
+"""`SimulatedClient`: lets the recipes' helpers run in a simulation."""
+
+from typing import Any, Final
+
+from typing_extensions import TypeForm, override
+
+from liferaft.ops.client import Client
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.runtime.stub import borrowing_stub
+from liferaft.rpc.schema.interface import Interface
+from liferaft.sim.environment.loop import Clock, SimulatedMachine, running_loop
+from liferaft.sim.world import World
+
+
+class SimulatedClient(Client):
+    """A `Client` on a simulated machine, for async helpers.
+
+    It has its own wall clock. Tasks that run in `machine.context` stop while the machine is paused.
+    """
+
+    def __init__(self, world: World, name: str, timeout: float = 10.0) -> None:
+        # The base class would read the real configuration.
+        self.address = ",".join(world.node_ids)
+        self.machine: Final = SimulatedMachine(name, Clock())
+        self.connections: Final[dict[int, ClientConnection]] = {}
+        """The open connections, by the `id` of their stub."""
+        self._world = world
+        self._timeout = timeout
+        self._count = 0
+
+    @override
+    async def aconnect(self, interface: TypeForm[Any], name: str = "") -> Any:
+        reflected = Interface.of(interface)
+        connection = self._world.connection(
+            self.new_name(),
+            reflected,
+            object_name=name or reflected.name,
+            timeout=self._timeout,
+            machine=self.machine,
+        )
+        connection.open()
+        stub = borrowing_stub(connection)
+        self.connections[id(stub)] = connection
+        return stub
+
+    @override
+    async def aclose(self, stub: object) -> None:
+        if connection := self.connections.pop(id(stub), None):
+            await connection.aclose()
+
+    @override
+    def monotonic(self) -> float:
+        return self.machine.clock.read(running_loop().true_time)
+
+    @override
+    def now(self) -> float:
+        return self.machine.clock.wall(running_loop().true_time)
+
+    @override
+    def new_name(self) -> str:
+        self._count += 1
+        return f"{self.machine.name}:{self._count}"

@@ -1,0 +1,436 @@
+"""The workloads of the recipes, for `liferaft sim --recipe`.
+
+Three client machines run the helpers that ship, while the nodes have their usual faults. In
+addition, the machines are paused for longer than their leases, and their wall clocks jump. Each
+recipe has a `Scenario`: what a machine does, and what must hold.
+
+A lease excludes a second holder only if the clocks run at about the same speed. So the checks that
+depend on this are left out once a node's clock has run at a wild rate. Tokens must rise anyway.
+"""
+
+import asyncio
+import random as random_module
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager, suppress
+from itertools import combinations
+from typing import ClassVar, Final, TypeVar, get_args
+
+from typing_extensions import override
+
+from liferaft import recipes
+from liferaft.errors import InvariantViolated
+from liferaft.recipes import Compacted, Grant, Lost, NotGranted, Put
+from liferaft.recipes.helpers.base import TEMPORARY, persist
+from liferaft.recipes.helpers.cron import Missed
+from liferaft.sim.client import SimulatedClient
+from liferaft.sim.environment.loop import running_loop
+from liferaft.sim.options import Recipe
+from liferaft.sim.workloads import Client
+from liferaft.sim.world import World
+
+ItemT = TypeVar("ItemT")
+
+MACHINES: Final = 3
+LEASE: Final = 1.5
+"""Seconds. Elections and pauses are sometimes shorter than this, and sometimes longer."""
+
+FAULT_PROBABILITY: Final = 0.006
+"""The probability that a step pauses a client machine, and that it sets the machine's clock."""
+
+
+class Scenario(ABC):
+    """The use of one recipe in one run. `stack` closes the helpers at the end."""
+
+    hosted: ClassVar[type]
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        self._world = world
+        self._stack = stack
+        self._outcomes = outcomes
+        self._random: random_module.Random = world.random(type(self).__name__)
+
+    @abstractmethod
+    async def run(self, client: SimulatedClient) -> None:
+        """Use the recipe from one machine, until this is cancelled."""
+
+    @abstractmethod
+    async def check_end(self, judge: SimulatedClient) -> None:
+        """Check the results, after the faults and `run` have ended."""
+
+    @property
+    def _are_clocks_sound(self) -> bool:
+        return not self._world.counts["wild clock rate"]
+
+    async def _work(self) -> None:
+        await asyncio.sleep(self._random.expovariate(10))
+
+    def _require(self, condition: object, violation: str) -> None:
+        # An exception would not do: helpers treat it as a failure of the user's code.
+        if not condition:
+            self._world.violate(InvariantViolated(violation))
+
+
+class Locks(Scenario):
+    """Locks, a semaphore and an election, with timeouts and forced releases."""
+
+    hosted = recipes.Coordination
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        super().__init__(world, stack, outcomes)
+        self._holders: list[tuple[str, str, Grant]] = []
+        self._tokens: set[int] = {0}
+
+    @override
+    async def run(self, client: SimulatedClient) -> None:
+        session = await self._stack.enter_async_context(recipes.AsyncSession(client, ttl=LEASE))
+        await session.register("machines", client.machine.name)
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(2):
+                tasks.create_task(self._claim_forever(session))
+
+    async def _claim_forever(self, session: recipes.AsyncSession) -> None:
+        while True:
+            await self._work()
+            try:
+                await self._claim(session)
+            except (Lost, NotGranted, *TEMPORARY) as error:
+                self._outcomes[f"claims with {type(error).__name__}"] += 1
+
+    async def _claim(self, session: recipes.AsyncSession) -> None:
+        kind = self._random.choice(("write", "read", "semaphore", "leader") * 6 + ("force",))
+        timeout = self._random.choice((None, None, 0, self._random.expovariate(20)))
+        name, greatest = "lock" if kind in ("read", "write") else kind, max(self._tokens)
+
+        async def hold(grant: Grant) -> None:
+            self._require(grant.token > greatest, f"falling token: {grant} follows {greatest}")
+            self._require(grant.token not in self._tokens, f"falling token: {grant} repeats")
+            self._tokens.add(grant.token)
+            kinds = [k for n, k, other in self._holders if n == name and not other.is_lost]
+            may_share = {*kinds, kind} == {"read"} or len(kinds) < 1 + (kind == "semaphore")
+            self._require(may_share or not self._are_clocks_sound, f"two holders: {grant}, {kinds}")
+            self._outcomes["grants"] += 1
+            with _listed(self._holders, (name, kind, grant)):
+                await self._work()
+
+        if kind == "force":
+            await session.force_release("lock")
+        elif kind == "leader":
+            await session.lead(name, hold, timeout=timeout)
+        elif kind == "semaphore":
+            async with session.semaphore(name, 2, timeout=timeout) as grant:
+                await hold(grant)
+        else:
+            lock = session.read_lock if kind == "read" else session.write_lock
+            async with lock(name, timeout=timeout) as grant:
+                await hold(grant)
+
+    @override
+    async def check_end(self, judge: SimulatedClient) -> None:
+        # The sessions are still renewed, so a claim that was not released would stay for ever.
+        async with recipes.AsyncSession(judge) as session:
+            for name in ("lock", "semaphore", "leader"):
+                async for holders in session.watch(name):
+                    if not holders:
+                        break
+
+
+class Keys(Scenario):
+    """Writes, leases and compactions, and watchers that compare their events with reads."""
+
+    hosted = recipes.KeyValue
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        super().__init__(world, stack, outcomes)
+        self._revisions: dict[int, dict[str, str | None]] = {}
+
+    @override
+    async def run(self, client: SimulatedClient) -> None:
+        store = await self._stack.enter_async_context(recipes.AsyncStore(client))
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch_forever(store))
+            while True:
+                await self._work()
+                with suppress(Lost, recipes.BadInput, *TEMPORARY):
+                    await self._write(store, client.new_name())
+
+    async def _write(self, store: recipes.AsyncStore, value: str) -> None:
+        key, other = self._random.sample("abcdef", 2)
+        draw = self._random.random()
+        if draw < 0.5:
+            self._note(await store.put(key, value), {key: value})
+        elif draw < 0.7:
+            puts = [Put(each.encode(), value.encode()) for each in (key, other)]
+            self._note((await store.transact([], puts)).revision, {key: value, other: value})
+        elif draw < 0.85:
+            await store.delete(key)
+        elif draw < 0.9:
+            await store.compact(max(1, (await store.status()).revision - 2))
+        else:
+            async with store.lease(LEASE) as lease:
+                self._note(await store.put(key, value, lease=lease), {key: value})
+                await self._work()
+
+    async def _watch_forever(self, store: recipes.AsyncStore) -> None:
+        while True:
+            with suppress(Compacted, *TEMPORARY):
+                await self._watch(store)
+
+    async def _watch(self, store: recipes.AsyncStore) -> None:
+        revision = (await store.status()).revision
+        state: dict[str, str | None] = {k: v async for k, v in store.items("", revision=revision)}
+        events: dict[str, str | None] = {}
+        async for change in store.watch("", revision=revision + 1):
+            is_next = change.revision == revision + 1
+            is_same = change.revision == revision and events and change.key not in events
+            self._require(is_next or is_same, f"gap in a watch: {change} follows {revision}")
+            if is_next and events:
+                self._note(revision, events)
+                state |= events
+                if self._random.random() < 0.2:
+                    read = {k: v async for k, v in store.items("", revision=revision)}
+                    watched = {key: value for key, value in state.items() if value is not None}
+                    self._require(read == watched, f"gap in a watch: {watched} instead of {read}")
+                events = {}
+            revision, events[change.key] = change.revision, change.value
+            self._outcomes["events"] += 1
+
+    def _note(self, revision: int, changes: dict[str, str | None]) -> None:
+        known = self._revisions.setdefault(revision, changes)
+        self._require(known == changes, f"gap in a watch: {revision} is {known} and {changes}")
+
+    @override
+    async def check_end(self, judge: SimulatedClient) -> None:
+        async with recipes.AsyncStore(judge) as store:
+            revision = (await persist(store.status)).revision
+        self._require(revision >= max(self._revisions, default=0), "lost write: revisions fell")
+
+
+class Queue(Scenario):
+    """Producers that repeat their calls, and workers that sometimes fail."""
+
+    hosted = recipes.JobQueue
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        super().__init__(world, stack, outcomes)
+        self._ids: dict[str, int] = {}
+        self._done: set[int] = set()
+        self._running: list[recipes.Task] = []
+
+    @override
+    async def run(self, client: SimulatedClient) -> None:
+        jobs = recipes.AsyncJobs(client, "jobs", visibility=LEASE)
+        await self._stack.enter_async_context(jobs)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(jobs.work(self._handle, concurrency=2))
+            while True:
+                await asyncio.sleep(self._random.expovariate(4))
+                await self._put(jobs, client.new_name())
+
+    async def _put(self, jobs: recipes.AsyncJobs, name: str) -> None:
+        priority, delay = self._random.randrange(3), self._random.choice((0, 0, 0.5))
+        job_id = await persist(
+            lambda: jobs.put(
+                name, key=name, priority=priority, delay=delay, attempts=3, backoff=0.1
+            )
+        )
+        self._note(name, job_id)
+
+    def _note(self, name: str, job_id: int) -> None:
+        self._require(self._ids.setdefault(name, job_id) == job_id, f"job twice: {name}")
+
+    async def _handle(self, task: recipes.Task) -> None:
+        self._note(task.value, task.id)
+        others = [each for each in self._running if each.id == task.id and not each.is_lost]
+        self._require(not (others and self._are_clocks_sound), f"two holders: {task}, {others}")
+        with _listed(self._running, task):
+            # Some jobs take longer than the visibility timeout.
+            await asyncio.sleep(self._random.choice((0.01, 0.05, 0.1, 0.1, 0.2, 1.2 * LEASE)))
+        if self._random.random() < 0.2:
+            raise OSError("the job has failed")
+        self._done.add(task.id)
+        self._outcomes["jobs"] += 1
+
+    @override
+    async def check_end(self, judge: SimulatedClient) -> None:
+        async with recipes.AsyncJobs(judge, "jobs") as jobs:
+            while (left := await persist(jobs.counts)).ready + left.delayed + left.running:
+                with suppress(NotGranted, Lost, *TEMPORARY):
+                    async with jobs.take(timeout=0.5) as task:
+                        self._done.add(task.id)
+            dead = {job.id async for job in jobs.jobs("dead")}
+        lost = set(self._ids.values()) - self._done - dead
+        self._require(not lost, f"lost job: {sorted(lost)} were neither done nor kept")
+
+
+class Runs(Scenario):
+    """A schedule that fires each second."""
+
+    hosted = recipes.Schedule
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        super().__init__(world, stack, outcomes)
+        self._fired: list[recipes.Firing] = []
+
+    @override
+    async def run(self, client: SimulatedClient) -> None:
+        missed: Missed = self._random.choice(get_args(Missed))
+        cron = recipes.AsyncCron("each second", "* * * * * *", cluster=client, missed=missed)
+        await self._stack.enter_async_context(cron)
+        await cron.run(self._fire)
+
+    async def _fire(self, firing: recipes.Firing) -> None:
+        is_new = all(each.time != firing.time for each in self._fired)
+        self._require(is_new, f"run time twice: {firing.time}")
+        self._fired.append(firing)
+        self._outcomes["runs"] += 1
+        await self._work()
+
+    @override
+    async def check_end(self, judge: SimulatedClient) -> None:
+        tokens = [each.token for each in sorted(self._fired, key=lambda each: each.time)]
+        self._require(tokens == sorted(set(tokens)), f"falling token: the runs have {tokens}")
+
+
+class Permits(Scenario):
+    """Machines that want more permits than the limit has."""
+
+    hosted = recipes.RateLimiter
+    RATE: Final = 20
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        super().__init__(world, stack, outcomes)
+        self._times: list[float] = []
+
+    @override
+    async def run(self, client: SimulatedClient) -> None:
+        limit = recipes.AsyncRateLimit("api", self.RATE, cluster=client)
+        await self._stack.enter_async_context(limit)
+        while True:
+            await asyncio.sleep(self._random.expovariate(self.RATE))
+            with suppress(*TEMPORARY):
+                if await limit.allow():
+                    self._times.append(running_loop().true_time)
+                    self._outcomes["permits"] += 1
+
+    @override
+    async def check_end(self, judge: SimulatedClient) -> None:
+        for (start, first), (end, last) in combinations(enumerate(self._times), 2):
+            count = end - start
+            # A leader's clock may be 10 % fast, and each machine may get one delayed answer.
+            allowed = self.RATE + (1.1 * (last - first) + 1) * self.RATE + MACHINES
+            if count >= allowed:
+                violation = f"rate limit: {count} permits in {last - first:.1f} s"
+                self._require(not self._are_clocks_sound, violation)
+                return
+
+
+class Counts(Scenario):
+    """Machines that add to one counter."""
+
+    hosted = recipes.Counter
+
+    def __init__(self, world: World, stack: AsyncExitStack, outcomes: Counter[str]) -> None:
+        super().__init__(world, stack, outcomes)
+        self._calls = 0
+        self._results: set[int] = set()
+
+    @override
+    async def run(self, client: SimulatedClient) -> None:
+        counters = await self._stack.enter_async_context(recipes.AsyncCounters(client))
+        while True:
+            await self._work()
+            self._calls += 1
+            with suppress(*TEMPORARY):
+                value = await counters.add("visits")
+                is_new = value not in self._results and value <= self._calls
+                self._require(is_new, f"exactly once: call {self._calls} has counted {value}")
+                self._results.add(value)
+                self._outcomes["counts"] += 1
+
+    @override
+    async def check_end(self, judge: SimulatedClient) -> None:
+        async with recipes.AsyncCounters(judge) as counters:
+            value = await persist(lambda: counters.get("visits"))
+        is_exact = max(self._results, default=0) <= value <= self._calls
+        self._require(is_exact, f"exactly once: {self._calls} calls have counted {value}")
+
+
+SCENARIOS: Final[Mapping[Recipe, type[Scenario]]] = {
+    "coordination": Locks,
+    "kv": Keys,
+    "queue": Queue,
+    "schedule": Runs,
+    "limiter": Permits,
+    "counter": Counts,
+}
+
+
+class RecipeWorkload:
+    """Implements `Workload` for one recipe, or for "all". Its steps only inject client faults."""
+
+    def __init__(self, recipe: Recipe) -> None:
+        self._kinds = list(SCENARIOS.values()) if recipe == "all" else [SCENARIOS[recipe]]
+        self._scenarios: list[Scenario] = []
+        self._machines: list[SimulatedClient] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        self._stack = AsyncExitStack()
+        self._outcomes: Counter[str] = Counter()
+
+    def objects(self) -> Mapping[str, object]:
+        """Return the objects that a node serves."""
+        return {kind.hosted.__name__: kind.hosted() for kind in self._kinds}
+
+    async def step(self, client: Client) -> None:
+        """Start the machines at the first step. Then sometimes pause one, or set its clock."""
+        if not self._machines:
+            self._start(client.world)
+        loop, draw = running_loop(), client.random
+        machine = draw.choice(self._machines).machine
+        if draw.random() < FAULT_PROBABILITY:
+            client.world.counts["paused client"] += 1
+            loop.pause(machine)
+            loop.call_later(draw.uniform(0, 2 * LEASE), loop.resume, machine)
+        if draw.random() < FAULT_PROBABILITY:
+            client.world.counts["wall clock jump of a client"] += 1
+            machine.clock.wall_error = draw.choice((-3600, -2, 0, 0, 2, 3600))
+
+    def check_now(self, world: World) -> None:
+        """Do nothing: the scenarios check each result when it arrives."""
+
+    async def check_end(self, judge: Client, world: World) -> None:
+        """Stop the machines, and let each scenario check its results."""
+        del judge  # each scenario gets its own client
+        for each in self._machines:
+            running_loop().resume(each.machine)
+        for task in self._tasks:
+            task.cancel()
+        for outcome in await asyncio.gather(*self._tasks, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise InvariantViolated(f"workload: a helper raised {outcome!r}") from outcome
+        for scenario in self._scenarios:
+            await scenario.check_end(SimulatedClient(world, f"judge of {type(scenario).__name__}"))
+        await self._stack.aclose()
+
+    def outcomes(self) -> Mapping[str, int]:
+        """Return the numbers of grants, events, jobs and other results."""
+        return dict(sorted(self._outcomes.items()))
+
+    def _start(self, world: World) -> None:
+        self._scenarios = [kind(world, self._stack, self._outcomes) for kind in self._kinds]
+        self._machines = [SimulatedClient(world, f"machine-{n + 1}", 3.0) for n in range(MACHINES)]
+        self._tasks = [
+            asyncio.create_task(scenario.run(client), context=client.machine.context)
+            for client in self._machines
+            for scenario in self._scenarios
+        ]
+
+
+@contextmanager
+def _listed(items: list[ItemT], item: ItemT) -> Iterator[None]:
+    items.append(item)
+    try:
+        yield
+    finally:
+        items.remove(item)

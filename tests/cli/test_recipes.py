@@ -1,0 +1,186 @@
+"""`liferaft lock`, `elect`, `cron`, `kv` and `queue`, with real processes and signals."""
+
+import json
+import os
+import pty
+import signal
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from liferaft.recipes import Fence, Jobs, Session, StaleToken
+from tests.cli.harness import DEADLINE
+from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
+from tests.docs.pages import wait_until
+from tests.running import running
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+# The shell ignores SIGTERM, and its child has left the session and lost its parent.
+STUBBORN = ("sh", "-c", "trap '' TERM; (setsid sleep 600 & echo $! $$ $PPID); sleep 600")
+
+
+@pytest.fixture(scope="module")
+def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+    local = Up(tmp_path_factory.mktemp("up"))
+    with local.cluster():
+        yield local
+
+
+@pytest.mark.parametrize(
+    ("command", "status"), [("exit 7", 7), ("kill -9 $$", 137), ("read a; test $a = hello", 0)]
+)
+def test_lock_passes_on_the_input_and_the_exit_status(up: Up, command: str, status: int) -> None:
+    assert status == up.run("lock", "a:b", "--", "sh", "-c", command, stdin="hello\n").returncode
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "message"),
+    [
+        (["lock", "name", "--", "no-such-program", "--help"], 127, "cannot run no-such-program"),
+        (["lock", "name"], 2, "write it after --"),
+        (["lock", "", "--", "true"], 2, "the length of the name is 0"),
+        (["lock", "name", "--ttl", "nan", "--", "true"], 2, "ttl is nan"),
+        (["cron", "name", "0 3 * *", "--", "true"], 2, "the cron expression"),
+        (["queue", "take", "empty", "--wait", "0"], 75, "had no job"),
+    ],
+)
+def test_an_error_is_one_line(up: Up, arguments: list[str], status: int, message: str) -> None:
+    result = up.run(*arguments)
+
+    assert (status, 1) == (result.returncode, result.stderr.count("\n"))
+    assert message in result.stderr
+
+
+def test_a_signal_reaches_the_command_and_its_children_end_before_the_release(up: Up) -> None:
+    script = "trap 'exit 9' TERM; sleep 600 & echo $!; wait"
+    with up.start(*LIFERAFT, "lock", "signal", "--", "sh", "-c", script) as holder:
+        child = int(line_of(holder))
+        holder.terminate()
+
+        assert (9, False) == (holder.wait(DEADLINE), is_alive(child))
+    assert 0 == up.run("lock", "signal", "--wait", "0", "--", "true").returncode
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "kill the guard", "force"])
+def test_no_process_of_the_command_outlives_the_lock(up: Up, fault: str) -> None:
+    with up.start(*LIFERAFT, "lock", fault, "--ttl", "5", "--", *STUBBORN) as holder:
+        orphan, shell, guard = map(int, line_of(holder).split())
+        if fault == "force":
+            assert 0 == up.run("locks", "release", fault).returncode
+        else:
+            number = signal.SIGSTOP if fault == "pause" else signal.SIGKILL
+            os.kill(guard if fault == "kill the guard" else holder.pid, number)
+        with Session(up.address) as session, session.lock(fault, timeout=DEADLINE):
+            assert wait_until(lambda: not (is_alive(orphan) or is_alive(shell)))
+        holder.send_signal(signal.SIGCONT)
+
+        assert {"kill": -9, "kill the guard": 137}.get(fault, 76) == holder.wait(DEADLINE)
+
+
+def test_the_command_reads_from_the_terminal_and_gets_ctrl_c(up: Up) -> None:
+    # `setsid --ctty` makes the pseudo-terminal the controlling one, as a login does.
+    script = "trap 'exit 5' INT; read name </dev/tty; echo $name; while :; do sleep 0.1; done"
+    terminal, device = pty.openpty()
+    command = ("setsid", "--wait", "--ctty", *LIFERAFT, "lock", "tty", "--", "sh", "-c", script)
+    try:
+        with running(*command, stdin=device, env=up.env) as holder:
+            os.write(terminal, b"ann\n")
+            assert "ann" == line_of(holder)
+            os.write(terminal, b"\x03")
+
+            assert 5 == holder.wait(DEADLINE)
+    finally:
+        os.close(terminal)
+        os.close(device)
+
+
+PAUSED_HOLDER = """
+import sys
+from liferaft.recipes import Session
+with Session(ttl=3) as session, session.lock("fenced") as grant:
+    print(grant.token, flush=True)
+    input()
+    print(grant.is_lost, flush=True)
+    sys.exit()
+"""
+
+
+def test_the_token_of_a_holder_that_was_stopped_for_too_long_is_refused(up: Up) -> None:
+    with up.start(sys.executable, "-c", PAUSED_HOLDER) as holder, Session(up.address) as session:
+        old, fence = int(line_of(holder)), Fence()
+        holder.send_signal(signal.SIGSTOP)
+        with session.lock("fenced", timeout=DEADLINE) as grant:
+            fence.check(grant.token)
+            holder.send_signal(signal.SIGCONT)
+
+            assert "True\n" == holder.communicate("\n", DEADLINE)[0]
+            assert not session.is_held("fenced", old)
+            with pytest.raises(StaleToken):
+                fence.check(old)
+
+
+def test_elect_keeps_one_instance_running(up: Up) -> None:
+    command = (*LIFERAFT, "elect", "one", "--ttl", "5", "--", "sh", "-c", "echo $$; exec sleep 600")
+    with up.start(*command) as first:
+        instance = int(line_of(first))
+        with up.start(*command) as second:
+            assert wait_until(lambda: "waits" in up.run("locks").stdout)
+            os.kill(instance, signal.SIGKILL)
+            assert line_of(second)
+            second.kill()
+            instance = int(line_of(first))
+        first.terminate()
+
+        assert (143, False) == (first.wait(DEADLINE), is_alive(instance))
+
+
+def test_cron_on_three_machines_runs_each_time_once(up: Up) -> None:
+    file = up.directory / "runs"
+    file.touch()
+    script = "echo $LIFERAFT_RUN_TIME >>runs"
+    command = (*LIFERAFT, "cron", "three", "* * * * * *", "--", "sh", "-c", script)
+    with up.start(*command) as first, up.start(*command), up.start(*command):
+        assert wait_until(lambda: len(file.read_text().split()) >= 2)
+        first.kill()
+        assert wait_until(lambda: len(file.read_text().split()) >= 5)
+    runs = file.read_text().split()
+
+    assert len(set(runs)) == len(runs)
+
+
+def test_keys_are_listed_watched_and_deleted(up: Up) -> None:
+    revision = json.loads(up.run("kv", "put", "k/1", "--json", stdin="a\nb").stdout)["revision"]
+    with up.start(*LIFERAFT, "kv", "watch", "k/", "--json") as watch:
+        assert {"key": "k/1", "value": "a\nb", "revision": revision} == json.loads(line_of(watch))
+        up.run("kv", "put", "k/2", "-1")
+        assert "k/1 = a\\nb\nk/2 = -1\n" == up.run("kv", "list", "k/").stdout
+        assert "deleted 2 keys\n" == up.run("kv", "delete", "k/", "--prefix").stdout
+
+        assert ["-1", None, None] == [json.loads(line_of(watch))["value"] for _ in range(3)]
+    assert 1 == up.run("kv", "get", "k/1").returncode
+
+
+def test_a_stopped_worker_gives_its_job_back(up: Up) -> None:
+    up.run("queue", "put", "q", '{"n": 1}')
+    with up.start(*LIFERAFT, "queue", "work", "q", "--", "sh", "-c", "cat; sleep 600") as worker:
+        assert '{"n": 1}' == line_of(worker)
+        worker.terminate()
+        assert 143 == worker.wait(DEADLINE)
+    taken = json.loads(up.run("queue", "take", "q", "--json").stdout)
+
+    assert ({"n": 1}, 1) == (taken["value"], taken["attempt"])
+    assert "no queue has jobs\n" == up.run("queue", "list").stdout
+
+
+def test_a_worker_that_finishes_its_job_after_a_signal_completes_it(up: Up) -> None:
+    script = "trap 'exit 0' TERM; cat; sleep 600 & wait"
+    with Jobs(up.address, "finish") as jobs:
+        jobs.put("job")
+        with up.start(*LIFERAFT, "queue", "work", "finish", "--", "sh", "-c", script) as worker:
+            assert "job" == line_of(worker)
+            worker.terminate()
+            assert 143 == worker.wait(DEADLINE)
+
+        assert (0, 0) == (jobs.counts().ready, jobs.counts().running)

@@ -1,0 +1,84 @@
+"""`liferaft up`, and the configuration that all commands share."""
+
+import json
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.cli.harness import DEADLINE
+from tests.cli.recipes import Up, is_alive, line_of
+from tests.docs.pages import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+TODO = "liferaft.recipes.todo:TodoList"
+
+
+def test_up_restarts_a_killed_node_stops_on_ctrl_c_and_keeps_its_data(tmp_path: Path) -> None:
+    up = Up(tmp_path, nodes=3)
+    with up.cluster(TODO, "--recipes") as process:
+        os.kill(up.pids["n1"], signal.SIGKILL)
+        assert 0 == up.run("kv", "put", "color", "blue").returncode
+        assert 0 == up.run("call", "TodoList.add", "milk").returncode
+        assert wait_until(lambda: up.run("status").returncode == 0)
+        process.send_signal(signal.SIGINT)
+        assert 0 == process.wait(DEADLINE)
+    assert not any(map(is_alive, up.pids.values()))
+    assert "has the data of 3 nodes" in up.run("up", "--nodes", "1").stderr
+
+    with up.cluster(TODO, "--recipes"):
+        assert "blue\n" == up.run("kv", "get", "color").stdout
+
+
+def test_up_ends_if_a_node_cannot_start_and_its_nodes_end_with_it(tmp_path: Path) -> None:
+    up = Up(tmp_path)
+    with up.start("liferaft", "up", TODO, "--json") as process:
+        pid = json.loads(line_of(process))["pids"]["n1"]
+        second = up.run("up", "--data", "other")
+        assert "Start the nodes with --recipes" in up.run("kv", "list").stderr
+
+    assert (2, True) == (second.returncode, "n1 ended with status 2" in second.stderr)
+    assert wait_until(lambda: not is_alive(pid))
+
+
+def test_one_file_configures_the_node_the_commands_and_the_helpers(tmp_path: Path) -> None:
+    up = Up(tmp_path)
+    del up.env["LIFERAFT_ADDRESS"]
+    up.run("certs", "authority", "tls")
+    up.run("certs", "issue", "tls", "all")
+    token = json.loads(up.run("certs", "token", "--json").stdout)["token"]
+    (tmp_path / "token").write_text(token)
+    (tmp_path / "tokens").write_text(json.dumps({token: ["peer", "admin"]}))
+    (tmp_path / "liferaft.toml").write_text(
+        f'id = "n1"\npeers = "n1={up.address}"\ndata = "data"\ntimeout = 30\n'
+        'tls_authority = "tls/authority.crt"\ntls_certificate = "tls/all.crt"\n'
+        'tls_key = "tls/all.key"\ntokens = "tokens"\ntoken_file = "token"\n'
+    )
+    program = "from liferaft.recipes import Store; print(Store().get('k'))"
+    with up.start("liferaft", "node") as node:
+        assert "listens on" in line_of(node)
+        assert 0 == up.run("kv", "put", "k", "v").returncode
+        assert 0 == up.run("member", "list").returncode
+        with up.start("python", "-c", program) as helper:
+            assert "v" == line_of(helper)
+        up.env.update(LIFERAFT_TOKEN_FILE="tokens")  # noqa: S106 - a file
+        assert 5 == up.run("kv", "get", "k").returncode
+        assert 0 == up.run("kv", "get", "k", "--token-file", "token").returncode
+
+
+def test_bash_completes_commands_and_options(tmp_path: Path) -> None:
+    up = Up(tmp_path)
+    script = """
+        source <(liferaft completion bash)
+        function=$(complete -p liferaft | sed 's/.*-F \\([^ ]*\\).*/\\1/')
+        try() { COMP_WORDS=(liferaft "$@") COMP_CWORD=$#; $function; echo "${COMPREPLY[@]}"; }
+        try ele
+        try kv put --tt
+    """
+
+    assert "elect\n--ttl\n" == subprocess.check_output(
+        ["bash", "-c", script], env=up.env, text=True
+    )

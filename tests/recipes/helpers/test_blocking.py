@@ -1,0 +1,160 @@
+"""The blocking helpers, with threads, interrupts and forks, on a real node."""
+
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import liferaft
+from liferaft.recipes import (
+    CLASSES,
+    Counters,
+    Cron,
+    Firing,
+    Grant,
+    Jobs,
+    LockLost,
+    NotGranted,
+    Session,
+    Store,
+    Task,
+)
+from tests.running import output_of, running
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+DEADLINE = 60
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    with liferaft.Node(CLASSES) as node:
+        yield node.address
+
+
+@pytest.mark.sample
+def test_threads_exclude_each_other_and_may_reenter(address: str) -> None:
+    inside: list[int] = []
+
+    def work(_: int) -> int:
+        with session.lock("threads", reentrant=True) as grant:
+            inside.append(grant.token)
+            with session.lock("threads", reentrant=True):
+                counters.add("threads")
+            assert [grant.token] == inside
+            return inside.pop()
+
+    with Session(address) as session, Counters(address) as counters, ThreadPoolExecutor(8) as pool:
+        assert 40 == len(set(pool.map(work, range(40)))) == counters.get("threads")
+
+
+@pytest.mark.parametrize("error", [OSError(), TimeoutError(), KeyboardInterrupt(), SystemExit(3)])
+def test_an_exception_leaves_the_block_unchanged_and_releases_the_lock(
+    address: str, error: BaseException
+) -> None:
+    with Session(address) as session:
+        with pytest.raises(type(error)) as raised, session.lock("errors"):
+            raise error
+
+        assert error is raised.value
+        with session.lock("errors", timeout=DEADLINE), pytest.raises(NotGranted):
+            session.lock("errors", timeout=0).__enter__()
+
+
+def test_a_blocking_leader_gets_a_flag_and_keeps_the_lock_until_it_returns(address: str) -> None:
+    def lead(grant: Grant) -> str:
+        assert threading.current_thread() is threading.main_thread()
+        tokens.append(grant.token)
+        if len(tokens) == 1:
+            pool.submit(session.force_release, "leader")
+            assert grant.wait_lost(DEADLINE)
+            assert session.is_held("leader", grant.token)
+            grant.check()
+        return "second term"
+
+    tokens: list[int] = []
+    with Session(address, ttl=8) as session, ThreadPoolExecutor(1) as pool:
+        assert "second term" == session.lead("leader", lead)
+
+
+def test_a_block_whose_lock_was_lost_raises_at_its_end(address: str) -> None:
+    def hold() -> None:
+        with session.lock("lost") as grant:
+            session.close()
+            assert grant.wait_lost(DEADLINE)
+
+    with Session(address) as session, pytest.raises((LockLost, liferaft.StubClosed)):
+        hold()
+
+
+def test_workers_run_on_threads_until_one_exits(address: str) -> None:
+    together = threading.Barrier(3, timeout=DEADLINE)
+
+    def handle(task: Task) -> None:
+        together.wait()
+        if task.value == 0:
+            sys.exit(7)
+        task.wait_lost(DEADLINE)
+
+    with Jobs(address, "threads") as jobs:
+        for number in range(3):
+            jobs.put(number)
+        with pytest.raises(SystemExit, match="7"):
+            jobs.work(handle, concurrency=3)
+
+        assert [0, 0, 0] == [job.attempt for job in jobs.jobs()]
+
+
+def test_closing_ends_a_call_of_another_thread(address: str) -> None:
+    has_fired = threading.Event()
+
+    def fire(_: Firing) -> None:
+        has_fired.set()
+
+    with ThreadPoolExecutor(1) as pool:
+        with Cron("each second", "* * * * * *", cluster=address) as cron:
+            running_cron = pool.submit(cron.run, fire)
+            assert has_fired.wait(DEADLINE)
+
+        assert isinstance(running_cron.exception(DEADLINE), liferaft.StubClosed)
+
+
+def test_iterators_end_and_a_missing_cluster_gets_advice(address: str) -> None:
+    with Store(address) as store:
+        store.put("a", "1")
+        assert [("a", "1")] == list(store.items("a"))
+        assert "1" == next(store.watch("a")).value
+    with pytest.raises(liferaft.Unreachable, match="liferaft up"):
+        Store(liferaft.Client("unix:/nothing", timeout=0.1)).__enter__()
+
+
+FORKING = """
+import os, sys
+from liferaft.recipes import Session, NotGranted
+session = Session(sys.argv[1])
+with session.lock("fork"):
+    if not os.fork():
+        try:
+            session.lock("fork", timeout=0).__enter__()
+        except NotGranted:
+            print("the child does not hold it", flush=True)
+        os._exit(0)
+    os.wait()
+    print("waiting", flush=True)
+    session.barrier("never", 2)
+"""
+
+
+def test_a_fork_has_its_own_session_and_ctrl_c_releases_all_claims(address: str) -> None:
+    with running(sys.executable, "-W", "ignore", "-c", FORKING, address) as process:
+        lines = [output_of(process).readline() for _ in range(2)]
+        with Session(address) as session:
+            next(name for name in iter(session.claims, None) if len(name) == 2)
+            process.send_signal(signal.SIGINT)
+
+            assert ["the child does not hold it\n", "waiting\n"] == lines
+            assert -signal.SIGINT == process.wait(DEADLINE)
+            assert [] == session.members("fork")

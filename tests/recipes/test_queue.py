@@ -1,0 +1,150 @@
+"""`JobQueue`: order, attempts, dead letters, keys and tickets."""
+
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft.recipes import BadInput, JobLost, JobQueue
+from liferaft.recipes.queue import DEAD_SECONDS, KEY_SECONDS, Job
+from liferaft.replicated.state.digest import encoded_state
+from liferaft.testing.clock import ManualClock
+from tests.recipes.harness import BAD_SECONDS, refused
+
+
+class Lab:
+    def __init__(self) -> None:
+        self.object = JobQueue()
+        self.clock = ManualClock(self.object)
+        self.stub = self.clock.stub
+
+    def take(self) -> Job:
+        job = self.stub.take("q", 10)
+        assert isinstance(job, Job)
+        return job
+
+    def ticket(self) -> int:
+        ticket = self.stub.take("q", 10, wait=30)
+        assert isinstance(ticket, int)
+        return ticket
+
+    def is_called(self, ticket: int) -> bool:
+        try:
+            self.stub.called("q", ticket)
+        except liferaft.NotYet:
+            return False
+        return True
+
+
+@pytest.fixture
+def lab() -> Lab:
+    return Lab()
+
+
+def test_jobs_are_taken_by_priority_then_by_age_and_not_before_their_delay(lab: Lab) -> None:
+    lab.stub.put("other", "x", priority=9)
+    lab.stub.put("q", "late", priority=9, delay=5)
+    for body, priority in (("a", 0), ("b", -1), ("c", 1), ("d", 0)):
+        lab.stub.put("q", body, priority)
+    assert "cadb" == "".join(lab.take().body for _ in range(4))
+    lab.clock.advance(4.9)
+    assert 0 == lab.stub.take("q", 10)
+    lab.clock.advance(0.1)
+
+    assert "late" == lab.take().body
+
+
+def test_a_job_returns_when_it_is_not_extended_and_the_old_worker_has_lost_it(lab: Lab) -> None:
+    lab.stub.put("q", "a", backoff=0)
+    first = lab.take()
+    lab.clock.advance(9)
+    lab.stub.extend(first.id, first.token, 10)
+    lab.clock.advance(9)
+    assert 0 == lab.stub.take("q", 10)
+    lab.clock.advance(1.1)
+    second = lab.take()
+
+    assert (2, True) == (second.attempt, second.token > first.token)
+    with refused(lab.object, JobLost):
+        lab.stub.extend(first.id, first.token, 10)
+    with refused(lab.object, JobLost):
+        lab.stub.complete(first.id, first.token)
+
+
+def test_the_back_off_doubles_and_the_last_failure_makes_a_dead_letter(lab: Lab) -> None:
+    job_id = lab.stub.put("q", "a", attempts=3, backoff=2)
+    for pause in (2, 4):
+        lab.stub.fail(job_id, lab.take().token, "no")
+        lab.clock.advance(pause - 0.5)
+        assert 1 == lab.stub.counts("q").delayed
+        lab.clock.advance(0.5)
+    lab.stub.fail(job_id, lab.take().token, "the last error")
+
+    assert ["the last error"] == [job.error for job in lab.stub.jobs("q", "dead")]
+    assert [False, True] == [lab.stub.retry(queue, job_id) for queue in ("other", "q")]
+    assert 1 == lab.take().attempt
+
+
+def test_a_job_that_is_given_back_keeps_its_attempts(lab: Lab) -> None:
+    job_id = lab.stub.put("q", "a", attempts=1)
+    lab.stub.give_back(job_id, lab.take().token)
+
+    assert 1 == lab.take().attempt
+
+
+def test_a_key_adds_a_job_once_and_keys_and_dead_letters_expire(lab: Lab) -> None:
+    job_id = lab.stub.put("q", "a", key="order 7")
+    lab.stub.complete(job_id, lab.take().token)
+    assert job_id == lab.stub.put("q", "a", key="order 7")
+    assert [] == lab.stub.queues()
+    lab.clock.advance(KEY_SECONDS + 1)
+    assert job_id != lab.stub.put("q", "a", key="order 7", attempts=1)
+    lab.take()
+    lab.clock.advance(DEAD_SECONDS + 11)
+
+    lab.object._last_id = lab.object._last_number = 0
+    assert encoded_state("", JobQueue()) == encoded_state("", lab.object)
+
+
+def test_a_job_calls_one_ticket_and_more_only_if_that_worker_does_not_come(lab: Lab) -> None:
+    tickets = [lab.ticket() for _ in range(6)]
+    lab.stub.put("q", "a")
+    assert 1 == sum(map(lab.is_called, tickets))
+    lab.clock.advance(0.3)
+    assert 3 == sum(map(lab.is_called, tickets))
+    lab.take()
+    lab.clock.advance(5)
+
+    assert 3 == lab.stub.counts("q").idle_workers
+
+
+def test_many_due_jobs_become_ready_in_slices_and_are_listed_in_pages(lab: Lab) -> None:
+    for number in range(250):
+        lab.stub.put("q", "", priority=number % 2, delay=1)
+    lab.clock.advance(1)
+    assert 100 == lab.stub.counts("q").ready
+    lab.clock.advance(1)
+    listed: list[Job] = []
+    while page := lab.stub.jobs(
+        "q", "ready", (listed[-1].priority, listed[-1].id) if listed else None
+    ):
+        listed += page
+
+    assert [job.id for job in listed] == [lab.take().id for _ in range(250)]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"queue": ""},
+        {"body": "x" * 300_000},
+        {"key": ""},
+        {"attempts": 0},
+        {"priority": 2**63},
+        *({name: bad} for name in ("delay", "backoff") for bad in BAD_SECONDS),
+    ],
+    ids=lambda each: next(iter(each)),
+)
+def test_a_bad_job_is_refused(lab: Lab, arguments: dict[str, Any]) -> None:
+    with refused(lab.object, BadInput):
+        lab.stub.put(**{"queue": "q", "body": ""} | arguments)

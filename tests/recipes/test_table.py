@@ -1,0 +1,32 @@
+"""A table behaves like a sorted dictionary."""
+
+import random
+from typing import NamedTuple
+
+import pytest
+
+from liferaft.recipes import table
+
+
+class Row(NamedTuple):
+    key: int
+    value: int
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_table_agrees_with_a_dictionary_while_it_grows_and_shrinks(seed: int) -> None:
+    draw, rows, model = random.Random(seed), list[list[Row]](), dict[int, Row]()
+    for step in range(3000):
+        key, end = draw.randrange(500), draw.choice((None, draw.randrange(500)))
+        if draw.random() < (0.8 if step < 1000 else 0.05):
+            model[key] = Row(key, step)
+            table.store(rows, model[key])
+        else:
+            assert model.pop(key, None) == table.remove(rows, key)
+        start = draw.randrange(500)
+        within = [model[k] for k in sorted(model) if start <= k and (end is None or k < end)]
+
+        assert model.get(start) == table.find(rows, start)
+        assert within == list(table.rows(rows, start, end))
+        assert len(within) == table.count(rows, start, end)
+        assert all(0 < len(block) <= 64 for block in rows)
