@@ -59,8 +59,9 @@ def compare(
     Parameters
     ----------
     sections
-        Any of first-call, writes, reads, consistency, sizes, clients, slow-follower, memory,
-        failover, upgrade, rpc, idle and simulation. The default is all of them.
+        Any of first-call, connections, writes, reads, consistency, sizes, clients, slow-follower,
+        memory, store-size, methods, locks, failover, upgrade, rpc, idle and simulation. The default
+        is all of them.
     rounds
         Number of times that each system is measured.
     seconds
@@ -70,7 +71,7 @@ def compare(
     size_bytes
         Size of the values in the key-value stores.
     writes
-        Number of writes in the section memory.
+        Number of writes in the section memory, and of keys in store-size and methods.
     profile
         Timeouts of liferaft in the section failover, as for liferaft node.
     baseline

@@ -25,6 +25,17 @@ SLOW_SYNC: Final = (
 )
 
 
+async def connections(options: Options) -> AsyncIterator[Sample]:
+    """Measure writes of many connections with one call in flight each."""
+    stores = [*_stores(options), *(Liferaft(each, is_plain=True) for each in options.builds)]
+    loads = {
+        f"{each} connections": Load(each, options.size_bytes, connections=each)
+        for each in options.in_flight or (64,)
+    }
+    async for sample in _compare(stores, loads, options):
+        yield sample
+
+
 async def writes(options: Options) -> AsyncIterator[Sample]:
     """Measure writes with different numbers of calls in flight."""
     counts = options.in_flight or (1, 16, 64, 256)

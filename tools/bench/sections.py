@@ -5,7 +5,7 @@ from typing import Final
 
 import msgspec
 
-from tools.bench import first_call, plots, replication, rpc, simulation, upgrade
+from tools.bench import first_call, plots, recipes, replication, rpc, simulation, upgrade
 from tools.bench.samples import Options, Sample
 
 
@@ -44,6 +44,16 @@ SECTIONS: Final = {
         another process, and each client thread has its own connection.
         """,
     ),
+    "connections": Section(
+        "Writes of many clients",
+        replication.connections,
+        (_WRITES, _CPU, _P99),
+        """
+        The usual case: each client has its own connection to the leader, and one write in flight.
+        liferaft's clients are stubs in one Python process, which takes about a quarter of the CPU
+        time. The plain dict is a class without revisions. The next section describes the setup.
+        """,
+    ),
     "writes": Section(
         "Writes",
         replication.writes,
@@ -55,8 +65,8 @@ SECTIONS: Final = {
         - liferaft serves `KeyValue` with default settings: a write is synced on a majority and is
           executed exactly once. The client is an async Python stub that writes up to 10,000 keys.
         - etcd has its default durability. Its client is h2load, a C++ program that repeats one
-          prepared gRPC request for one key and needs little CPU time. etcd does more for a write
-          than `KeyValue`: it stores every revision in a database file.
+          prepared gRPC request for one key and needs little CPU time. etcd stores every revision
+          in a database file; `KeyValue` keeps the last 50,000 in memory and in its snapshots.
         - PySyncObj has a journal file, but does not sync it before it answers. Its load runs in
           the leader's process and counts as CPU time of that node. By default it sends a batch
           every 0.1 s. Here it sends a single write at once, and concurrent writes every 2 ms.
@@ -113,9 +123,34 @@ SECTIONS: Final = {
         ),
         """
         Each system gets writes to 10,000 keys, in a single round. The history of etcd is compacted
-        before each row, because `KeyValue` keeps no old values. liferaft gets 50 % more writes, to
+        before each row, and `KeyValue` compacts by itself. liferaft gets 50 % more writes, to
         show whether its memory still grows. Memory is read while no snapshot is being written.
         """,
+    ),
+    "store-size": Section(
+        "Size of the key-value store",
+        recipes.store_size,
+        (
+            Table("memory", "Resident memory of the node, MiB"),
+            Table("snapshot", "Time to write a snapshot, s"),
+            Table("restart", "Time from the start of the killed node to its first answer, s"),
+        ),
+        "One node holds keys of 16 bytes with random values of 256 bytes. There is one round.",
+    ),
+    "methods": Section(
+        "Longest methods of the recipes",
+        recipes.longest_methods,
+        (Table("longest", "CPU time of the longest call, ms"),),
+        """
+        A command stops its node while it runs. Here `KeyValue` has 1,000,000 keys, and `JobQueue`
+        1,000,000 jobs that become due together. The times include Python's garbage collector.
+        """,
+    ),
+    "locks": Section(
+        "Handovers of a lock",
+        recipes.handovers,
+        (Table("rate", "Handovers per second"), Table("p99", "99th percentile of the wait, ms")),
+        "Each client has its own session on three nodes, and releases the lock at once.",
     ),
     "failover": Section(
         "Time without writes after the leader is killed",

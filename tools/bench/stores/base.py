@@ -32,7 +32,7 @@ TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 
 
 class Load(msgspec.Struct, frozen=True):
-    """Each of `clients` processes keeps `in_flight` calls in flight on one connection.
+    """Each of `clients` processes keeps `in_flight` calls in flight on its `connections`.
 
     The load ends after `seconds`, or after `calls` calls if that is not 0. `reads` is the
     consistency of the reads, or empty for writes.
@@ -43,6 +43,7 @@ class Load(msgspec.Struct, frozen=True):
     seconds: float = 0.0
     calls: int = 0
     clients: int = 1
+    connections: int = 1
     reads: str = ""
 
     @property

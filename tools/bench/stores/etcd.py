@@ -86,7 +86,8 @@ class Etcd(Store):
         log = self._directory / f"calls{client}"
         log.write_text("")  # h2load appends
         command = [
-            *("h2load", "-m", str(load.in_flight), "-D", f"{load.seconds * 1000:.0f}ms"),
+            *("h2load", "-c", str(load.connections), "-m", str(load.in_flight // load.connections)),
+            *("-D", f"{load.seconds * 1000:.0f}ms"),
             *("-H", "content-type: application/grpc", "-H", "te: trailers"),
             *("-d", f"{self._directory}/message", f"--log-file={log}"),
             f"http://{self._addresses[node]}{RANGE if load.reads else PUT}",
@@ -104,7 +105,7 @@ class Etcd(Store):
             calls = await closed_loop(
                 lambda number: client.call(puts[number % len(puts)]), load.in_flight, *load.limits
             )
-        # etcd keeps old values until they are compacted, which the other stores do not.
+        # etcd keeps old values until they are compacted. liferaft compacts by itself.
         await self._post(node, "kv/compaction", revision=await self._revision(node), physical=True)
         return calls
 

@@ -14,6 +14,7 @@ from liferaft.api import aclose, aconnect
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.context.reads import Reads, Within
+from liferaft.sim.dictionary import Dictionary
 from tools.bench.builds import Build
 from tools.bench.load import Calls, closed_loop
 from tools.bench.stores.base import KEYS, NODES, Load, Store, until_success
@@ -29,10 +30,14 @@ READS: Final[Mapping[str, Reads]] = {
 
 
 class Liferaft(Store):
-    """Three `liferaft node` processes with default settings, except for `options`."""
+    """Three `liferaft node` processes with default settings, except for `options`.
 
-    def __init__(self, build: Build, *options: str) -> None:
-        super().__init__(build.name)
+    With `is_plain`, they serve a plain dictionary instead of `KeyValue`.
+    """
+
+    def __init__(self, build: Build, *options: str, is_plain: bool = False) -> None:
+        super().__init__(build.name + ", plain dict" * is_plain)
+        self._is_plain = is_plain
         self._build = build
         self._options = options
         self._clients: list[Worker] = []
@@ -40,11 +45,12 @@ class Liferaft(Store):
 
     @override
     def _command(self, node: int) -> list[str]:
+        hosted = Dictionary if self._is_plain else KeyValue
         peers = ",".join(f"n{each}={self._addresses[each]}" for each in NODES)
         return [
             *(*self._build.python, "-m", "liferaft", "node", "--stop-with-stdin"),
             *("--id", f"n{node}", "--peers", peers, "--data", f"{self._directory}/n{node}"),
-            *("--object", "liferaft.recipes.kv:KeyValue", *self._options),
+            *("--object", f"{hosted.__module__}:{hosted.__name__}", *self._options),
         ]
 
     @override
@@ -57,7 +63,8 @@ class Liferaft(Store):
         needs_leader = load.reads in {"", "linearizable", "lease"}
         address = self._addresses[leader if needs_leader else leader - 1]
         clients = await self._started_clients(load.clients)
-        return await asyncio.gather(*(each.run(_run_load, address, load) for each in clients))
+        runs = (each.run(_run_load, address, load, self._is_plain) for each in clients)
+        return await asyncio.gather(*runs)
 
     @override
     async def write_once(self, node: int) -> None:
@@ -85,17 +92,24 @@ async def _ask_for_leader(address: str) -> int | None:
     return None if leader is None else int(leader.removeprefix("n"))
 
 
-async def _run_load(address: str, load: Load) -> Calls:
-    store: Any = await aconnect(KeyValue, address, reads=READS[load.reads or "linearizable"])
+async def _run_load(address: str, load: Load, is_plain: bool) -> Calls:
+    interface, reads = Dictionary if is_plain else KeyValue, READS[load.reads or "linearizable"]
+    stubs: list[Any] = [
+        await aconnect(interface, address, reads=reads) for _ in range(load.connections)
+    ]
+    # Each call in flight has one place in this list, so no connection gets more than its share.
+    places = stubs * (load.in_flight // load.connections)
     values = load.values()
 
-    def put(number: int) -> Any:
-        return store.put(KEYS[number % len(KEYS)], values[number % len(values)])
-
-    def get(number: int) -> Any:
-        return store.get(KEYS[number % len(KEYS)])
+    async def call(number: int) -> None:
+        store, key = places.pop(), KEYS[number % len(KEYS)]
+        try:
+            await (store.get(key) if load.reads else store.put(key, values[number % len(values)]))
+        finally:
+            places.append(store)
 
     try:
-        return await closed_loop(get if load.reads else put, load.in_flight, *load.limits)
+        return await closed_loop(call, load.in_flight, *load.limits)
     finally:
-        await aclose(store)
+        for stub in stubs:
+            await aclose(stub)
