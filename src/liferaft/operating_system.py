@@ -16,6 +16,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final, NoReturn
 
 from liferaft.errors import ConfigurationError
@@ -83,6 +84,44 @@ def suspended_seconds() -> float:
     if sys.platform == "darwin":
         return time.clock_gettime(time.CLOCK_MONOTONIC) - time.monotonic()
     return 0.0
+
+
+def lease_clock() -> float:
+    """Return the seconds of a clock that all processes share, and that counts suspended time."""
+    return time.monotonic() + suspended_seconds()
+
+
+def adopt_orphans() -> None:
+    """On Linux, become the parent of descendants whose parent ends, so that they can be found."""
+    _prctl(36, 1)  # PR_SET_CHILD_SUBREAPER
+
+
+def die_with_parent() -> None:
+    """On Linux, have the system kill this process when its parent ends."""
+    _prctl(1, 9)  # PR_SET_PDEATHSIG, SIGKILL
+
+
+def _prctl(option: int, value: int) -> None:
+    if sys.platform == "linux":
+        import ctypes  # noqa: PLC0415 - few programs need it
+
+        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
+
+
+def living_processes() -> list[tuple[int, int]]:
+    """Return the id and the parent's id of each process that has not ended."""
+    rows: list[list[str]] = []
+    if Path("/proc/self/stat").exists():
+        for entry in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):  # the process has just ended
+                state, parent = (entry / "stat").read_bytes().rpartition(b")")[2].split()[:2]
+                rows.append([entry.name, parent.decode(), state.decode()])
+    else:
+        command = ["/bin/ps", "-A", "-o", "pid=,ppid=,state="]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as lister:  # noqa: S603
+            rows = [line.split() for line in lister.communicate()[0].splitlines()]
+        rows = [row for row in rows if int(row[0]) != lister.pid]
+    return [(int(pid), int(parent)) for pid, parent, state in rows if state[0] not in "ZX"]
 
 
 def open_files_max() -> int | None:

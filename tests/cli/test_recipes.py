@@ -184,3 +184,8 @@ def test_a_worker_that_finishes_its_job_after_a_signal_completes_it(up: Up) -> N
             assert 143 == worker.wait(DEADLINE)
 
         assert (0, 0) == (jobs.counts().ready, jobs.counts().running)
+
+
+def test_the_command_inherits_open_files(up: Up) -> None:
+    with up.start("bash", "-c", "liferaft lock files -- cat <(echo hello)") as shell:
+        assert "hello" == line_of(shell)

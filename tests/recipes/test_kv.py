@@ -248,3 +248,9 @@ def test_a_lease_with_a_bad_ttl_is_refused(lab: Lab, ttl: float) -> None:
 
 def test_the_end_of_a_prefix() -> None:
     assert [b"ac", b"b", b"", b""] == [end_of(each) for each in (b"ab", b"a\xff", b"\xff", b"")]
+
+
+def test_a_page_before_the_first_change_of_a_transaction_has_the_old_revision(lab: Lab) -> None:
+    outcome = lab.stub.transact(Transaction(success=[Range(b"a"), Put(b"a", b"")]))
+
+    assert (2, Page([], 1, 0, None)) == (outcome.revision, outcome.results[0])

@@ -27,3 +27,12 @@ def test_a_bad_rate_is_refused(rate: float) -> None:
     limiter = RateLimiter()
     with refused(limiter, BadInput):
         ManualClock(limiter).stub.take("api", rate, 5)
+
+
+def test_a_corrected_rate_applies_at_once() -> None:
+    clock = ManualClock(RateLimiter())
+    clock.stub.take("api", 1 / 86_400, 1)
+    clock.stub.take("api", 10, 10)
+    clock.advance(1)
+
+    assert 10 == clock.stub.take("api", 10, 10, wanted=10).permits

@@ -66,7 +66,7 @@ SECTIONS: Final = {
           executed exactly once. The client is an async Python stub that writes up to 10,000 keys.
         - etcd has its default durability. Its client is h2load, a C++ program that repeats one
           prepared gRPC request for one key and needs little CPU time. etcd stores every revision
-          in a database file; `KeyValue` keeps the last 50,000 in memory and in its snapshots.
+          in a database file; `KeyValue` keeps the last 10,000 in memory and in its snapshots.
         - PySyncObj has a journal file, but does not sync it before it answers. Its load runs in
           the leader's process and counts as CPU time of that node. By default it sends a batch
           every 0.1 s. Here it sends a single write at once, and concurrent writes every 2 ms.

@@ -14,7 +14,7 @@
 
 Several commands share `connection` (address, TLS and token options, finding the leader), `output`
 (tables and JSON) and `remote` (stubs made from a server's description, arguments parsed from text).
-`command` and `guard` run a user's command, and stop it when its lock is lost.
+`guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
 
 The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package
 needs `liferaft[cli]`; importing it does not import cyclopts or rich.

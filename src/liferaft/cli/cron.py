@@ -1,14 +1,15 @@
 """`liferaft cron`: run a command on a schedule, on one of several machines."""
 
 import asyncio
+import sys
 from datetime import UTC, datetime
 from typing import Annotated
 
 from cyclopts import Parameter
 
-from liferaft.cli.command import Runner
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, report, table
 from liferaft.recipes import AsyncCron, Firing
 from liferaft.recipes.helpers.cron import Missed
@@ -69,10 +70,12 @@ def cron(
     runner = Runner(command)
 
     async def fire(firing: Firing) -> None:
-        await runner.run_checked(firing.token, None, {"LIFERAFT_RUN_TIME": firing.time.isoformat()})
+        await runner.run_step(firing.token, None, {"LIFERAFT_RUN_TIME": firing.time.isoformat()})
 
     async def work() -> int:
         async with schedule:
+            first = schedule.next_runs(1)[0]
+            print(f"liferaft: the next run is at {first:%Y-%m-%d %H:%M:%S %Z}", file=sys.stderr)
             await schedule.run(fire)
 
     return runner.main(work)

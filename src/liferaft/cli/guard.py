@@ -3,7 +3,7 @@
 `liferaft lock` cannot stop its command if it is killed or paused itself. So it starts this program,
 which starts the command, and sends it lines through a pipe:
 
-    until T     the grant is valid until the time T of `clock`
+    until T     the grant is valid until the time T of `lease_clock`
     signal N    pass a signal on to the command
 
 The guard stops the command if the pipe closes, or if the grant is about to end. It sends SIGTERM to
@@ -14,7 +14,6 @@ Ctrl-Z work. For that reason the descendants are found by their parents, not by 
 """
 
 import contextlib
-import ctypes
 import math
 import os
 import select
@@ -23,41 +22,27 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
-from liferaft.operating_system import suspended_seconds
+from liferaft.operating_system import adopt_orphans, die_with_parent, lease_clock, living_processes
 
 STOP_SIGNALS: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
 FORWARDED_SIGNALS: Final = (*STOP_SIGNALS, "SIGUSR1", "SIGUSR2")
 
 LOST: Final = 76
-"""The exit status after the guard has stopped the command."""
+"""The exit status after the guard has stopped the command; `ExitStatus` is slow to import."""
 CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127
 
 POLL_INTERVAL: Final = 0.02
 
-_PR_SET_PDEATHSIG: Final = 1
-_PR_SET_CHILD_SUBREAPER: Final = 36
-
-
-def clock() -> float:
-    """Return the seconds of a clock that all processes share, and that counts suspended time."""
-    return time.monotonic() + suspended_seconds()
-
-
-def adopt_orphans() -> None:
-    """On Linux, become the parent of descendants whose parent ends, so that they can be found."""
-    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
-
 
 def stop_descendants(root: int, grace: float) -> None:
     """End all descendants of a process: with SIGTERM, and after `grace` seconds with SIGKILL."""
-    deadline = clock() + grace
+    deadline = lease_clock() + grace
     _signal_all(_descendants(root), signal.SIGTERM, signal.SIGCONT)
     while remaining := _descendants(root):
-        if clock() >= deadline:
+        if lease_clock() >= deadline:
             _signal_all(remaining, signal.SIGKILL)
         time.sleep(POLL_INTERVAL)
 
@@ -72,33 +57,12 @@ def _signal_all(pids: Sequence[int], *numbers: int) -> None:
 
 def _descendants(root: int) -> list[int]:
     children: dict[int, list[int]] = {}
-    for pid, parent in _living_processes():
+    for pid, parent in living_processes():
         children.setdefault(parent, []).append(pid)
     found = list(children.get(root, []))
     for pid in found:
         found += children.get(pid, [])
     return found
-
-
-def _living_processes() -> list[tuple[int, int]]:
-    """Return the id and the parent's id of each process that has not ended."""
-    rows: list[list[str]] = []
-    if Path("/proc/self/stat").exists():
-        for entry in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):  # the process has just ended
-                state, parent = (entry / "stat").read_bytes().rpartition(b")")[2].split()[:2]
-                rows.append([entry.name, parent.decode(), state.decode()])
-    else:
-        command = ["/bin/ps", "-A", "-o", "pid=,ppid=,state="]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as lister:  # noqa: S603
-            rows = [line.split() for line in lister.communicate()[0].splitlines()]
-        rows = [row for row in rows if int(row[0]) != lister.pid]
-    return [(int(pid), int(parent)) for pid, parent, state in rows if state[0] not in "ZX"]
-
-
-def _prctl(option: int, value: int) -> None:
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
 
 
 class _Guard:
@@ -108,11 +72,12 @@ class _Guard:
         self._until = math.inf
         self._unread = b""
         self._is_closed = False
-        self._was_signalled = False
+        self._stop_signal = 0
 
     def run(self, command: Sequence[str]) -> int:
         """Run the command, and return its exit status as a shell reports it."""
         adopt_orphans()
+        os.set_inheritable(self._pipe, False)
         wakeup, wakeup_writer = os.pipe()
         os.set_blocking(wakeup_writer, False)
         signal.set_wakeup_fd(wakeup_writer)
@@ -120,21 +85,24 @@ class _Guard:
         for name in FORWARDED_SIGNALS:
             if signal.getsignal(signal.Signals[name]) != signal.SIG_IGN:  # as under nohup
                 signal.signal(signal.Signals[name], lambda number, _: self._note(number))
-        # The grant may have been lost while this process started.
+        # The grant may have been lost, or a signal may have come, while this process started.
         self._read()
+        if self._stop_signal:
+            return 128 + self._stop_signal
         if self._is_ending():
             return LOST
         try:
             child = subprocess.Popen(  # noqa: S603 - the user's own command
                 command,
-                preexec_fn=lambda: _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL),  # noqa: PLW1509
+                close_fds=False,  # as in `cat <(echo hello)`
+                preexec_fn=die_with_parent,  # noqa: PLW1509
             )
         except OSError as error:
             print(f"liferaft: cannot run {command[0]}: {error.strerror}", file=sys.stderr)
             return NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE
         while (status := _reap(child)) is None:
             # Wake up often, because the timeout of `select` does not count suspended time.
-            pause = max(0.0, min(1.0, self._until - self._grace - clock()))
+            pause = max(0.0, min(1.0, self._until - self._grace - lease_clock()))
             readable, _, _ = select.select([self._pipe, wakeup], [], [], pause)
             if wakeup in readable:
                 os.read(wakeup, 4096)
@@ -147,18 +115,19 @@ class _Guard:
                 return LOST
         # A command that ends by itself may leave a server running on purpose. The children of an
         # interrupted shell script must not continue without the lock.
-        if status < 0 or self._was_signalled:
+        if status < 0 or self._stop_signal:
             self._stop()
         return status if status >= 0 else 128 - status
 
     def _is_ending(self) -> bool:
-        return self._is_closed or clock() >= self._until - self._grace
+        return self._is_closed or lease_clock() >= self._until - self._grace
 
     def _stop(self) -> None:
-        stop_descendants(os.getpid(), min(self._grace, self._until - clock()))
+        stop_descendants(os.getpid(), min(self._grace, self._until - lease_clock()))
 
     def _note(self, number: int) -> None:
-        self._was_signalled |= signal.Signals(number).name in STOP_SIGNALS
+        if signal.Signals(number).name in STOP_SIGNALS:
+            self._stop_signal = number
 
     def _read(self) -> list[int]:
         """Read from the pipe, and return the signals to pass on."""

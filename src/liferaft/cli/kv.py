@@ -65,7 +65,9 @@ def put(
     """
     data = sys.stdin.buffer.read() if value is None else os.fsencode(value)
     with Store(connection.client()) as store:
-        revision = store.put(os.fsencode(key), data, lease=0 if ttl is None else store.grant(ttl))
+        revision = store.put(
+            os.fsencode(key), data, lease=0 if ttl is None else store.create_lease(ttl)
+        )
     report(json, {"revision": revision}, f"revision {revision}")
     return ExitStatus.OK
 

@@ -6,9 +6,9 @@ from typing import Final
 from cyclopts import App
 
 from liferaft.cli import guard
-from liferaft.cli.command import Runner
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, printable, report, table
 from liferaft.errors import ConfigurationError
 from liferaft.recipes import AsyncSession, Claim, LockLost

@@ -7,9 +7,9 @@ import msgspec
 from cyclopts import App, Parameter
 
 import liferaft
-from liferaft.cli.command import Runner
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.guarded_command import Runner
 from liferaft.cli.output import Json, report, table
 from liferaft.recipes import AsyncJobs, JobQueue, Jobs, Task
 from liferaft.recipes.queue import Counts, State
@@ -110,11 +110,12 @@ def work(
 
     async def handle(task: Task) -> None:
         variables = {"LIFERAFT_JOB": str(task.id)}
-        await runner.run_checked(task.token, task, variables, f"{_text(task)}\n".encode())
+        await runner.run_step(task.token, task, variables, f"{_text(task)}\n".encode())
 
     async def serve() -> int:
         async with AsyncJobs(connection.client(), name, visibility=visibility) as jobs:
             await jobs.work(handle)
+        return ExitStatus.OK
 
     return runner.main(serve)
 

@@ -148,6 +148,7 @@ class _Cluster:
         listening = {node: asyncio.Event() for node in self._addresses}
         runs = [asyncio.create_task(self._run_node(*each)) for each in listening.items()]
         ready = asyncio.create_task(self._wait_ready(list(listening.values()), announce))
+        ready.add_done_callback(self._stop_if_failed)
         await self._stop.wait()
         ready.cancel()
         await asyncio.gather(*(child.stop(STOP_TIMEOUT) for child in self._children.values()))
@@ -155,6 +156,10 @@ class _Cluster:
             if isinstance(outcome, Exception):
                 raise outcome
         self._console.print(Text(f"The cluster has stopped. Its data is in {self._data}."))
+
+    def _stop_if_failed(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and task.exception():
+            self._stop.set()
 
     async def _wait_ready(self, events: list[asyncio.Event], announce: Callable[[], None]) -> None:
         for event in events:
@@ -177,7 +182,7 @@ class _Cluster:
                 if self._stop.is_set():
                     child.close_stdin()
                 async for line in child.lines():
-                    if line.startswith(f"node {node} of cluster"):
+                    if line.startswith(f"node {node} of cluster"):  # from `serve_node`
                         listening.set()
                         line = f"{line}, process {child.pid}"  # noqa: PLW2901
                     self._print(node, line)
@@ -186,8 +191,8 @@ class _Cluster:
                     return
                 if status > 0:
                     raise ConfigurationError(
-                        f"{node} ended with status {status}: see its last lines above. A cluster"
-                        " with other classes or addresses needs another --data"
+                        f"{node} ended with status {status}: see its last lines above. Stop a"
+                        " cluster that already runs, or use another --data for other classes"
                     )
                 self._print(node, f"ended; it starts again in {RESTART_PAUSE:g} s", "WARNING")
                 with suppress(TimeoutError):

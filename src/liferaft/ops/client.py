@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft import api
-from liferaft.operating_system import suspended_seconds
+from liferaft.operating_system import lease_clock
 from liferaft.ops.settings import ClientSettings, ConfigPath, find_config, read_client_settings
 from liferaft.rpc.context import deadline
 
@@ -65,7 +65,7 @@ class Client:
 
     def monotonic(self) -> float:
         """Return the seconds of a clock for leases, which also counts suspended time."""
-        return time.monotonic() + suspended_seconds()
+        return lease_clock()
 
     def now(self) -> float:
         """Return the wall time in seconds since 1970."""

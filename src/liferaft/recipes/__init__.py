@@ -38,16 +38,25 @@ if TYPE_CHECKING:
         RecipeError,
         StaleToken,
     )
-    from liferaft.recipes.helpers.base import Grant
     from liferaft.recipes.helpers.counters import AsyncCounters, Counters
     from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
+    from liferaft.recipes.helpers.grant import Grant
     from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
     from liferaft.recipes.helpers.rate_limit import AsyncRateLimit, RateLimit
     from liferaft.recipes.helpers.session import AsyncSession, Session
     from liferaft.recipes.helpers.store import AsyncStore, Change, Store
-    from liferaft.recipes.kv import Compare, Delete, KeyValue, Put, Range, Transaction
+    from liferaft.recipes.kv import (
+        Compare,
+        Delete,
+        Entry,
+        KeyValue,
+        Outcome,
+        Put,
+        Range,
+        Transaction,
+    )
     from liferaft.recipes.limiter import RateLimiter
-    from liferaft.recipes.queue import JobQueue
+    from liferaft.recipes.queue import Job, JobQueue
     from liferaft.recipes.schedule import Schedule
 
 __all__ = [
@@ -68,10 +77,12 @@ __all__ = [
     "Counters",
     "Cron",
     "Delete",
+    "Entry",
     "Fence",
     "Firing",
     "FutureRevision",
     "Grant",
+    "Job",
     "JobLost",
     "JobQueue",
     "Jobs",
@@ -83,6 +94,7 @@ __all__ = [
     "NoSuchKey",
     "NoSuchLease",
     "NotGranted",
+    "Outcome",
     "Put",
     "Range",
     "RateLimit",
@@ -100,16 +112,16 @@ _MODULES: Final = {
     "classes": ("CLASSES",),
     "coordination": ("Claim", "Coordination", "Fence"),
     "counter": ("Counter",),
-    "helpers.base": ("Grant",),
+    "helpers.grant": ("Grant",),
     "helpers.counters": ("AsyncCounters", "Counters"),
     "helpers.cron": ("AsyncCron", "Cron", "Firing"),
     "helpers.jobs": ("AsyncJobs", "Jobs", "Task"),
     "helpers.rate_limit": ("AsyncRateLimit", "RateLimit"),
     "helpers.session": ("AsyncSession", "Session"),
     "helpers.store": ("AsyncStore", "Change", "Store"),
-    "kv": ("Compare", "Delete", "KeyValue", "Put", "Range", "Transaction"),
+    "kv": ("Compare", "Delete", "Entry", "KeyValue", "Outcome", "Put", "Range", "Transaction"),
     "limiter": ("RateLimiter",),
-    "queue": ("JobQueue",),
+    "queue": ("Job", "JobQueue"),
     "schedule": ("Schedule",),
 }
 

@@ -53,7 +53,8 @@ KEYS_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 4 * 1024 * 1024
 LEASES_MAX: Final = 100_000
 TTL_MIN: Final = 0.1
-HISTORY_CHANGES: Final = 50_000
+HISTORY_CHANGES: Final = 10_000
+"""The default. Each snapshot contains the history, so a longer one makes writes slower."""
 HISTORY_BYTES: Final = 64 * 1024 * 1024
 
 COMPACTION_DELAY: Final = 5.0
@@ -261,9 +262,8 @@ class KeyValue:
         self._replaced_bytes: int = 0
         self._changes_max: int = HISTORY_CHANGES
         self._replaced_bytes_max: int = HISTORY_BYTES
-        # Reads need a revision of at least `_compacted`, and watches of at least `_kept`.
-        self._compacted: int = 0
-        self._kept: int = 0
+        self._oldest_readable: int = 0
+        self._oldest_watchable: int = 0
 
     # Single keys.
 
@@ -324,7 +324,7 @@ class KeyValue:
     def status(self) -> Status:
         """Return the revisions and the sizes of the store."""
         keys = table.count(self._entries, b"")
-        return Status(self._revision, self._compacted, keys, self._lease_count)
+        return Status(self._revision, self._oldest_readable, keys, self._lease_count)
 
     # The history.
 
@@ -344,8 +344,8 @@ class KeyValue:
         have changed.
         """
         check_range("position", position, 0, _DROPPED_MAX)
-        if revision < self._kept:
-            raise Compacted(revision, self._compacted)
+        if revision < self._oldest_watchable:
+            raise Compacted(revision, self._oldest_readable)
         depends_on(_ANY_KEY)
         log, limit = self._changes, _end_key(start, end)
         first = place = bisect_left(log, revision, key=_revision_of) + position
@@ -371,9 +371,9 @@ class KeyValue:
     def compact(self, revision: int) -> None:
         """Drop the history before `revision`."""
         self._check_revision(revision)
-        if revision > self._compacted:
+        if revision > self._oldest_readable:
             after(COMPACTION_DELAY, self._drop_compacted, revision)
-            self._compacted = revision
+            self._oldest_readable = revision
 
     @raises(BadInput)
     def keep_history(self, changes: int = HISTORY_CHANGES, size_bytes: int = HISTORY_BYTES) -> None:
@@ -484,8 +484,8 @@ class KeyValue:
             self._check_revision(request.revision)
 
     def _check_revision(self, revision: int) -> None:
-        if revision < self._compacted:
-            raise Compacted(revision, self._compacted)
+        if revision < self._oldest_readable:
+            raise Compacted(revision, self._oldest_readable)
         if revision > self._revision:
             raise FutureRevision(f"the store is at revision {self._revision}, before {revision}")
 
@@ -568,7 +568,9 @@ class KeyValue:
                 case Transaction():
                     results.append(self._execute(operation, revision, plan, branches))
                 case Range():
-                    results.append(self._page(operation, revision, plan))
+                    has_changed = self._changes and self._changes[-1].revision == revision
+                    present = revision if has_changed else self._revision
+                    results.append(self._page(operation, present, plan))
                 case Put(key, value, lease):
                     found = list(self._rows(key, None))
                     value = found[0].value if value is None else value
@@ -587,19 +589,22 @@ class KeyValue:
         if self._revision < generation():
             # The cluster was restored from a backup, so clients have seen revisions that this state
             # lacks. Skip them, and make each watch from before fail instead of missing changes.
-            self._revision = self._compacted = generation()
-            self._kept = self._revision + 1
+            self._revision = self._oldest_readable = generation()
+            self._oldest_watchable = self._revision + 1
         return self._revision + 1
 
     def _put(self, key: bytes, value: bytes, lease: int, revision: int) -> None:
-        old = table.find(self._entries, key)
-        if old is None:
-            entry = Entry(key, value, revision, revision, 1, lease)
-            old = table.remove(self._deletions, key)
+        if found := table.place_of(self._entries, key):
+            block, place = found
+            old = block[place]
+            block[place] = Entry(
+                old.key, value, old.create_revision, revision, old.version + 1, lease
+            )
+            self._record(old, block[place])
         else:
-            entry = Entry(old.key, value, old.create_revision, revision, old.version + 1, lease)
-        table.store(self._entries, entry)
-        self._record(old, entry)
+            entry = Entry(key, value, revision, revision, 1, lease)
+            table.store(self._entries, entry)
+            self._record(table.remove(self._deletions, key), entry)
 
     def _delete(self, key: bytes, revision: int) -> None:
         deletion = Entry(key, b"", 0, revision, 0, 0)
@@ -646,17 +651,18 @@ class KeyValue:
         for key, revision in {each.key: each.revision for each in log[:dropped]}.items():
             replaced = self._replaced.get(key, [])
             place = bisect_left(replaced, revision, key=_mod_revision_of)
-            if place < len(replaced):
-                place += not replaced[place].version
-            elif table.find(self._deletions, key):
-                table.remove(self._deletions, key)
-            self._replaced_bytes -= sum(len(key) + len(each.value) for each in replaced[:place])
+            if place == len(replaced):
+                table.remove(self._deletions, key)  # if the key's last change was its deletion
+            elif not replaced[place].version:
+                place += 1  # Without an entry, the key counts as deleted anyway.
+            for each in replaced[:place]:
+                self._replaced_bytes -= len(key) + len(each.value)
             del replaced[:place]
             if not replaced:
                 self._replaced.pop(key, None)
         del log[:dropped]
-        self._kept = max(self._kept, kept)
-        self._compacted = max(self._compacted, kept)
+        self._oldest_watchable = max(self._oldest_watchable, kept)
+        self._oldest_readable = max(self._oldest_readable, kept)
 
 
 def end_of(prefix: bytes) -> bytes:

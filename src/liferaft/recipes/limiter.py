@@ -50,13 +50,13 @@ class RateLimiter:
         if name not in self._full_at:
             check_room("buckets in use", len(self._full_at), BUCKETS_MAX)
         now = monotonic()
-        missing = max(0.0, self._full_at.get(name, now) - now) * rate
+        # The bucket is at most empty, even if an earlier call had a much lower rate.
+        missing = min(burst, max(0.0, self._full_at.get(name, now) - now) * rate)
         # The small addend keeps a rounding error from withholding a permit.
         permits = max(0, min(wanted, int(burst - missing + 1e-3)))
         missing += permits
-        if permits:
-            after(missing / rate, self._forget, name)
-            self._full_at[name] = now + missing / rate
+        after(missing / rate, self._forget, name)
+        self._full_at[name] = now + missing / rate
         return Share(permits, max(0.0, missing + 1 - burst) / rate)
 
     def _forget(self, name: str) -> None:

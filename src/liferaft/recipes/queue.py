@@ -196,7 +196,8 @@ class JobQueue:
     def take(self, queue: str, visibility: float, wait: float = 0.0) -> Job | int:
         """Return the first ready job, which no other worker gets for `visibility` seconds.
 
-        If no job is ready, return a ticket for `called` that lasts `wait` seconds.
+        If no job is ready, return a ticket for `called` that lasts `wait` seconds, or 0 if `wait`
+        is 0.
         """
         check_name("the queue's name", queue)
         check_seconds("visibility", visibility, VISIBILITY_MIN)

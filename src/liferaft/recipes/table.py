@@ -29,9 +29,15 @@ _key_of: Final = attrgetter("key")
 
 def find(table: list[list[Row]], key: object) -> Row | None:
     """Return the row with this key, or None."""
+    found = place_of(table, key)
+    return None if found is None else found[0][found[1]]
+
+
+def place_of(table: list[list[Row]], key: object) -> tuple[list[Row], int] | None:
+    """Return the block and the position of a row, to read and replace it with one search."""
     number, place = _locate(table, key)
     if table and place < len(block := table[number]) and block[place].key == key:
-        return block[place]
+        return block, place
     return None
 
 

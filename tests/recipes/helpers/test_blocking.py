@@ -108,6 +108,31 @@ def test_workers_run_on_threads_until_one_exits(address: str) -> None:
         assert [0, 0, 0] == [job.attempt for job in jobs.jobs()]
 
 
+def test_a_signal_handler_can_stop_a_worker_after_its_job(address: str) -> None:
+    with Jobs(address, "signal") as jobs:
+        jobs.put("first")
+        jobs.put("second")
+        previous = signal.signal(signal.SIGUSR1, lambda *_: jobs.stop())
+        try:
+            jobs.work(lambda _: signal.raise_signal(signal.SIGUSR1))
+        finally:
+            signal.signal(signal.SIGUSR1, previous)
+
+        assert ['"second"'] == [job.body for job in jobs.jobs()]
+
+
+def test_a_job_of_an_async_handler_is_not_completed_without_its_work(address: str) -> None:
+    async def handle(_: Task) -> None: ...
+
+    with Jobs("async", cluster=address) as jobs:
+        jobs.put("job", attempts=1)
+        with pytest.raises(liferaft.UsageError, match="use AsyncJobs"):
+            jobs.work(handle)
+        jobs.work(lambda task: jobs.stop() or handle(task))
+
+        assert 1 == jobs.counts().dead
+
+
 def test_closing_ends_a_call_of_another_thread(address: str) -> None:
     has_fired = threading.Event()
 

@@ -118,3 +118,25 @@ async def test_a_failed_run_is_recorded_and_the_schedule_goes_on(cluster: Simula
 def test_a_wrong_schedule_is_refused_without_a_cluster(arguments: dict[str, Any]) -> None:
     with pytest.raises(BadInput):
         AsyncCron(**{"name": "s", "expression": "0 3 * * *"} | arguments)
+
+
+@schedule
+async def test_a_time_that_passes_in_an_outage_of_the_cluster_is_skipped(
+    cluster: SimulatedCluster,
+) -> None:
+    client = cluster.client()
+    set_clocks(cluster, client, "2027-01-01 02:59:55Z")
+    times = asyncio.create_task(fired(100, AsyncCron("s", "0 3 * * *", cluster=client)))
+    await asyncio.sleep(2)
+    cluster.kill(*cluster.nodes)
+    await asyncio.sleep(80)
+    for node in cluster.nodes:
+        await cluster.restart(node)
+
+    assert [] == await times
+
+
+def test_a_nickname_stands_for_its_expression() -> None:
+    first, second = AsyncCron("s", "@daily").next_runs(2)
+
+    assert (0, 0, 1) == (first.hour, first.minute, (second - first).days)

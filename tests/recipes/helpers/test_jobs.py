@@ -82,3 +82,51 @@ async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
             await jobs.put(object())
         pool.cancel()
         await asyncio.wait([pool])
+
+
+@job_queue
+async def test_a_worker_that_is_cancelled_at_any_moment_uses_no_attempt(
+    cluster: SimulatedCluster,
+) -> None:
+    async with AsyncJobs(cluster.client(), "q") as jobs:
+        await jobs.put("job")
+        for step in range(20):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(work_on_one(jobs, 100), 0.0005 * step)
+            await asyncio.sleep(0.1)
+
+            assert [0] == [job.attempt async for job in jobs.jobs()]
+
+
+@job_queue
+async def test_a_job_that_arrives_after_its_timeout_uses_no_attempt(
+    cluster: SimulatedCluster,
+) -> None:
+    async with AsyncJobs(cluster.client(), "q", visibility=3) as jobs:
+        await jobs.put("job", attempts=1)
+        for node in cluster.nodes:
+            cluster.pause(node)
+            asyncio.get_running_loop().call_later(4, cluster.resume, node)
+
+        assert 1 == await work_on_one(jobs, 0)
+
+
+@job_queue
+async def test_stop_lets_running_jobs_finish_and_a_leaked_cancellation_is_a_failure(
+    cluster: SimulatedCluster,
+) -> None:
+    async def handle(task: Task) -> None:
+        if task.value == "leak":
+            raise asyncio.CancelledError
+        await asyncio.sleep(5)
+
+    async with AsyncJobs(cluster.client(), "q") as jobs:
+        pool = asyncio.create_task(jobs.work(handle, concurrency=3))
+        for value in ("leak", "long"):
+            await jobs.put(value, attempts=1)
+        await asyncio.sleep(1)
+        await jobs.stop()
+        await pool
+        counts = await jobs.counts()
+
+        assert (0, 0, 1) == (counts.ready, counts.running, counts.dead)

@@ -256,3 +256,24 @@ async def test_closing_releases_all_claims_and_ends_the_waits(cluster: Simulated
         assert [] == await other.claims()
         with pytest.raises(liferaft.StubClosed):
             await waiting
+
+
+@coordination
+async def test_closing_does_not_release_a_lock_that_another_task_still_uses(
+    cluster: SimulatedCluster,
+) -> None:
+    async def hold_and_clean_up() -> None:
+        async with session.lock("lock") as grant:
+            try:
+                await asyncio.sleep(100)
+            finally:
+                await asyncio.sleep(2)
+                assert await other.is_held("lock", grant.token)
+
+    async with AsyncSession(cluster.client()) as other:
+        async with AsyncSession(cluster.client()) as session:
+            holder = asyncio.create_task(hold_and_clean_up())
+            await asyncio.sleep(1)
+        with pytest.raises(LockLost):
+            await holder
+        await hold(other, 0)

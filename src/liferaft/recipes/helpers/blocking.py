@@ -11,6 +11,7 @@ lost, and the cancellation takes effect when the code has returned.
 import asyncio
 import concurrent.futures
 import functools
+import inspect
 import os
 import queue
 import threading
@@ -21,7 +22,8 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeAlias,
 
 import liferaft
 from liferaft.recipes.errors import Lost
-from liferaft.recipes.helpers.base import AsyncHelper, Grant, log, lose
+from liferaft.recipes.helpers.base import AsyncHelper, log
+from liferaft.recipes.helpers.grant import Grant, lose
 
 HelperT = TypeVar("HelperT", bound=AsyncHelper[Any])
 ResultT = TypeVar("ResultT")
@@ -48,7 +50,7 @@ class Blocking(Generic[HelperT]):
         self._helper = make()
         self._loop: liferaft.BackgroundLoop | None = None
         self._pid = os.getpid()
-        self._starting = threading.Lock()
+        self._starting = threading.RLock()  # A signal handler may call the helper.
         self._calls: set[asyncio.Task[Any]] = set()
         self._is_closed = False
 
@@ -89,6 +91,8 @@ class Blocking(Generic[HelperT]):
             return self._loop
 
     def _run(self, start: Callable[[HelperT], Awaitable[ResultT]]) -> ResultT:
+        """Run a method of the async helper that calls no code of the user."""
+
         async def run() -> ResultT:
             self._track(asyncio.current_task())
             return await start(self._helper)
@@ -110,10 +114,17 @@ class Blocking(Generic[HelperT]):
         threads: int = 1,
     ) -> ResultT:
         """Run `start` with an async form of `function`, which runs here or on `threads`."""
+        advice = f"{type(self).__name__} cannot await a function: use Async{type(self).__name__}"
+        if inspect.iscoroutinefunction(function):
+            raise liferaft.UsageError(advice)
 
         def answer(request: _Request) -> None:
             with call.answering(request):
                 request.result = function(request.value)
+                if inspect.iscoroutine(request.result):
+                    # The work was not done, so it must not count as a success.
+                    request.result.close()
+                    raise liferaft.UsageError(advice)
 
         # The pool starts its threads on first use. It is closed last, after the call has ended.
         with concurrent.futures.ThreadPoolExecutor(threads) as pool, self._call(start) as call:
@@ -122,13 +133,15 @@ class Blocking(Generic[HelperT]):
                     answer(request)
                 else:
                     pool.submit(answer, request)
-            # `start` returns the result of `function`, or never.
+            # `start` returns the result of `function`, unless its caller ignores that.
             return cast("ResultT", call.result())
 
     @contextmanager
     def _enter(
         self, make: Callable[[HelperT], AbstractAsyncContextManager[ValueT]]
     ) -> Iterator[ValueT]:
+        """Hold an async context manager while the block runs on this thread."""
+
         async def hold(helper: HelperT, hand_over: HandOver) -> None:
             async with make(helper) as value:
                 await hand_over(value)
@@ -152,6 +165,7 @@ class Blocking(Generic[HelperT]):
     def _call(
         self, start: Callable[[HelperT, HandOver], Coroutine[Any, Any, ResultT]]
     ) -> Iterator["_Call[ResultT]"]:
+        """Start `start` as a `_Call`, and wait for its end when the block is left."""
         thread = threading.get_ident()
 
         async def begin() -> _Call[ResultT]:

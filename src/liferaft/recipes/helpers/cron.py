@@ -15,7 +15,15 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import liferaft
 from liferaft.recipes.errors import BadInput, check_name, check_range
-from liferaft.recipes.helpers.base import AsyncHelper, Cluster, describe, log, persist
+from liferaft.recipes.helpers.base import (
+    TEMPORARY,
+    AsyncHelper,
+    Cluster,
+    describe,
+    log,
+    pause_after,
+    persist,
+)
 from liferaft.recipes.helpers.blocking import Blocking, blocking
 from liferaft.recipes.schedule import Run, Schedule
 
@@ -29,6 +37,14 @@ CLOCK_INTERVAL: Final = 10.0
 
 REFUSED_PAUSE: Final = 1.0
 """Seconds between two claims of a run time that is not due by the leader's clock."""
+
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+}
 
 
 @dataclass(frozen=True)
@@ -46,7 +62,7 @@ class AsyncCron(AsyncHelper[Schedule]):
 
     Args:
         name: the name of the schedule.
-        expression: five fields as in a crontab, or six with the seconds first.
+        expression: five fields as in a crontab, six with the seconds first, or "@daily".
         cluster: the addresses of the nodes or a `liferaft.Client`; by default the configured ones.
         time_zone: a name such as "Europe/Berlin".
         missed: what to do with run times that passed while no worker could claim them. "once" runs
@@ -66,7 +82,8 @@ class AsyncCron(AsyncHelper[Schedule]):
         if missed not in get_args(Missed):
             raise BadInput(f"missed is {missed!r}: use one of {', '.join(get_args(Missed))}")
         super().__init__(Schedule, cluster)
-        self._name, self._expression, self._missed = name, expression, missed
+        self._name, self._missed = name, missed
+        self._expression = _NICKNAMES.get(expression, expression)
         try:
             self._zone = ZoneInfo(time_zone)
         except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -96,7 +113,11 @@ class AsyncCron(AsyncHelper[Schedule]):
             if due > now:
                 await asyncio.sleep(min(due - now, CLOCK_INTERVAL))
                 continue
-            claimed = await persist(partial(liferaft.acall, stub.claim, self._name, due, worker))
+            try:
+                claimed = await liferaft.acall(stub.claim, self._name, due, worker)
+            except TEMPORARY as error:
+                await pause_after(error)
+                continue  # After an outage, the run time may count as missed.
             last = claimed.last_wall
             if claimed.token:
                 result = await self._fire(function, due, claimed.token)

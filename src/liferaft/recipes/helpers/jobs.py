@@ -2,10 +2,11 @@
 
 import asyncio
 import math
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import msgspec
 
@@ -22,12 +23,8 @@ from liferaft.recipes.helpers.base import (
     TEMPORARY,
     AsyncHelper,
     Cluster,
-    Grant,
-    Renewal,
     describe,
-    guarded_by,
     log,
-    lose,
     pause_after,
 )
 from liferaft.recipes.helpers.blocking import (
@@ -36,6 +33,7 @@ from liferaft.recipes.helpers.blocking import (
     blocking_context,
     blocking_iterator,
 )
+from liferaft.recipes.helpers.grant import VALID_PART, Grant, Renewal, guarded_by
 from liferaft.recipes.queue import VISIBILITY_MIN, Counts, Job, JobQueue, State
 
 TICKET_SECONDS: Final = 30.0
@@ -58,22 +56,36 @@ class Task(Grant):
 
 
 class AsyncJobs(AsyncHelper[JobQueue]):
-    """One queue of jobs for asyncio: `AsyncJobs("mail")`, or `AsyncJobs(cluster, "mail")`.
+    """One queue of jobs for asyncio: `AsyncJobs("mail")`.
+
+    `cluster` is the addresses of the nodes or a `liferaft.Client`, and may also come first:
+    `AsyncJobs(cluster, "mail")`.
 
     A job is executed at least once: if a worker dies or is paused, another one gets its job after
     `visibility` seconds. While the worker runs, the helper keeps extending that time.
     """
 
     def __init__(
-        self, cluster: Cluster, queue: str | None = None, *, visibility: float = 30.0
+        self,
+        first: Cluster,
+        queue: str | None = None,
+        /,
+        *,
+        cluster: Cluster = "",
+        visibility: float = 30.0,
     ) -> None:
-        if queue is None:
-            cluster, queue = "", str(cluster)
+        if queue is not None:
+            cluster = first
+        elif isinstance(first, str) and not re.search(r":\d+$", first):
+            queue = first
+        else:
+            raise BadInput('the name of the queue is missing: use Jobs("mail", cluster=...)')
         check_name("the queue's name", queue)
         check_seconds("visibility", visibility, VISIBILITY_MIN)
         super().__init__(JobQueue, cluster)
         self._queue = queue
         self._visibility = visibility
+        self._stopping = asyncio.Event()
 
     async def put(
         self,
@@ -117,21 +129,16 @@ class AsyncJobs(AsyncHelper[JobQueue]):
         stub = await self._connected()
         job, began = await self._wait_for_job(stub, timeout)
 
-        def on_state(state: str) -> None:
-            if state == "lost":
-                lose(task)
+        extend = partial(liferaft.acall, stub.extend, job.id, job.token, self._visibility)
+        renewal = self._keep(self._visibility, began, extend)
+        task = Task(job, renewal)
 
         async def report(method: Callable[..., None], *arguments: str) -> bool:
             seconds_left = renewal.seconds_left
-            lose(task)
-            renewal.task.cancel()
-            call = partial(liferaft.acall, method, *identity, *arguments)
+            renewal.stop()
+            call = partial(liferaft.acall, method, job.id, job.token, *arguments)
             return await self._deliver(call, seconds_left)
 
-        identity = job.id, job.token
-        extend = partial(liferaft.acall, stub.extend, *identity, self._visibility)
-        renewal = self._keep(self._visibility, began, extend, on_state)
-        task = Task(job, renewal)
         try:
             async with guarded_by(task):
                 yield task
@@ -148,34 +155,31 @@ class AsyncJobs(AsyncHelper[JobQueue]):
 
     async def work(
         self, handler: Callable[[Task], Awaitable[object]], *, concurrency: int = 1
-    ) -> NoReturn:
-        """Await `handler(task)` for each job, up to `concurrency` at a time, until it is cancelled.
+    ) -> None:
+        """Await `handler(task)` for each job, up to `concurrency` at a time, until `stop`.
 
         Each job is held as in `take`. Exceptions of the handler are logged.
         """
-
-        async def work() -> None:
-            while True:
-                task = None
-                try:
-                    async with self.take() as task:
-                        await handler(task)
-                except JobLost as error:
-                    log.warning("%s", error)
-                except Exception:
-                    if task is None:
-                        raise
-                    log.exception("attempt %d of job %d failed", task.attempt, task.id)
-
         check_range("concurrency", concurrency, 1, CONCURRENCY_MAX)
-        workers = [asyncio.create_task(work()) for _ in range(concurrency)]
+        busy: set[object] = set()
+        workers = [asyncio.create_task(self._work(handler, busy)) for _ in range(concurrency)]
+        stopped = asyncio.create_task(self._stopping.wait())
         try:
-            done, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_COMPLETED)
-        finally:
+            done, _ = await asyncio.wait([*workers, stopped], return_when=asyncio.FIRST_COMPLETED)
+            for ended in done:
+                ended.result()
             for worker in workers:
-                worker.cancel()
+                if worker not in busy:
+                    worker.cancel()
+            await asyncio.wait(workers)
+        finally:
+            for task in (*workers, stopped):
+                task.cancel()
             await asyncio.gather(*workers, return_exceptions=True)
-        raise done.pop().exception() or AssertionError("a worker ends only with an exception")
+
+    async def stop(self) -> None:
+        """Make `work` take no more jobs, and return when its running jobs are done."""
+        self._stopping.set()
 
     async def counts(self) -> Counts:
         """Return the number of jobs in each state."""
@@ -197,16 +201,60 @@ class AsyncJobs(AsyncHelper[JobQueue]):
         """Delete a job, and return whether it existed. A worker that holds it loses it."""
         return await liferaft.acall((await self._connected()).delete, self._queue, job_id)
 
+    async def _work(self, handler: Callable[[Task], Awaitable[object]], busy: set[object]) -> None:
+        worker = asyncio.current_task()
+        assert worker is not None
+        while not self._stopping.is_set():
+            task = None
+            try:
+                async with self.take() as task:
+                    busy.add(worker)
+                    try:
+                        await handler(task)
+                    except asyncio.CancelledError as error:
+                        if worker.cancelling():
+                            raise
+                        # Giving the job back would let it end one worker after the other.
+                        raise RuntimeError("the handler awaited a cancelled task") from error
+            except JobLost as error:
+                log.warning("%s", error)
+            except Exception:
+                if task is None:
+                    raise
+                log.exception("attempt %d of job %d failed", task.attempt, task.id)
+            busy.discard(worker)
+
+    async def _take(self, stub: JobQueue, wait: float) -> Job | int:
+        """Call `JobQueue.take`. Give the job back if it comes too late, so it loses no attempt."""
+
+        async def give_back() -> None:
+            await asyncio.wait([taking])
+            if not taking.exception() and isinstance(job := taking.result(), Job):
+                await liferaft.acall(stub.give_back, job.id, job.token)
+
+        began = self._client.monotonic()
+        taking = asyncio.ensure_future(
+            liferaft.acall(stub.take, self._queue, self._visibility, wait)
+        )
+        try:
+            answer = await asyncio.shield(taking)
+        except asyncio.CancelledError:
+            await self._deliver(give_back)
+            raise
+        if self._client.monotonic() >= began + VALID_PART * self._visibility:
+            await self._deliver(give_back)
+            raise liferaft.DeadlineExceeded("the cluster answered after the visibility timeout")
+        return answer
+
     async def _wait_for_job(self, stub: JobQueue, timeout: float | None) -> tuple[Job, float]:
         """Return a job, and the time before the call that took it."""
-        # The timeout does not cancel `take`, which would leave a job running without a worker.
         check_seconds("timeout", timeout or 0)
         end = self._client.monotonic() + (math.inf if timeout is None else timeout)
         while True:
             began = self._client.monotonic()
             wait = max(0.0, min(TICKET_SECONDS, end - began))
             try:
-                answer = await liferaft.acall(stub.take, self._queue, self._visibility, wait)
+                answer = await self._take(stub, wait)
                 if isinstance(answer, Job):
                     return answer, began
                 if not wait:
@@ -226,12 +274,18 @@ class Jobs(Blocking[AsyncJobs]):
     """
 
     def __init__(
-        self, cluster: Cluster, queue: str | None = None, *, visibility: float = 30.0
+        self,
+        first: Cluster,
+        queue: str | None = None,
+        /,
+        *,
+        cluster: Cluster = "",
+        visibility: float = 30.0,
     ) -> None:
-        super().__init__(partial(AsyncJobs, cluster, queue, visibility=visibility))
+        super().__init__(partial(AsyncJobs, first, queue, cluster=cluster, visibility=visibility))
 
-    def work(self, handler: Callable[[Task], object], *, concurrency: int = 1) -> NoReturn:
-        """Call `handler(task)` for each job, until Ctrl-C, `sys.exit` or `close`.
+    def work(self, handler: Callable[[Task], object], *, concurrency: int = 1) -> None:
+        """Call `handler(task)` for each job, until `stop`, Ctrl-C or `sys.exit`.
 
         With a `concurrency` above 1, the handler runs on that many threads.
         """
@@ -239,9 +293,9 @@ class Jobs(Blocking[AsyncJobs]):
         self._call_back(
             lambda jobs, call: jobs.work(call, concurrency=concurrency), handler, concurrency
         )
-        raise AssertionError("`work` ends only with an exception")
 
     put = blocking(AsyncJobs.put)
+    stop = blocking(AsyncJobs.stop)
     take = blocking_context(AsyncJobs.take)
     counts = blocking(AsyncJobs.counts)
     jobs = blocking_iterator(AsyncJobs.jobs)

@@ -22,12 +22,7 @@ from liferaft.recipes.helpers.base import (
     TEMPORARY,
     AsyncHelper,
     Cluster,
-    Grant,
-    Renewal,
-    State,
-    guarded_by,
     log,
-    lose,
     pause_after,
     persist,
     waiting_for,
@@ -39,6 +34,7 @@ from liferaft.recipes.helpers.blocking import (
     blocking_iterator,
     calling_thread,
 )
+from liferaft.recipes.helpers.grant import Grant, Renewal, State, guarded_by, lose
 
 ResultT = TypeVar("ResultT")
 
@@ -53,9 +49,10 @@ class _Open:
 
 
 class _Held(Grant):
-    def __init__(self, session: _Open, number: int, name: str) -> None:
+    def __init__(self, session: _Open, number: int, name: str, kind: Kind) -> None:
         super().__init__(0, session.renewal, f"the claim to {name!r}", LockLost)
         self.session, self.number, self.name = session, number, name
+        self.kind: Kind = kind
 
 
 class AsyncSession(AsyncHelper[Coordination]):
@@ -99,14 +96,21 @@ class AsyncSession(AsyncHelper[Coordination]):
 
     @override
     async def close(self) -> None:
-        """End the session, which releases all its claims at once."""
+        """End the session, which releases all its claims at once.
+
+        If another task or thread still holds a grant, that grant is lost. The session then runs out
+        instead, so that the work has the time to stop.
+        """
         session, self._session, self._is_closed = self._session, None, True
         for task in self._registrations.values():
             task.cancel()
         try:
             if session is not None and self._stub is not None and session.renewal.seconds_left:
-                session.renewal.set_state("lost")
-                await self._deliver(partial(liferaft.acall, self._stub.close, session.id), 0)
+                session.renewal.stop()
+                if not any(
+                    held.token and held.kind != "member" for held in session.claims.values()
+                ):
+                    await self._deliver(partial(liferaft.acall, self._stub.close, session.id), 0)
         finally:
             await super().close()
 
@@ -298,8 +302,8 @@ class AsyncSession(AsyncHelper[Coordination]):
         async with waiting_for(repr(name), timeout):
             while True:
                 try:
-                    held = _Held(await self._open(stub), next(self._numbers), name)
-                    await self._claim(stub, held, kind, size, value, may_wait=timeout != 0)
+                    held = _Held(await self._open(stub), next(self._numbers), name, kind)
+                    await self._claim(stub, held, size, value, may_wait=timeout != 0)
                 except LockLost:
                     continue  # The session was lost during the wait: claim again.
                 except TEMPORARY as error:
@@ -310,11 +314,11 @@ class AsyncSession(AsyncHelper[Coordination]):
                     return held
 
     async def _claim(
-        self, stub: Coordination, held: _Held, kind: Kind, size: int, value: str, *, may_wait: bool
+        self, stub: Coordination, held: _Held, size: int, value: str, *, may_wait: bool
     ) -> None:
         identity = held.session.id, held.number
         held.session.claims[held.number] = held
-        arguments = *identity, held.name, kind, size, value, may_wait
+        arguments = *identity, held.name, held.kind, size, value, may_wait
         try:
             async with guarded_by(held):
                 held.token = await persist(lambda: liferaft.acall(stub.claim, *arguments))
@@ -342,10 +346,10 @@ class AsyncSession(AsyncHelper[Coordination]):
                     self._session.renewal.set_state("lost")
                 began = self._client.monotonic()
                 session = _Open(await liferaft.acall(stub.open, self._client.new_name(), self._ttl))
-                renew, report = partial(self._renew, stub, session), partial(self._report, session)
-                session.renewal = self._keep(self._ttl, began, renew, report)
+                session.renewal = self._keep(self._ttl, began, partial(self._renew, stub, session))
+                session.renewal.on_state = partial(self._report, session)
                 self._session = session
-                report("connected")
+                self._report(session, "connected")
             return self._session
 
     async def _renew(self, stub: Coordination, session: _Open) -> None:
@@ -354,9 +358,6 @@ class AsyncSession(AsyncHelper[Coordination]):
                 lose(session.claims[number])
 
     def _report(self, session: _Open, state: State) -> None:
-        if state == "lost":
-            for held in session.claims.values():
-                lose(held)
         if state != "connected" and not (self._is_closed or session.renewal.task.cancelling()):
             log.warning("session %d is %s", session.id, state)
         if self._on_state is not None:

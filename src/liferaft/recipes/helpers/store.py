@@ -12,17 +12,15 @@ from liferaft.recipes.helpers.base import (
     TEMPORARY,
     AsyncHelper,
     Cluster,
-    Grant,
-    State,
-    guarded_by,
-    lose,
     pause_after,
+    persist,
 )
 from liferaft.recipes.helpers.blocking import (
     Blocking,
     blocking,
     blocking_context,
 )
+from liferaft.recipes.helpers.grant import Grant, guarded_by
 from liferaft.recipes.kv import (
     KEYS_MAX,
     Compare,
@@ -133,8 +131,8 @@ class AsyncStore(AsyncHelper[KeyValue]):
         """
         stub, start, position = await self._connected(), _encoded(prefix), 0
         if not revision:
-            present = (await self.status()).revision
-            async for key, value in self.items(prefix, revision=present):
+            present, items = await persist(partial(self._read_all, prefix))
+            for key, value in items:
                 yield Change(key, value, present)
             revision = present + 1
         while True:
@@ -167,23 +165,18 @@ class AsyncStore(AsyncHelper[KeyValue]):
             except NoSuchLease as error:
                 raise LeaseLost(str(error)) from error
 
-        def report(state: State) -> None:
-            if state == "lost":
-                lose(grant)
-
         stub, began = await self._connected(), self._client.monotonic()
         lease = await liferaft.acall(stub.grant, ttl)
-        renewal = self._keep(ttl, began, partial(call, stub.renew), report)
+        renewal = self._keep(ttl, began, partial(call, stub.renew))
         grant = Grant(lease, renewal, f"lease {lease}", LeaseLost)
         try:
             async with guarded_by(grant):
                 yield grant
         finally:
-            lose(grant)
-            renewal.task.cancel()
+            renewal.stop()
             await self._deliver(partial(call, stub.revoke))
 
-    async def grant(self, ttl: float) -> int:
+    async def create_lease(self, ttl: float) -> int:
         """Return the id of a lease that is not renewed: its keys expire after `ttl` seconds."""
         return await liferaft.acall((await self._connected()).grant, ttl)
 
@@ -194,6 +187,10 @@ class AsyncStore(AsyncHelper[KeyValue]):
     async def compact(self, revision: int) -> None:
         """Drop the history before `revision`."""
         await liferaft.acall((await self._connected()).compact, revision)
+
+    async def _read_all(self, prefix: AnyStr) -> tuple[int, list[tuple[AnyStr, AnyStr]]]:
+        revision = (await self.status()).revision
+        return revision, [item async for item in self.items(prefix, revision=revision)]
 
 
 class Store(Blocking[AsyncStore]):
@@ -221,7 +218,7 @@ class Store(Blocking[AsyncStore]):
     swap = blocking(AsyncStore.swap)
     transact = blocking(AsyncStore.transact)
     lease = blocking_context(AsyncStore.lease)
-    grant = blocking(AsyncStore.grant)
+    create_lease = blocking(AsyncStore.create_lease)
     status = blocking(AsyncStore.status)
     compact = blocking(AsyncStore.compact)
 

@@ -5,6 +5,7 @@ import contextlib
 import logging
 import math
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from typing_extensions import override
 
 from liferaft.cli import guard
 from liferaft.errors import ConfigurationError
+from liferaft.operating_system import adopt_orphans, lease_clock
 from liferaft.recipes import Grant, RecipeError
 
 FENCING_VARIABLE: Final = "LIFERAFT_FENCING_TOKEN"
@@ -65,10 +67,14 @@ class Runner:
             except asyncio.CancelledError:
                 return self._stop_status
 
+        # Fail now, and not at the first run, which may be at night or use up a job's attempt.
+        if shutil.which(self._command[0]) is None:
+            print(f"liferaft: cannot run {self._command[0]}: no such program", file=sys.stderr)
+            return guard.NOT_FOUND
         handler = logging.StreamHandler()
         handler.setFormatter(_OneLine())
         logging.basicConfig(handlers=[handler])
-        guard.adopt_orphans()
+        adopt_orphans()
         return asyncio.run(main())
 
     @property
@@ -90,7 +96,7 @@ class Runner:
         reader, writer = os.pipe()
         os.set_blocking(writer, False)
         self._pipe = writer
-        self._send("until 0")
+        self._send("until 0")  # If the grant is already lost, the guard starts nothing.
         self._send_deadline(grant)
         environment = os.environ | {FENCING_VARIABLE: str(token)} | dict(variables or {})
         command = [sys.executable, "-P", "-m", guard.__name__, str(reader), str(self._grace)]
@@ -101,8 +107,9 @@ class Runner:
             if file is not None:
                 file.write(stdin or b"")
                 file.seek(0)
+            os.set_inheritable(reader, True)
             process = subprocess.Popen(  # noqa: ASYNC220, S603 - no cancellation may come between
-                [*command, *self._command], stdin=file, env=environment, pass_fds=[reader]
+                [*command, *self._command], stdin=file, env=environment, close_fds=False
             )
         ended = asyncio.ensure_future(asyncio.to_thread(_wait, process))
         try:
@@ -118,7 +125,7 @@ class Runner:
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.shield(ended)
 
-    async def run_checked(
+    async def run_step(
         self,
         token: int,
         grant: Grant | None,
@@ -135,13 +142,14 @@ class Runner:
             assert self._main is not None
             self._main.cancel()
             if status:
-                await asyncio.Event().wait()
+                # The cancellation arrives here, so a job is given back instead of failing.
+                await asyncio.sleep(0)
         if status:
             raise CommandFailed(f"exit status {status}")
 
     def _send_deadline(self, grant: Grant | None) -> None:
         # A lost grant cancels `run`. The last deadline then limits the grace period.
-        now, left = guard.clock(), math.inf if grant is None else grant.seconds_left
+        now, left = lease_clock(), math.inf if grant is None else grant.seconds_left
         if left:
             self._send(f"until {now + left}")
 
@@ -173,10 +181,13 @@ class _OneLine(logging.Formatter):
 
 def _wait(process: subprocess.Popen[bytes]) -> int:
     status = process.wait()
-    if status >= 0:
-        return status
-    guard.stop_descendants(os.getpid(), 0)  # The guard was killed, and its orphans are ours.
-    return 128 - status
+    if status < 0:
+        guard.stop_descendants(os.getpid(), 0)  # The guard was killed, and its orphans are ours.
+    # Collect the adopted processes that earlier commands have left, and that have ended since.
+    with contextlib.suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+    return status if status >= 0 else 128 - status
 
 
 def _is_in_foreground() -> bool:

@@ -1,0 +1,168 @@
+"""The client's side of a lease: its `Renewal`, and the `Grant` that the user's code gets.
+
+A grant is lost before the cluster gives the same thing to another client. ARCHITECTURE.md has the
+timeline.
+"""
+
+import asyncio
+import math
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Final, Literal
+
+from liferaft.recipes.errors import Lost
+
+State = Literal["connected", "suspended", "lost"]
+
+VALID_PART: Final = 0.9
+"""The part of a lease on which its holder relies. The speeds of two clocks can differ by 8 % while
+chrony corrects one of them."""
+
+RENEWALS_PER_LEASE: Final = 4
+
+
+class Renewal:
+    """Renews a lease of `seconds` until it is lost, which also loses its `grants`.
+
+    The lease counts from the moment before the call that granted or renewed it (`began`), because
+    the reply may have been delayed.
+    """
+
+    task: asyncio.Task[None]
+
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        seconds: float,
+        began: float,
+        renew: Callable[[], Awaitable[object]],
+    ) -> None:
+        self._clock = clock
+        self._seconds = seconds
+        self._began = began
+        self._renew = renew
+        self.on_state: Callable[[State], None] = lambda _: None
+        self.grants: dict[Grant, None] = {}
+        self._state: State = "connected"
+
+    @property
+    def seconds_left(self) -> float:
+        """The time for which the holder can rely on the lease. Any thread may read it."""
+        if self._state == "lost":
+            return 0.0
+        return max(0.0, self._began + VALID_PART * self._seconds - self._clock())
+
+    @property
+    def state(self) -> State:
+        """The state, which is "lost" after a pause even before `run` has noticed that."""
+        return self._state if self.seconds_left else "lost"
+
+    async def run(self) -> None:
+        """Renew the lease until it is lost. Cancelling this counts as a loss."""
+        interval = self._seconds / RENEWALS_PER_LEASE
+        try:
+            while self.seconds_left:
+                await asyncio.sleep(self._began + interval - self._clock())
+                await self._renew_once(interval)
+        finally:
+            self.set_state("lost")
+
+    def set_state(self, state: State) -> None:
+        """Change the state and report that, unless the lease is already lost."""
+        if self._state not in (state, "lost"):
+            self._state = state
+            for grant in list(self.grants) if state == "lost" else ():
+                lose(grant)
+            self.on_state(state)
+
+    def stop(self) -> None:
+        """End the renewals, and lose the grants."""
+        self.task.cancel()
+        self.set_state("lost")
+
+    async def _renew_once(self, interval: float) -> None:
+        suspension = asyncio.get_running_loop().call_later(interval, self.set_state, "suspended")
+        began = self._clock()
+        try:
+            async with asyncio.timeout(self.seconds_left):
+                if self.seconds_left:
+                    await self._renew()
+        except TimeoutError:
+            self.set_state("lost")
+        finally:
+            suspension.cancel()
+        # A late reply must not revive the lease: the holder may have been told that it is lost.
+        if self.seconds_left:
+            self._began = began
+            self.set_state("connected")
+
+
+class Grant:
+    """A lock, a leadership, a job or a lease that this client holds. Any thread may use it.
+
+    `token` is the fencing token: pass it to the protected resource.
+    """
+
+    def __init__(self, token: int, renewal: Renewal, subject: str, error: type[Lost]) -> None:
+        self.token = token
+        self._renewal = renewal
+        self._subject = subject
+        self._error = error
+        self._lost = threading.Event()
+        self._guards: list[asyncio.Timeout] = []
+        renewal.grants[self] = None
+
+    def __repr__(self) -> str:
+        return f"<{self._subject}, token {self.token}{', lost' if self.is_lost else ''}>"
+
+    @property
+    def seconds_left(self) -> float:
+        """The time for which no other client can get this grant, even without another renewal."""
+        return 0.0 if self._lost.is_set() else self._renewal.seconds_left
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the grant was lost or given back. It reads the clock, and makes no call."""
+        return not self.seconds_left
+
+    def check(self) -> None:
+        """Raise `LockLost`, `JobLost` or `LeaseLost` if `is_lost` is true."""
+        if self.is_lost:
+            raise self._error(f"{self._subject} was lost: stop the work that depends on it")
+
+    def wait_lost(self, timeout: float | None = None) -> bool:
+        """Sleep for `timeout` seconds or until the grant is lost, and return `is_lost`."""
+        self._lost.wait(timeout)
+        return self.is_lost
+
+    def _lose(self) -> None:
+        if not self._lost.is_set():
+            self._lost.set()
+            del self._renewal.grants[self]
+            for guard in self._guards:
+                guard.reschedule(-math.inf)
+
+
+def lose(grant: Grant) -> None:
+    """Mark a grant as lost, and cancel the blocks that it guards. Call it on the event loop."""
+    grant._lose()  # noqa: SLF001 - users must not call it
+
+
+@asynccontextmanager
+async def guarded_by(grant: Grant) -> AsyncIterator[None]:
+    """Cancel the block when the grant is lost, and raise the grant's error instead."""
+    grant.check()
+    guards = grant._guards  # noqa: SLF001 - as in `lose`
+    try:
+        # A timeout cancels the task, and tells its own cancellation from that of another caller.
+        async with asyncio.timeout(None) as guard:
+            guards.append(guard)
+            try:
+                yield
+            finally:
+                guards.remove(guard)
+    except TimeoutError:
+        if not guard.expired():
+            raise
+    grant.check()
