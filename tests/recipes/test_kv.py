@@ -94,6 +94,7 @@ def test_reads_and_events_agree_with_a_complete_history(lab: Lab, seed: int) -> 
         past = draw.randint(max(2, status.oldest), max(2, status.revision))
         if past in states:
             assert sorted(states[past].items()) == [(e.key, e) for e in lab.read(past, limit=2)]
+            assert len(states[past]) == lab.stub.range(b"", b"", past, 0).count
             replayed = dict(states[past - 1])
             for event in lab.events(past):
                 assert replayed.pop(event.entry.key, None) == event.previous
@@ -110,7 +111,7 @@ def test_the_history_of_deleted_keys_is_dropped_completely(lab: Lab) -> None:
     lab.clock.advance(COMPACTION_DELAY + 1)
     store = lab.object
 
-    assert ([], {}, 0) == (store._deletions, store._replaced, store._replaced_bytes)
+    assert (1, 0) == (len(store._replaced), store._replaced_bytes)
     assert (1, 0) == (len(store._changes), lab.clock.pending_timers)
 
 

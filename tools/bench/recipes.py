@@ -22,7 +22,7 @@ from liferaft.recipes import (
     Range,
     Transaction,
 )
-from liferaft.recipes.kv import COMPACTION_DELAY, KEYS_MAX
+from liferaft.recipes.kv import COMPACTION_DELAY, HISTORY_CHANGES, KEYS_MAX
 from liferaft.testing.clock import ManualClock
 from tools.bench.load import CLOSED_WARM_UP, closed_loop, measurement_of
 from tools.bench.samples import Options, Sample
@@ -103,7 +103,7 @@ def _time_store(count: int, timed: Timed) -> None:
     for number in range(count):
         timed("put of a new key", partial(store.put, _key(number), value))
     revision = store.status().revision
-    for number in range(KEYS_MAX):
+    for number in range(HISTORY_CHANGES * 3 // 4):
         store.put(_key(number), value)
     timed("range: a page at an old revision", lambda: store.range(b"", b"", revision))
     timed("changes: a page", lambda: store.changes(b"", b"", revision, with_previous=True))

@@ -55,6 +55,8 @@ LEASES_MAX: Final = 100_000
 TTL_MIN: Final = 0.1
 HISTORY_CHANGES: Final = 10_000
 """The default. Each snapshot contains the history, so a longer one makes writes slower."""
+HISTORY_CHANGES_MAX: Final = 50_000
+"""A read at an old revision visits all changes since then."""
 HISTORY_BYTES: Final = 64 * 1024 * 1024
 
 COMPACTION_DELAY: Final = 5.0
@@ -115,7 +117,7 @@ class Changes(Struct, frozen=True):
 class Page(Struct, frozen=True, tag=True):
     """Entries as they were at `revision`. The next page begins at the key `next`, if there is one.
 
-    `count` is the number of keys that the whole range has now, also for an older revision.
+    `count` is the number of keys in the whole range.
     """
 
     entries: list[Entry]
@@ -218,11 +220,6 @@ class _Lease(Struct):
     keys: set[bytes] = set()
 
 
-class _Change(Struct, frozen=True, gc=False, array_like=True):
-    revision: int
-    key: bytes
-
-
 @dataclass
 class _Plan:
     """What the checks of a transaction have found, and what is left of its limits."""
@@ -233,6 +230,7 @@ class _Plan:
     operations: int = 0
     keys: int = 0
     counted: int = 0
+    undone: int = 0
     previous_bytes: int = 0
     page_keys_left: int = KEYS_MAX
     page_bytes_left: int = PAGE_BYTES_MAX
@@ -240,9 +238,9 @@ class _Plan:
 
 _RELATIONS: Final = {"==": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
 _MISSING: Final = Entry(b"", b"", 0, 0, 0, 0)
+_value_of: Final = operator.attrgetter("value")
 _key_of: Final = operator.attrgetter("key")
-_revision_of: Final = operator.attrgetter("revision")
-_mod_revision_of: Final = operator.attrgetter("mod_revision")
+_revision_of: Final = operator.attrgetter("mod_revision")
 
 
 class KeyValue:
@@ -255,10 +253,9 @@ class KeyValue:
         self._lease_count: int = 0
         self._last_lease: int = 0
 
-        # The history: all changes in order, the deleted keys, and each key's replaced entries.
-        self._changes: list[_Change] = []
-        self._deletions: list[list[Entry]] = []
-        self._replaced: dict[bytes, list[Entry]] = {}
+        # The history: each change in order, and at the same position the entry that it replaced.
+        self._changes: list[Entry] = []
+        self._replaced: list[Entry] = []
         self._replaced_bytes: int = 0
         self._changes_max: int = HISTORY_CHANGES
         self._replaced_bytes_max: int = HISTORY_BYTES
@@ -351,20 +348,19 @@ class KeyValue:
         first = place = bisect_left(log, revision, key=_revision_of) + position
         events: list[Event] = []
         size_bytes = 0
-        for change in log[first : first + _DROPPED_MAX]:
+        for entry in log[first : first + _DROPPED_MAX]:
             if size_bytes > PAGE_BYTES_MAX:
                 break
-            place += 1
-            if start <= change.key and (limit is None or change.key < limit):
-                entry = self._at(change.key, change.revision)
-                previous = self._at(change.key, change.revision - 1) if with_previous else _MISSING
+            if start <= entry.key and (limit is None or entry.key < limit):
+                previous = self._replaced[place] if with_previous else _MISSING
                 events.append(Event(entry, previous if previous.version else None))
                 size_bytes += 2 * len(entry.key) + len(entry.value) + len(previous.value)
+            place += 1
         if not events and place - first < _PROGRESS_CHANGES:
             raise NotYet
         if place == len(log):
             return Changes(events, self._revision + 1, 0)
-        revision = log[place].revision
+        revision = log[place].mod_revision
         return Changes(events, revision, place - bisect_left(log, revision, key=_revision_of))
 
     @raises(Compacted, FutureRevision)
@@ -378,7 +374,7 @@ class KeyValue:
     @raises(BadInput)
     def keep_history(self, changes: int = HISTORY_CHANGES, size_bytes: int = HISTORY_BYTES) -> None:
         """Set the size of the history, beyond which each change compacts a part of it."""
-        check_range("changes", changes, 1, 10**7)
+        check_range("changes", changes, 1, HISTORY_CHANGES_MAX)
         check_range("size_bytes", size_bytes, 1, 2**36)
         self._changes_max, self._replaced_bytes_max = changes, size_bytes
 
@@ -447,35 +443,30 @@ class KeyValue:
     def _rows(self, start: bytes, end: bytes | None) -> Iterator[Entry]:
         return table.rows(self._entries, start, _end_key(start, end))
 
-    def _at(self, key: bytes, revision: int) -> Entry:
-        """Return the entry of a key at a revision. Its version is 0 if the key did not exist."""
-        latest = table.find(self._entries, key) or table.find(self._deletions, key) or _MISSING
-        return self._earlier(latest, revision)
-
-    def _earlier(self, latest: Entry, revision: int) -> Entry:
-        if latest.mod_revision <= revision:
-            return latest
-        replaced = self._replaced.get(latest.key, [])
-        place = bisect_right(replaced, revision, key=_mod_revision_of)
-        return replaced[place - 1] if place else _MISSING
-
     def _page(self, request: Range, present: int, plan: _Plan) -> Page:
         start, end = request.start, _end_key(request.start, request.end)
         revision = request.revision or present
-        candidates = table.rows(self._entries, start, end)
+        count, candidates = table.count(self._entries, start, end), self._rows(start, request.end)
         if revision < present:
-            deleted = table.rows(self._deletions, start, end)
-            candidates = iter(heapq.merge(candidates, deleted, key=_key_of))
-        count = table.count(self._entries, start, end)
+            # Undo the later changes, the newest first.
+            earlier: dict[bytes, Entry] = {}
+            first = bisect_right(self._changes, revision, key=_revision_of)
+            for new, old in zip(
+                self._changes[first:][::-1], self._replaced[first:][::-1], strict=True
+            ):
+                if start <= new.key and (end is None or new.key < end):
+                    earlier[new.key] = old
+                    count += bool(old.version) - bool(new.version)
+            existed = sorted((each for each in earlier.values() if each.version), key=_key_of)
+            unchanged = (each for each in candidates if each.key not in earlier)
+            candidates = iter(heapq.merge(unchanged, existed, key=_key_of))
         entries: list[Entry] = []
-        for latest in candidates:
+        for entry in candidates:
             if len(entries) == request.limit or min(plan.page_keys_left, plan.page_bytes_left) <= 0:
-                return Page(entries, revision, count, latest.key)
-            entry = self._earlier(latest, revision)
+                return Page(entries, revision, count, entry.key)
+            entries.append(entry)
             plan.page_keys_left -= 1
-            if entry.version:
-                entries.append(entry)
-                plan.page_bytes_left -= len(entry.key) + len(entry.value)
+            plan.page_bytes_left -= len(entry.key) + len(entry.value)
         return Page(entries, revision, count, None)
 
     def _check_readable(self, request: Range) -> None:
@@ -504,9 +495,7 @@ class KeyValue:
                     self._plan(operation, plan)
                 case Range():
                     self._check_readable(operation)
-                    end = _end_key(operation.start, operation.end)
-                    plan.counted += table.count(self._entries, operation.start, end)
-                    check_range("the number of keys in the ranges", plan.counted, 0, _COUNTED_MAX)
+                    self._check_effort(operation, plan)
                 case Put():
                     plan.puts.append(operation)
                     if operation.with_previous:
@@ -515,6 +504,17 @@ class KeyValue:
                     plan.deletes.append(operation)
                     deleted = self._touched(operation.start, operation.end, plan)
                     _reserve(plan, deleted if operation.with_previous else [])
+
+    def _check_effort(self, request: Range, plan: _Plan) -> None:
+        """Refuse a transaction whose ranges together would take too long."""
+        plan.counted += table.count(
+            self._entries, request.start, _end_key(request.start, request.end)
+        )
+        check_range("the number of keys in the ranges", plan.counted, 0, _COUNTED_MAX)
+        if request.revision:
+            first = bisect_right(self._changes, request.revision, key=_revision_of)
+            plan.undone += len(self._changes) - first + _DROPPED_MAX
+            check_range("the effort for old revisions", plan.undone, 0, 2 * HISTORY_CHANGES_MAX)
 
     def _holds(self, compare: Compare, plan: _Plan) -> bool:
         is_value = compare.field == "value"
@@ -568,7 +568,7 @@ class KeyValue:
                 case Transaction():
                     results.append(self._execute(operation, revision, plan, branches))
                 case Range():
-                    has_changed = self._changes and self._changes[-1].revision == revision
+                    has_changed = self._changes and self._changes[-1].mod_revision == revision
                     present = revision if has_changed else self._revision
                     results.append(self._page(operation, present, plan))
                 case Put(key, value, lease):
@@ -604,12 +604,12 @@ class KeyValue:
         else:
             entry = Entry(key, value, revision, revision, 1, lease)
             table.store(self._entries, entry)
-            self._record(table.remove(self._deletions, key), entry)
+            self._record(_MISSING, entry)
 
     def _delete(self, key: bytes, revision: int) -> None:
-        deletion = Entry(key, b"", 0, revision, 0, 0)
-        table.store(self._deletions, deletion)
-        self._record(table.remove(self._entries, key), deletion)
+        old = table.remove(self._entries, key)
+        assert old is not None
+        self._record(old, Entry(key, b"", 0, revision, 0, 0))
 
     def _delete_keys(self, keys: Sequence[bytes]) -> None:
         if keys:
@@ -618,15 +618,14 @@ class KeyValue:
                 self._delete(key, revision)
             self._commit(revision)
 
-    def _record(self, old: Entry | None, new: Entry) -> None:
+    def _record(self, old: Entry, new: Entry) -> None:
         """Update the history and the leases after `new` has replaced `old`."""
         key = new.key
-        self._changes.append(_Change(new.mod_revision, key))
-        if old is not None:
-            self._replaced.setdefault(key, []).append(old)
-            self._replaced_bytes += len(key) + len(old.value)
-            if old.lease:
-                self._lease(old.lease).keys.remove(key)
+        self._changes.append(new)
+        self._replaced.append(old)
+        self._replaced_bytes += len(old.value)
+        if old.lease:
+            self._lease(old.lease).keys.remove(key)
         if new.lease:
             self._lease(new.lease).keys.add(key)
         changed(key, _ANY_KEY)
@@ -638,29 +637,17 @@ class KeyValue:
             self._drop(revision, min(_DROPPED_MAX, count // 8 + 1))
 
     def _drop_compacted(self, revision: int) -> None:
-        if self._changes and self._changes[0].revision < revision:
+        if self._changes and self._changes[0].mod_revision < revision:
             after(0, self._drop_compacted, revision)
             self._drop(revision, _DROPPED_MAX)
 
     def _drop(self, before: int, count: int) -> None:
         """Drop about `count` of the oldest changes: whole revisions, and none from `before` on."""
         log = self._changes
-        kept = min(before, log[min(count, len(log)) - 1].revision + 1)
+        kept = min(before, log[min(count, len(log)) - 1].mod_revision + 1)
         dropped = bisect_left(log, kept, key=_revision_of)
-        # Only the last dropped change of each key is still needed: it is the key's entry at `kept`.
-        for key, revision in {each.key: each.revision for each in log[:dropped]}.items():
-            replaced = self._replaced.get(key, [])
-            place = bisect_left(replaced, revision, key=_mod_revision_of)
-            if place == len(replaced):
-                table.remove(self._deletions, key)  # if the key's last change was its deletion
-            elif not replaced[place].version:
-                place += 1  # Without an entry, the key counts as deleted anyway.
-            for each in replaced[:place]:
-                self._replaced_bytes -= len(key) + len(each.value)
-            del replaced[:place]
-            if not replaced:
-                self._replaced.pop(key, None)
-        del log[:dropped]
+        self._replaced_bytes -= sum(map(len, map(_value_of, self._replaced[:dropped])))
+        del log[:dropped], self._replaced[:dropped]
         self._oldest_watchable = max(self._oldest_watchable, kept)
         self._oldest_readable = max(self._oldest_readable, kept)
 

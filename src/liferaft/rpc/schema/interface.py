@@ -150,6 +150,13 @@ class MethodSignature:
         self.signature = inspect.Signature(parameters, return_annotation=result)
         self.positional_count = sum(1 for p in parameters if p.kind is not p.KEYWORD_ONLY)
         self.keyword_only = tuple(p.name for p in parameters if p.kind is p.KEYWORD_ONLY)
+        # The defaults that complete a number of positional arguments. `Signature.bind` would take a
+        # fifth of a client's time.
+        self._defaults_after = {
+            count: tuple(p.default for p in parameters[count:])
+            for count in range(self.positional_count + 1)
+            if all(p.default is not p.empty for p in parameters[count:])
+        }
 
         stream = StreamType.of(result)
         self.result_items = stream and ItemCodec(where, None, stream)
@@ -256,8 +263,8 @@ class MethodSignature:
 
         Raises `TypeError`, with Python's own message, if the arguments do not match the signature.
         """
-        if not kwargs and not self.keyword_only and len(args) == self.positional_count:
-            return args
+        if not kwargs and (defaults := self._defaults_after.get(len(args))) is not None:
+            return args + defaults
         try:
             bound = self.signature.bind(*args, **kwargs)
         except TypeError as error:
