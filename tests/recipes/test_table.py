@@ -15,7 +15,7 @@ class Row(NamedTuple):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_table_agrees_with_a_dictionary_while_it_grows_and_shrinks(seed: int) -> None:
-    draw, rows, model = random.Random(seed), list[list[Row]](), dict[int, Row]()
+    draw, rows, model = random.Random(seed), list[tuple[Row, ...]](), dict[int, Row]()
     for step in range(3000):
         key, end = draw.randrange(500), draw.choice((None, draw.randrange(500)))
         if draw.random() < (0.8 if step < 1000 else 0.05):
@@ -29,4 +29,4 @@ def test_a_table_agrees_with_a_dictionary_while_it_grows_and_shrinks(seed: int) 
         assert model.get(start) == table.find(rows, start)
         assert within == list(table.rows(rows, start, end))
         assert len(within) == table.count(rows, start, end)
-        assert all(0 < len(block) <= 64 for block in rows)
+        assert all(0 < len(block) <= 32 for block in rows)

@@ -1,6 +1,7 @@
 """The sections about the recipes: handovers of a lock, and the cost of a large state."""
 
 import asyncio
+import gc
 import os
 import tempfile
 import time
@@ -89,7 +90,11 @@ async def longest_methods(options: Options) -> AsyncIterator[Sample]:
             longest[case] = max(longest.get(case, 0.0), time.thread_time() - began)
             return result
 
-        await asyncio.to_thread(measure, options.writes, timed)
+        gc.freeze()  # A collection must not visit the libraries that only the benchmark has loaded.
+        try:
+            await asyncio.to_thread(measure, options.writes, timed)
+        finally:
+            gc.unfreeze()
         for case, seconds in longest.items():
             yield Sample(case, "liferaft", {"longest": 1e3 * seconds})
 

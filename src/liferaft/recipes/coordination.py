@@ -87,7 +87,7 @@ class Coordination:
 
     def __init__(self) -> None:
         self._sessions: dict[int, _Session] = {}
-        self._names: list[list[_Name]] = []
+        self._names: table.Table[_Name] = []
         self._last_token: int = 0
 
     @raises(BadInput, LimitReached)

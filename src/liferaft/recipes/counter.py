@@ -20,7 +20,7 @@ class Counter:
     """Integers of 64 bits. Each begins at 0, and a counter at 0 needs no memory."""
 
     def __init__(self) -> None:
-        self._counts: list[list[_Count]] = []
+        self._counts: table.Table[_Count] = []
 
     @raises(BadInput)
     def add(self, name: str, amount: int = 1) -> int:

@@ -67,7 +67,7 @@ _DROPPED_MAX: Final = KEYS_MAX + OPERATIONS_MAX
 """The changes that one step of a compaction drops. No revision adds more than this."""
 
 _COUNTED_MAX: Final = 5_000_000
-"""The keys in all ranges of a transaction. Counting a million takes about half a millisecond."""
+"""The keys in all ranges of a transaction. Counting a million takes about a millisecond."""
 
 _PROGRESS_CHANGES: Final = 256
 """`changes` returns after this many changes of other keys, so that the position of a watcher stays
@@ -248,8 +248,8 @@ class KeyValue:
 
     def __init__(self) -> None:
         self._revision: int = 1
-        self._entries: list[list[Entry]] = []
-        self._leases: list[list[_Lease]] = []
+        self._entries: table.Table[Entry] = []
+        self._leases: table.Table[_Lease] = []
         self._lease_count: int = 0
         self._last_lease: int = 0
 
@@ -594,17 +594,13 @@ class KeyValue:
         return self._revision + 1
 
     def _put(self, key: bytes, value: bytes, lease: int, revision: int) -> None:
-        if found := table.place_of(self._entries, key):
-            block, place = found
-            old = block[place]
-            block[place] = Entry(
-                old.key, value, old.create_revision, revision, old.version + 1, lease
-            )
-            self._record(old, block[place])
-        else:
-            entry = Entry(key, value, revision, revision, 1, lease)
-            table.store(self._entries, entry)
-            self._record(_MISSING, entry)
+        def next_version(old: "Entry | None") -> Entry:
+            if old is None:
+                return Entry(key, value, revision, revision, 1, lease)
+            return Entry(old.key, value, old.create_revision, revision, old.version + 1, lease)
+
+        old, new = table.update(self._entries, key, next_version)
+        self._record(old or _MISSING, new)
 
     def _delete(self, key: bytes, revision: int) -> None:
         old = table.remove(self._entries, key)

@@ -145,10 +145,10 @@ class JobQueue:
     """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
 
     def __init__(self) -> None:
-        self._jobs: list[list[Job]] = []
-        self._places: list[list[_Place]] = []
-        self._keys: list[list[_Key]] = []
-        self._due: list[list[_Due]] = []
+        self._jobs: table.Table[Job] = []
+        self._places: table.Table[_Place] = []
+        self._keys: table.Table[_Key] = []
+        self._due: table.Table[_Due] = []
         self._tickets: dict[str, dict[int, None]] = {}
         self._item_count: int = 0
         self._last_id: int = 0

@@ -1,17 +1,19 @@
 """Sorted tables for large replicated states: rows in the order of their `key`.
 
-A table is a list of blocks, and a block is a short sorted list of rows. No block is empty.
+A table is a list of blocks, and a block is a short sorted tuple of rows. No block is empty. With a
+million rows, each simpler form would stop the node:
 
-A dict would have no order, and would stop the node for tens of milliseconds whenever it resizes at
-a million items. A table is a plain list and not an instance of a class, because a snapshot stores a
-list attribute in pieces. A `SortedDict` would be loaded in one piece, which takes longer than the
-election timeout.
+- A dict has no order, and takes tens of milliseconds to resize.
+- A `SortedDict`, or a class of our own, would be loaded from a snapshot in one piece. A list
+  attribute is loaded in many.
+- The garbage collector would visit all rows if the blocks were lists. It skips a tuple of Structs
+  with `gc=False`.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from operator import attrgetter
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 
 class _Keyed(Protocol):
@@ -21,55 +23,53 @@ class _Keyed(Protocol):
 
 Row = TypeVar("Row", bound=_Keyed)
 
-_BLOCK_ROWS_MAX: Final = 64
-"""Small blocks keep the pieces of a snapshot small: each piece has 2,048 blocks."""
+Table: TypeAlias = list[tuple[Row, ...]]
+
+_BLOCK_ROWS_MAX: Final = 32
+"""Each change copies a block, and a piece of a snapshot has 2,048 blocks."""
 
 _key_of: Final = attrgetter("key")
 
 
-def find(table: list[list[Row]], key: object) -> Row | None:
+def find(table: Table[Row], key: object) -> Row | None:
     """Return the row with this key, or None."""
-    found = place_of(table, key)
-    return None if found is None else found[0][found[1]]
+    return _search(table, key)[2]
 
 
-def place_of(table: list[list[Row]], key: object) -> tuple[list[Row], int] | None:
-    """Return the block and the position of a row, to read and replace it with one search."""
-    number, place = _locate(table, key)
-    if table and place < len(block := table[number]) and block[place].key == key:
-        return block, place
-    return None
-
-
-def store(table: list[list[Row]], row: Row) -> None:
+def store(table: Table[Row], row: Row) -> None:
     """Insert a row, or replace the row with the same key."""
-    if not table:
-        table.append([row])
-        return
-    number, place = _locate(table, row.key)
-    block = table[number]
-    if place < len(block) and block[place].key == row.key:
-        block[place] = row
-        return
-    block.insert(place, row)
-    if len(block) > _BLOCK_ROWS_MAX:
-        half = len(block) // 2
-        table[number : number + 1] = block[:half], block[half:]
+    update(table, row.key, lambda _: row)
 
 
-def remove(table: list[list[Row]], key: object) -> Row | None:
+def update(
+    table: Table[Row], key: object, make: Callable[[Row | None], Row]
+) -> tuple[Row | None, Row]:
+    """Store `make(old)`, where `old` is the row with this key or None. Return both rows."""
+    number, place, old = _search(table, key)
+    new, block = make(old), list(table[number]) if table else []
+    if old is not None:
+        block[place] = new
+        table[number] = tuple(block)
+        return old, new
+    block.insert(place, new)
+    half = len(block) // 2
+    parts = [block[:half], block[half:]] if len(block) > _BLOCK_ROWS_MAX else [block]
+    table[number : number + 1] = map(tuple, parts)
+    return old, new
+
+
+def remove(table: Table[Row], key: object) -> Row | None:
     """Remove the row with this key and return it, or return None."""
-    number, place = _locate(table, key)
-    if not (table and place < len(block := table[number]) and block[place].key == key):
-        return None
-    if len(block) == 1:
-        del table[number]
-    return block.pop(place)
+    number, place, old = _search(table, key)
+    if old is not None:
+        block = table[number][:place] + table[number][place + 1 :]
+        table[number : number + 1] = [block] if block else []
+    return old
 
 
-def rows(table: list[list[Row]], start: object, end: Any = None) -> Iterator[Row]:
+def rows(table: Table[Row], start: object, end: Any = None) -> Iterator[Row]:
     """Yield the rows with `start <= key < end`. The table must not change meanwhile."""
-    first, place = _locate(table, start)
+    first, place, _ = _search(table, start)
     for number in range(first, len(table)):
         for row in table[number][place:]:
             if end is not None and row.key >= end:
@@ -78,22 +78,24 @@ def rows(table: list[list[Row]], start: object, end: Any = None) -> Iterator[Row
         place = 0
 
 
-def count(table: list[list[Row]], start: object, end: object = None) -> int:
+def count(table: Table[Row], start: object, end: object = None) -> int:
     """Return the number of rows with `start <= key < end`, without visiting them."""
-    first, before = _locate(table, start)
-    last, within = (len(table), 0) if end is None else _locate(table, end)
+    first, before, _ = _search(table, start)
+    last, within = (len(table), 0) if end is None else _search(table, end)[:2]
     if (last, within) < (first, before):
         return 0
     return sum(map(len, table[first:last])) - before + within
 
 
-def _locate(table: list[list[Row]], key: Any) -> tuple[int, int]:
-    """Return the block in which the key belongs, and its position in that block."""
+def _search(table: Table[Row], key: Any) -> tuple[int, int, Row | None]:
+    """Return the number of the key's block, the key's position in it, and its row if it has one."""
     if not table:
-        return 0, 0
+        return 0, 0, None
     number = bisect_left(table, key, 0, len(table) - 1, key=_last_key_of)
-    return number, bisect_left(table[number], key, key=_key_of)
+    block = table[number]
+    place = bisect_left(block, key, key=_key_of)
+    return number, place, block[place] if place < len(block) and block[place].key == key else None
 
 
-def _last_key_of(block: list[Row]) -> Any:
+def _last_key_of(block: tuple[Row, ...]) -> Any:
     return block[-1].key

@@ -14,6 +14,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager, suppress
+from contextvars import Context
 from itertools import combinations
 from typing import ClassVar, Final, TypeVar, get_args
 
@@ -88,17 +89,17 @@ class Locks(Scenario):
         await session.register("machines", client.machine.name)
         async with asyncio.TaskGroup() as tasks:
             for _ in range(2):
-                tasks.create_task(self._claim_forever(session))
+                tasks.create_task(self._claim_forever(session, client))
 
-    async def _claim_forever(self, session: recipes.AsyncSession) -> None:
+    async def _claim_forever(self, session: recipes.AsyncSession, client: SimulatedClient) -> None:
         while True:
             await self._work()
             try:
-                await self._claim(session)
+                await self._claim(session, client)
             except (Lost, NotGranted, *TEMPORARY) as error:
                 self._outcomes[f"claims with {type(error).__name__}"] += 1
 
-    async def _claim(self, session: recipes.AsyncSession) -> None:
+    async def _claim(self, session: recipes.AsyncSession, client: SimulatedClient) -> None:
         kind = self._random.choice(("write", "read", "semaphore", "leader") * 6 + ("force",))
         timeout = self._random.choice((None, None, 0, self._random.expovariate(20)))
         name, greatest = "lock" if kind in ("read", "write") else kind, max(self._tokens)
@@ -112,6 +113,8 @@ class Locks(Scenario):
             self._require(may_share or not self._are_clocks_sound, f"two holders: {grant}, {kinds}")
             self._outcomes["grants"] += 1
             with _listed(self._holders, (name, kind, grant)):
+                if self._random.random() < 0.03:  # Random pauses rarely hit a holder.
+                    _pause(self._world, client, self._random.uniform(0.5, 2) * LEASE)
                 await self._work()
 
         if kind == "force":
@@ -386,15 +389,13 @@ class RecipeWorkload:
         """Start the machines at the first step. Then sometimes pause one, or set its clock."""
         if not self._machines:
             self._start(client.world)
-        loop, draw = running_loop(), client.random
-        machine = draw.choice(self._machines).machine
+        draw = client.random
+        chosen = draw.choice(self._machines)
         if draw.random() < FAULT_PROBABILITY:
-            client.world.counts["paused client"] += 1
-            loop.pause(machine)
-            loop.call_later(draw.uniform(0, 2 * LEASE), loop.resume, machine)
+            _pause(client.world, chosen, draw.uniform(0, 2 * LEASE))
         if draw.random() < FAULT_PROBABILITY:
             client.world.counts["wall clock jump of a client"] += 1
-            machine.clock.wall_error = draw.choice((-3600, -2, 0, 0, 2, 3600))
+            chosen.machine.clock.wall_error = draw.choice((-3600, -2, 0, 0, 2, 3600))
 
     def check_now(self, world: World) -> None:
         """Do nothing: the scenarios check each result when it arrives."""
@@ -425,6 +426,14 @@ class RecipeWorkload:
             for client in self._machines
             for scenario in self._scenarios
         ]
+
+
+def _pause(world: World, client: SimulatedClient, seconds: float) -> None:
+    world.counts["paused client"] += 1
+    loop = running_loop()
+    loop.pause(client.machine)
+    # Use an empty context, so that the timer does not belong to the paused machine.
+    loop.call_at_true(loop.true_time + seconds, loop.resume, client.machine, context=Context())
 
 
 @contextmanager
