@@ -23,7 +23,7 @@ from liferaft.recipes import (
     Range,
     Transaction,
 )
-from liferaft.recipes.kv import COMPACTION_DELAY, HISTORY_CHANGES, KEYS_MAX
+from liferaft.recipes.kv import COMPACTION_DELAY, HISTORY_CHANGES, KEYS_MAX, Operation
 from liferaft.testing.clock import ManualClock
 from tools.bench.load import CLOSED_WARM_UP, closed_loop, measurement_of
 from tools.bench.samples import Options, Sample
@@ -112,7 +112,7 @@ def _time_store(count: int, timed: Timed) -> None:
         store.put(_key(number), value)
     timed("range: a page at an old revision", lambda: store.range(b"", b"", revision))
     timed("changes: a page", lambda: store.changes(b"", b"", revision, with_previous=True))
-    largest = [Delete(_key(0), _key(KEYS_MAX)), Range(b"", b"")]
+    largest: list[Operation] = [Delete(_key(0), _key(KEYS_MAX)), Range(b"", b"")]
     puts = [Put(b"new %d" % number, value) for number in range(128)]
     timed("transact: the largest", lambda: store.transact(Transaction([], [*largest, *puts])))
     for _ in range(100):

@@ -36,7 +36,7 @@ from liferaft.recipes import CLASSES
 from liferaft.transport.address import parse_addresses
 
 RESTART_PAUSE: Final = 5.0
-"""Seconds before a killed node is started again, in which the user can watch the others go on."""
+"""Seconds before a killed node is started again, so that the user can watch the failover."""
 
 START_TIMEOUT: Final = 600.0
 

@@ -222,7 +222,7 @@ class _Lease(Struct):
 
 @dataclass
 class _Plan:
-    """What the checks of a transaction have found, and what is left of its limits."""
+    """The branches and the changes of a checked transaction, and its use of the limits."""
 
     branches: list[bool] = field(default_factory=list)
     puts: list[Put] = field(default_factory=list)

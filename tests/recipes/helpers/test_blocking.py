@@ -124,11 +124,15 @@ def test_a_signal_handler_can_stop_a_worker_after_its_job(address: str) -> None:
 def test_a_job_of_an_async_handler_is_not_completed_without_its_work(address: str) -> None:
     async def handle(_: Task) -> None: ...
 
+    def stop_and_handle(task: Task) -> object:
+        jobs.stop()
+        return handle(task)
+
     with Jobs("async", cluster=address) as jobs:
         jobs.put("job", attempts=1)
         with pytest.raises(liferaft.UsageError, match="use AsyncJobs"):
             jobs.work(handle)
-        jobs.work(lambda task: jobs.stop() or handle(task))
+        jobs.work(stop_and_handle)
 
         assert 1 == jobs.counts().dead
 

@@ -1,6 +1,6 @@
 """The clients of the recipes. Import them from `liferaft.recipes`.
 
 `session`, `store`, `jobs`, `cron`, `rate_limit` and `counters` each have an async helper with all
-the logic, and its blocking form. `base` has what the async helpers share, `grant` renews leases,
+the logic, and its blocking form. `base` connects and repeats calls, `grant` renews leases,
 and `blocking` makes the blocking forms. Nodes execute none of this code.
 """

@@ -1,4 +1,4 @@
-"""What the async helpers share: the connection, background tasks, retries and timeouts."""
+"""The base of the async helpers: the connection, background tasks, retries and timeouts."""
 
 import asyncio
 import logging
