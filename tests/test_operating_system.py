@@ -14,7 +14,7 @@ from liferaft.operating_system import allocate, suspended_seconds, sync_all, syn
 
 # Each text runs as sitecustomize, so that it also applies to the processes that liferaft starts.
 WITHOUT_LINUX = """
-import asyncio, os, sys, time, types
+import asyncio, os, pathlib, sys, time, types
 import liferaft.errors
 del os.fdatasync, os.posix_fallocate, time.CLOCK_BOOTTIME
 

@@ -1,5 +1,6 @@
 """The settings of a node from arguments, the environment and the configuration file."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,8 @@ def test_the_command_line_overrides_the_other_sources_even_with_a_default_value(
     _, bound, _ = create_app("node").parse_args("node --id n1 --profile default")
 
     assert expected == bound.arguments["settings"]
-    assert {"LIFERAFT_CONFIG", "LIFERAFT_OBJECT"}.isdisjoint(environment_without_settings())
+    hidden = environment_without_settings()
+    assert (None, os.devnull) == (hidden.get("LIFERAFT_OBJECT"), hidden["LIFERAFT_CONFIG"])
 
 
 @pytest.mark.parametrize(
