@@ -63,8 +63,8 @@ class ClientOptions(msgspec.Struct, frozen=True):
 class KeyValueStore(Protocol):
     """The methods of `liferaft.recipes.kv.KeyValue` that clients use."""
 
-    def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
+    def put(self, key: bytes, value: bytes) -> int:
+        """Set the value of a key, and return the revision."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it has no value."""

@@ -14,20 +14,20 @@ from liferaft.errors import (
     RemoteError,
     Unreachable,
 )
+from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import TodoList
-from liferaft.sim.dictionary import Dictionary
 from tools.chaos.client import KEYS_LAST, PROCESSES_PER_CLIENT, Client
 from tools.chaos.history import Event, calls_of
 
 
-class Broken(Dictionary):
+class Broken(KeyValue):
     """Every call ends with the same error."""
 
     def __init__(self, error: LiferaftError) -> None:
         super().__init__()
         self._error = error
 
-    def put(self, key: bytes, value: bytes) -> None:
+    def put(self, key: bytes, value: bytes, lease: int = 0) -> int:
         raise self._error
 
     def get(self, key: bytes) -> bytes | None:
@@ -38,7 +38,7 @@ def name_of(error: LiferaftError) -> str:
     return type(error).__name__
 
 
-def client_of(store: Dictionary, events: list[Event], now: Iterator[float]) -> Client:
+def client_of(store: KeyValue, events: list[Event], now: Iterator[float]) -> Client:
     return Client(
         3,
         store,
@@ -57,7 +57,7 @@ def ticking(start: float = 100.0) -> Iterator[float]:
 
 def test_written_values_are_unique_and_reads_are_consistent() -> None:
     events: list[Event] = []
-    client = client_of(Dictionary(), events, ticking())
+    client = client_of(KeyValue(), events, ticking())
     for _ in range(200):
         client.act()
     calls = calls_of(events)
@@ -77,8 +77,8 @@ def test_written_values_are_unique_and_reads_are_consistent() -> None:
 
 def test_clients_go_on_to_new_keys_together() -> None:
     events: list[Event] = []
-    early = client_of(Dictionary(), events, ticking(10 * KEYS_LAST))
-    late = client_of(Dictionary(), events, ticking(11 * KEYS_LAST))
+    early = client_of(KeyValue(), events, ticking(10 * KEYS_LAST))
+    late = client_of(KeyValue(), events, ticking(11 * KEYS_LAST))
     for client in (early, late):
         for _ in range(30):
             client.act()

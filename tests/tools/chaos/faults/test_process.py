@@ -34,8 +34,8 @@ DELAY = 600.0
 class AsyncStore(Protocol):
     """The key-value object as this test uses it."""
 
-    async def put(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key."""
+    async def put(self, key: bytes, value: bytes) -> int:
+        """Set the value of a key, and return the revision."""
 
 
 @asynccontextmanager
