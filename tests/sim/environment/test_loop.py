@@ -5,6 +5,7 @@ Simulated clocks can be wrong, but the monotonic clock never goes back.
 
 import asyncio
 import time
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -46,6 +47,22 @@ def test_timers_fire_in_the_order_of_their_deadlines() -> None:
         return order
 
     assert ["first", "early", "late"] == run_simulated(race)
+
+
+def test_a_task_group_cancels_its_tasks_in_the_same_order_in_each_run() -> None:
+    async def main() -> list[asyncio.Task[None]]:
+        cancelled: list[asyncio.Task[None]] = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(1), asyncio.TaskGroup() as group:
+                for number in range(50):
+                    task = group.create_task(asyncio.sleep(2), name=str(number))
+                    task.add_done_callback(cancelled.append)
+        return cancelled
+
+    # The first run's tasks are kept, so that the second run's have other addresses.
+    first, second = run_simulated(main), run_simulated(main)
+
+    assert [task.get_name() for task in first] == [task.get_name() for task in second]
 
 
 def test_a_deadlock_raises_instead_of_hanging() -> None:

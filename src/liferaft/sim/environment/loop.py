@@ -15,6 +15,7 @@ wall clock may jump in both directions. "True" time is that of the event loop; n
 import asyncio
 import contextvars
 import heapq
+import itertools
 import math
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
@@ -144,6 +145,22 @@ class _Handle(msgspec.Struct, eq=False):
         return self.deadline
 
 
+class _NumberedTask(asyncio.Task[ResultT]):
+    """A task whose hash does not depend on its address in memory.
+
+    `asyncio.TaskGroup` and `asyncio.wait` keep tasks in sets. With the default hash, a group would
+    cancel its tasks in a different order in each run.
+    """
+
+    def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
+        self._number = number
+        super().__init__(coroutine, **options)
+
+    @override
+    def __hash__(self) -> int:
+        return self._number
+
+
 class VirtualLoop(asyncio.BaseEventLoop):
     """The event loop. True time starts at 0, and advances only when no callback is ready."""
 
@@ -157,6 +174,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._timer_count = 0
         self._now_ready: list[_Handle] = []
         self._paused: list[SimulatedMachine] = []
+        numbers = itertools.count()
+        self.set_task_factory(
+            lambda loop, coroutine, **options: _NumberedTask(
+                next(numbers), coroutine, loop=loop, **options
+            )
+        )
 
     # Methods that override those of asyncio's event loop.
 
