@@ -339,6 +339,17 @@ async def test_a_damaged_header_of_a_segment_with_records_is_refused() -> None:
         await open_log(disk)
 
 
+async def test_a_newest_segment_that_was_overwritten_completely_is_refused() -> None:
+    """Without any record it looks like an interrupted creation, but its marker is later."""
+    disk = FaultyDisk(Random(1))
+    path, _, _ = await make_log_with_last_record(disk)
+    file = disk.open(path)
+    file.write(0, bytes(file.size()))
+
+    with pytest.raises(DamagedLog, match="offset 0: the checksum of the segment's header"):
+        await open_log(disk)
+
+
 async def test_the_last_record_is_written_again_before_it_is_reported() -> None:
     """After a failed sync, the cache can have data that is not on the disk (ATC 2020)."""
     for seed in range(20):

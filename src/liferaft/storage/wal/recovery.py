@@ -291,12 +291,13 @@ class _Reader:
     def _read_headers(self) -> tuple[list[SegmentHeader], Damage | None]:
         """Return the headers of the segments in order, up to a gap or a damaged header."""
         names = self._disk.names(self._directory)
-        numbers = segment_numbers(names)
+        numbers, newest = segment_numbers(names), marked_segment(names)
         headers: list[SegmentHeader] = []
         try:
             for number in numbers:
                 expected = headers[-1].number + 1 if headers else 1
-                can_be_torn = number == numbers[-1] and number == expected
+                # The marker is written after the header was synced.
+                can_be_torn = number == numbers[-1] == expected > newest
                 header = self._read_header(number, can_be_torn=can_be_torn)
                 if header is None:
                     continue
@@ -314,7 +315,7 @@ class _Reader:
                 headers.append(header)
         except _Damaged as damaged:
             return headers, damaged.damage
-        if (newest := marked_segment(names)) > max(numbers, default=0):
+        if newest > max(numbers, default=0):
             return headers, Damage(newest, 0, "the file is missing")
         return headers, None
 
