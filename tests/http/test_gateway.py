@@ -142,7 +142,7 @@ def gateway() -> Iterator[Gateway]:
 @contextlib.asynccontextmanager
 async def client_of(app: Any, base: str = "") -> AsyncIterator[httpx.AsyncClient]:
     transport = httpx.ASGITransport(app=app)
-    async with httpx.AsyncClient(transport=transport, base_url=f"http://test{base}") as client:
+    async with httpx.AsyncClient(transport=transport, base_url=f"http://localhost{base}") as client:
         yield client
 
 

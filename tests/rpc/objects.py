@@ -162,5 +162,5 @@ async def connected(
 def connection_of(stub: object) -> ClientConnection:
     """Return the connection that a stub without load balancing uses, below its interceptors."""
     connection: Any = core_of(stub).connection
-    router: Router = getattr(connection, "_inner", connection)
+    router: Router = getattr(connection, "inner", connection)
     return router.connections[0]

@@ -399,7 +399,9 @@ async def test_the_http_gateway_runs_methods_in_the_same_way(kind: type[BaseExce
     gateway = Gateway()
     gateway.host(SimpleNamespace(run=hidden, rows=rows, ping=ping, total=sum, apply=ping), Service)
     transport = httpx.ASGITransport(gateway)
-    async with httpx.AsyncClient(transport=transport, base_url="http://a/Service") as client:
+    async with httpx.AsyncClient(
+        transport=transport, base_url="http://localhost/Service"
+    ) as client:
         assert 500 == (await client.post("/ping")).status_code
         assert 5 == (await client.post("/run", json={"number": 5})).json()
         assert "0\n" * 20 == (await client.post("/rows")).text

@@ -123,7 +123,7 @@ async def test_the_http_gateway_converts_and_validates_json() -> None:
     gateway = Gateway()
     gateway.host(Shop(), Shop)
     transport = httpx.ASGITransport(gateway)
-    async with httpx.AsyncClient(transport=transport, base_url="http://test/Shop") as client:
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost/Shop") as client:
         total = await client.post("total", json={"order": {"item": "tea", "count": 2}, "price": 4})
         echo = await client.post("echo", json={"value": {"type": "Order", "value": {"item": "a"}}})
         invalid = await client.post("total", json={"order": {"item": "tea", "count": -1}})

@@ -13,6 +13,8 @@ def http(
     *,
     host: str = "127.0.0.1",
     port: int = 8080,
+    allow_host: tuple[str, ...] = (),
+    allow_origin: tuple[str, ...] = (),
     connection: ConnectionOptions = UNSET,
 ) -> int:
     """Serve the objects of a server over HTTP and JSON, with an OpenAPI document at /openapi.json.
@@ -24,19 +26,25 @@ def http(
         reverse proxy for that.
     port
         Port for HTTP.
+    allow_host
+        Host name under which clients reach the gateway; may be repeated. IP addresses and
+        localhost are always allowed.
+    allow_origin
+        Site whose web pages may call the gateway, such as https://shop.example; may be repeated.
     """
-    asyncio.run(_serve(RemoteServer(connection), host, port))
+    title = f"liferaft at {connection.address}"
+    gateway = Gateway(title=title, hosts=allow_host, origins=allow_origin)
+    asyncio.run(_serve(RemoteServer(connection), gateway, host, port))
     return ExitStatus.OK
 
 
-async def _serve(server: RemoteServer, host: str, port: int) -> None:
+async def _serve(server: RemoteServer, gateway: Gateway, host: str, port: int) -> None:
     import uvicorn  # noqa: PLC0415 - an optional extra
 
     async with server:
         names = await server.names()
         if not names:
             raise NoSuchObject(f"the server at {server.address} has no objects")
-        gateway = Gateway(title=f"liferaft at {server.address}")
         for name in names:
             remote = await server.object(name)
             gateway.host(remote.stub, remote.interface.cls, name=name)

@@ -1,13 +1,16 @@
 """Objects over HTTP and JSON, for clients without liferaft: an ASGI app with an OpenAPI document.
 
-HTTP has no sessions, so a request that a client or proxy repeats may be executed twice.
+The package needs `liferaft[http]`.
 
-    gateway    Gateway: the ASGI app. Finds the route, reads the body, sends the response
-    route      Route: one method. JSON to arguments, the call, the result to JSON
-    problems   exceptions as error responses (RFC 9457)
-    openapi    the OpenAPI 3.1 document
+    gateway       Gateway: the Starlette app. Reads the request, sends the response
+    guard         OriginGuard: refuses requests that web pages of other sites cause
+    route         Route: one method. JSON to arguments, the call, the result to JSON
+    idempotency   executes a repeated request once, with a session of the cluster
+    problems      exceptions as error responses (RFC 9457)
+    openapi       the OpenAPI 3.1 document
 """
 
 from liferaft.http.gateway import Gateway
+from liferaft.http.guard import OriginGuard
 
-__all__ = ["Gateway"]
+__all__ = ["Gateway", "OriginGuard"]

@@ -1,4 +1,4 @@
-"""`Gateway`: an ASGI 3 app that calls objects.
+"""`Gateway`: an ASGI app that calls objects, built on Starlette.
 
 The gateway can be mounted in Starlette or FastAPI, or run by a server such as uvicorn. The gateway
 does not authenticate clients; use a reverse proxy or middleware for that.
@@ -6,17 +6,28 @@ does not authenticate clients; use a reverse proxy or middleware for that.
 
 import asyncio
 import contextlib
+import functools
 import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Coroutine
 from typing import Any, Final
 
 import msgspec
+from starlette import routing
+from starlette.applications import Starlette
+from starlette.exceptions import HTTPException
+from starlette.middleware import Middleware
+from starlette.middleware.cors import CORSMiddleware
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response, StreamingResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
 from typing_extensions import TypeForm
 
 from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument
+from liferaft.http.guard import OriginGuard
+from liferaft.http.idempotency import KEY_HEADER
 from liferaft.http.openapi import LINES, TIMEOUT_HEADER, describe
-from liferaft.http.problems import CONTENT_TYPE, Problem, problem, problem_of, retry_after
+from liferaft.http.problems import problem, problem_of, response_of, retry_after
 from liferaft.http.route import Route
 from liferaft.rpc.context.deadline import deadline
 from liferaft.rpc.runtime.threads import ThreadPool
@@ -27,11 +38,6 @@ from liferaft.rpc.wire.exceptions import make_printable
 logger = logging.getLogger("liferaft.http")
 logger.addFilter(make_printable)
 
-Scope = MutableMapping[str, Any]
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
-
 BODY_BYTES_MAX: Final = 1024 * 1024
 TIMEOUT: Final = 30.0
 TIMEOUT_MIN: Final = 1e-3
@@ -40,15 +46,7 @@ GRACE: Final = 0.25
 """Seconds that the gateway waits beyond a call's deadline before it reports a timeout. This gives a
 stub time to raise its own, more specific error."""
 DOCUMENT_PATH: Final = "/openapi.json"
-
-
-class _ErrorResponse(Exception):
-    """Ends a request with an error response; caught inside this module."""
-
-    def __init__(self, details: Problem, headers: dict[str, str] | None = None) -> None:
-        super().__init__(details)
-        self.details = details
-        self.headers = headers or {}
+JSON: Final = "application/json"
 
 
 class Gateway:
@@ -57,6 +55,10 @@ class Gateway:
     `timeout` limits each call in seconds, unless the request has a `Liferaft-Timeout` header.
     `body_bytes_max` limits the request body. `threads` is the number of threads for methods that
     are not `async def`.
+
+    The gateway refuses requests that web pages of other sites cause. `hosts` are the names under
+    which clients reach it, besides localhost and IP addresses. `origins` are the other sites whose
+    pages may call it, such as "https://shop.example".
     """
 
     def __init__(
@@ -67,6 +69,8 @@ class Gateway:
         timeout: float = TIMEOUT,
         body_bytes_max: int = BODY_BYTES_MAX,
         threads: int = 8,
+        hosts: Collection[str] = (),
+        origins: Collection[str] = (),
     ) -> None:
         if threads < 1:
             raise ConfigurationError(f"threads is {threads}: it must be at least 1")
@@ -76,6 +80,17 @@ class Gateway:
         self._body_bytes_max = body_bytes_max
         self._threads = ThreadPool(threads, "liferaft-http")
         self._routes: dict[str, Route] = {}
+        self._starlette = Starlette(
+            routes=[routing.Route(DOCUMENT_PATH, self._document)],
+            middleware=[
+                Middleware(
+                    CORSMiddleware, allow_origins=origins, allow_methods=["*"], allow_headers=["*"]
+                )
+            ],
+            exception_handlers={HTTPException: _refuse},
+            lifespan=self._lifespan,
+        )
+        self._app = OriginGuard(self._starlette, hosts, origins)
 
     def host(
         self, implementation: object, interface: TypeForm[object], *, name: str | None = None
@@ -102,6 +117,8 @@ class Gateway:
         for method in offered:
             route = Route(name, method, implementation, threads=self._threads)
             self._routes[route.path] = route
+            endpoint = functools.partial(self._post, route)
+            self._starlette.routes.append(routing.Route(route.path, endpoint, methods=["POST"]))
 
     def openapi(self, root_path: str = "") -> dict[str, Any]:
         """Return the OpenAPI 3.1 document of all routes."""
@@ -122,91 +139,43 @@ class Gateway:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one ASGI connection."""
-        if scope["type"] == "lifespan":
-            await self._handle_lifespan(receive, send)
-        elif scope["type"] == "http":
-            await self._handle_request(scope, receive, send)
-        elif scope["type"] == "websocket":
-            await send({"type": "websocket.close", "code": 1000})
+        await self._app(scope, receive, send)
 
-    async def _handle_lifespan(self, receive: Receive, send: Send) -> None:
-        while True:
-            message = await receive()
-            if message["type"] == "lifespan.startup":
-                await send({"type": "lifespan.startup.complete"})
-            elif message["type"] == "lifespan.shutdown":
-                await asyncio.to_thread(self.close)
-                await send({"type": "lifespan.shutdown.complete"})
-                return
+    @contextlib.asynccontextmanager
+    async def _lifespan(self, _: Starlette) -> AsyncIterator[None]:
+        yield
+        await asyncio.to_thread(self.close)
 
-    async def _handle_request(self, scope: Scope, receive: Receive, send: Send) -> None:
-        try:
-            route = self._route(scope)
-            if route is None:
-                document = msgspec.json.encode(self.openapi(scope.get("root_path", "")))
-                await _send(send, 200, "application/json", document)
-                return
-            await self._call(route, scope, receive, send)
-        except _ErrorResponse as response:
-            body = msgspec.json.encode(response.details)
-            await _send(send, response.details.status, CONTENT_TYPE, body, response.headers)
+    async def _document(self, request: Request) -> Response:
+        document = self.openapi(request.scope.get("root_path", ""))
+        return Response(msgspec.json.encode(document), media_type=JSON)
 
-    def _route(self, scope: Scope) -> Route | None:
-        """Return the route of a method, or None for the OpenAPI document."""
-        root_path: str = scope.get("root_path", "")
-        path: str = scope["path"]
-        if root_path and path.startswith(root_path):
-            path = path[len(root_path) :]
-        route = self._routes.get(path)
-        allowed = "GET" if path == DOCUMENT_PATH else "POST"
-        if route is None and path != DOCUMENT_PATH:
-            raise _ErrorResponse(
-                problem(404, f"no method has the path {path}: see {DOCUMENT_PATH}")
-            )
-        if scope["method"] != allowed:
-            raise _ErrorResponse(problem(405, f"use {allowed} for this path"), {"Allow": allowed})
-        return route
-
-    async def _call(self, route: Route, scope: Scope, receive: Receive, send: Send) -> None:
-        headers = {name.lower(): value for name, value in scope["headers"]}
-        seconds = self._timeout_of(headers)
-        body = await self._body(headers, receive)
-        _check_content_type(route, headers, body)
+    async def _post(self, route: Route, request: Request) -> ASGIApp:
+        seconds, body = self._timeout_of(request), await self._body(request)
+        wanted = LINES if route.takes_lines else JSON
+        given = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+        if body and given != wanted:
+            raise HTTPException(415, f"use the content type {wanted}")
         try:
             arguments = route.decode(body)
         except InvalidArgument as error:
-            raise _ErrorResponse(problem(422, str(error))) from error
-        work = asyncio.ensure_future(self._execute(route, arguments, seconds, send))
-        disconnect = asyncio.ensure_future(_wait_for_disconnect(receive))
-        try:
-            await asyncio.wait((work, disconnect), return_when=asyncio.FIRST_COMPLETED)
-            if work.done():
-                await work
-        finally:
-            for task in (work, disconnect):
-                task.cancel()
-            await asyncio.gather(work, disconnect, return_exceptions=True)
+            raise HTTPException(422, str(error)) from error
+        key = None if route.method.is_query else request.headers.get(KEY_HEADER)
 
-    async def _execute(
-        self, route: Route, arguments: tuple[Any, ...], seconds: float, send: Send
-    ) -> None:
-        try:
-            with deadline(seconds):
-                async with asyncio.timeout(seconds + GRACE):
-                    result = await route.call(arguments)
-                    first = await anext(result, _END) if route.is_streaming else _END
-            body = b"" if route.is_streaming else route.encode(result)
-        except BaseException as error:
-            if (task := asyncio.current_task()) is None or task.cancelling():
-                raise  # the client has disconnected; the method has not failed
-            raise _error_response(_as_exception(error), route) from error
-        if route.is_streaming:
-            await _send_lines(send, first, result, route)
-        else:
-            await _send(send, 200, "application/json", body)
+        async def execute(scope: Scope, receive: Receive, send: Send) -> None:
+            call = route.call(arguments) if key is None else route.call_once(arguments, key, body)
+            response = await _response_to(call, route, seconds)
+            if isinstance(response, StreamingResponse):
+                lines: Any = response.body_iterator
+                async with contextlib.aclosing(lines):
+                    await response.stream_response(send)
+            else:
+                await response(scope, receive, send)
 
-    def _timeout_of(self, headers: dict[bytes, bytes]) -> float:
-        text = headers.get(TIMEOUT_HEADER.lower().encode())
+        return functools.partial(_until_disconnect, execute)
+
+    def _timeout_of(self, request: Request) -> float:
+        text = request.headers.get(TIMEOUT_HEADER)
         if text is None:
             return self._timeout
         try:
@@ -214,28 +183,22 @@ class Gateway:
         except ValueError:
             seconds = math.nan
         if not TIMEOUT_MIN <= seconds <= TIMEOUT_MAX:
-            detail = (
-                f"{TIMEOUT_HEADER} must be a number of seconds"
-                f" from {TIMEOUT_MIN:g} to {TIMEOUT_MAX:g}"
-            )
-            raise _ErrorResponse(problem(400, detail))
+            limits = f"from {TIMEOUT_MIN:g} to {TIMEOUT_MAX:g}"
+            raise HTTPException(400, f"{TIMEOUT_HEADER} must be a number of seconds {limits}")
         return seconds
 
-    async def _body(self, headers: dict[bytes, bytes], receive: Receive) -> bytes:
-        length = headers.get(b"content-length", b"0")
-        too_large = problem(413, f"the limit for the request body is {self._body_bytes_max} bytes")
-        if length.isdigit() and int(length) > self._body_bytes_max:
-            raise _ErrorResponse(too_large)
+    async def _body(self, request: Request) -> bytes:
+        # Starlette's own limit answers in plain text, and clients expect problem details.
         body = bytearray()
-        while True:
-            message = await receive()
-            if message["type"] == "http.disconnect":
-                raise _ErrorResponse(problem(400, "the client disconnected"))
-            body += message.get("body", b"")
-            if len(body) > self._body_bytes_max:
-                raise _ErrorResponse(too_large)
-            if not message.get("more_body", False):
-                return bytes(body)
+        try:
+            async for piece in request.stream():
+                body += piece
+                if len(body) > self._body_bytes_max:
+                    limit = f"the limit for the request body is {self._body_bytes_max} bytes"
+                    raise HTTPException(413, limit)
+        except ClientDisconnect:
+            raise HTTPException(400, "the client disconnected") from None
+        return bytes(body)
 
 
 _END: Final = object()
@@ -247,11 +210,55 @@ def _has_arrays(method: MethodSignature) -> bool:
     return any(map(contains_array_type, (*hints, method.signature.return_annotation)))
 
 
-def _check_content_type(route: Route, headers: dict[bytes, bytes], body: bytes) -> None:
-    wanted = LINES if route.takes_lines else "application/json"
-    given = headers.get(b"content-type", b"").partition(b";")[0].strip().lower()
-    if body and given != wanted.encode():
-        raise _ErrorResponse(problem(415, f"use the content type {wanted}"))
+async def _refuse(request: Request, error: Exception) -> Response:
+    assert isinstance(error, HTTPException)
+    detail = error.detail
+    if error.status_code == 404:
+        detail = f"no method has the path {request.url.path}: see {DOCUMENT_PATH}"
+    elif error.status_code == 405:
+        detail = (
+            f"use {'GET' if request.url.path.endswith(DOCUMENT_PATH) else 'POST'} for this path"
+        )
+    return response_of(problem(error.status_code, detail), error.headers)
+
+
+async def _until_disconnect(app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
+    """Run `app`, and cancel it when the client leaves. Starlette would let a call continue."""
+
+    async def wait_for_disconnect() -> None:
+        while (await receive())["type"] != "http.disconnect":
+            pass
+
+    work = asyncio.ensure_future(app(scope, receive, send))
+    disconnect = asyncio.ensure_future(wait_for_disconnect())
+    try:
+        await asyncio.wait((work, disconnect), return_when=asyncio.FIRST_COMPLETED)
+        if work.done():
+            await work
+    finally:
+        for task in (work, disconnect):
+            task.cancel()
+        await asyncio.gather(work, disconnect, return_exceptions=True)
+
+
+async def _response_to(call: Coroutine[Any, Any, Any], route: Route, seconds: float) -> Response:
+    """Await the call. The status of a stream is decided by its first item."""
+    try:
+        with deadline(seconds):
+            async with asyncio.timeout(seconds + GRACE):
+                result = await call
+                first = await anext(result, _END) if route.is_streaming else _END
+        if route.is_streaming:
+            return StreamingResponse(_lines(first, result, route), media_type=LINES)
+        return Response(route.encode(result), media_type=JSON)
+    except BaseException as raised:
+        if (task := asyncio.current_task()) is None or task.cancelling():
+            raise  # the client has disconnected; the method has not failed
+        error = _as_exception(raised)
+    details, pause = problem_of(error, route.method), retry_after(error)
+    if details.status == 500:
+        logger.error("%s raised", route.path, exc_info=error)
+    return response_of(details, None if pause is None else {"Retry-After": str(pause)})
 
 
 def _as_exception(error: BaseException) -> Exception:
@@ -263,43 +270,19 @@ def _as_exception(error: BaseException) -> Exception:
     return replacement
 
 
-def _error_response(error: Exception, route: Route) -> _ErrorResponse:
-    details = problem_of(error, route.method)
-    if details.status == 500:
-        logger.error("%s raised", route.path, exc_info=error)
-    seconds = retry_after(error)
-    return _ErrorResponse(details, {} if seconds is None else {"Retry-After": str(seconds)})
-
-
-async def _wait_for_disconnect(receive: Receive) -> None:
-    while (await receive())["type"] != "http.disconnect":
-        pass
-
-
-async def _send(
-    send: Send, status: int, content_type: str, body: bytes, headers: dict[str, str] | None = None
-) -> None:
-    pairs = {"Content-Type": content_type, "Content-Length": str(len(body)), **(headers or {})}
-    listed = [(name.lower().encode(), value.encode()) for name, value in pairs.items()]
-    await send({"type": "http.response.start", "status": status, "headers": listed})
-    await send({"type": "http.response.body", "body": body})
-
-
-async def _send_lines(send: Send, first: Any, items: AsyncIterator[Any], route: Route) -> None:
-    """Send a stream line by line.
+async def _lines(
+    first: Any, items: AsyncIterator[Any], route: Route
+) -> AsyncGenerator[bytes, None]:
+    """Yield a stream line by line.
 
     If the stream fails, the connection is closed in the middle of the body, because the status has
     already been sent.
     """
-    headers = [(b"content-type", LINES.encode())]
-    await send({"type": "http.response.start", "status": 200, "headers": headers})
     try:
         item = first
         while item is not _END:
-            line = route.encode(item) + b"\n"
-            await send({"type": "http.response.body", "body": line, "more_body": True})
+            yield route.encode(item) + b"\n"
             item = await anext(items, _END)
-        await send({"type": "http.response.body", "body": b""})
     except (asyncio.CancelledError, GeneratorExit):
         raise
     except BaseException as error:

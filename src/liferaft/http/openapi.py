@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from liferaft.http.idempotency import KEY_CHARACTERS_MAX, KEY_HEADER
 from liferaft.http.problems import CONTENT_TYPE, TITLES, Problem
 from liferaft.http.route import Route
 from liferaft.rpc.wire.values import PublicTypes
@@ -51,7 +52,7 @@ def _operation(route: Route, body: Any, result: Any) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": f"{route.object_name}.{method.name}",
         "tags": [route.object_name],
-        "parameters": [_TIMEOUT],
+        "parameters": [_TIMEOUT] if method.is_query else [_TIMEOUT, _KEY],
         "responses": {
             "200": {"description": _result_text(route), "content": {kind: {"schema": result}}},
             **{str(status): {"$ref": f"#/components/responses/{status}"} for status in _STATUSES},
@@ -85,6 +86,15 @@ _TIMEOUT: Final[Mapping[str, Any]] = {
     "description": "Time limit of the call in seconds.",
     "required": False,
     "schema": {"type": "number", "minimum": 1e-3, "maximum": 1e6},
+}
+
+
+_KEY: Final[Mapping[str, Any]] = {
+    "name": KEY_HEADER,
+    "in": "header",
+    "description": "A cluster executes requests with the same key and the same arguments once.",
+    "required": False,
+    "schema": {"type": "string", "minLength": 1, "maxLength": KEY_CHARACTERS_MAX},
 }
 
 

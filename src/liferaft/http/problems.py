@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
+from starlette.responses import Response
 
 from liferaft.errors import (
     ClusterReplaced,
@@ -48,6 +49,7 @@ class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
 
 TITLES: Final[Mapping[int, str]] = {
     400: "Bad Request",
+    401: "Unauthorized",
     403: "Forbidden",
     404: "Not Found",
     405: "Method Not Allowed",
@@ -81,6 +83,11 @@ _PERMANENT: Final = (NoSuchObject, PermissionDenied, ReadOnly)
 def problem(status: int, detail: str = "") -> Problem:
     """Return the body of an error response, with the title that belongs to the HTTP status."""
     return Problem(TITLES[status], status, detail)
+
+
+def response_of(details: Problem, headers: Mapping[str, str] | None = None) -> Response:
+    """Return the HTTP response with this body."""
+    return Response(msgspec.json.encode(details), details.status, headers, CONTENT_TYPE)
 
 
 def problem_of(error: BaseException, method: MethodSignature) -> Problem:

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from liferaft.errors import InvalidArgument
+from liferaft.http.idempotency import KEY_HEADER, stub_for_key
 from liferaft.rpc.runtime.stub import is_stub, method_of_stub
 from liferaft.rpc.runtime.threads import CallThread, ThreadIterator, ThreadPool
 from liferaft.rpc.runtime.typed_calls import acall
@@ -41,6 +42,7 @@ class Route:
         self.body_type = _body_type(object_name, method)
         self.result_type = _item_type(method.signature.return_annotation)
         self._threads = threads
+        self._implementation = implementation
         if is_stub(implementation):
             # `acall` needs no thread while it waits. If each call used a thread, a few waiting
             # queries would occupy the whole pool and block the commands that they wait for.
@@ -86,6 +88,14 @@ class Route:
                 result = ThreadIterator(await thread.run(functools.partial(iter, result)), thread)
                 stack.pop_all()
             return result
+
+    async def call_once(self, arguments: tuple[Any, ...], key: str, body: bytes) -> Any:
+        """Call the method, unless the cluster has the reply to a request with this key and body."""
+        if self.is_streaming or self.takes_lines or self.method.is_oneway:
+            raise InvalidArgument(f"{KEY_HEADER} does not work for streams and one-way methods")
+        async with stub_for_key(self._implementation, key, self.path, body) as stub:
+            function = functools.partial(acall, method_of_stub(stub, self.method.name))
+            return await self.method.prepare(function, arguments)()
 
     def _items(self, body: bytes) -> Any:
         """Return the items of a body that has one item on each line."""

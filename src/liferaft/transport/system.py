@@ -37,20 +37,20 @@ class SystemNetwork:
             )
         self._frame_timeout = frame_timeout
         self._names = NameConnector()
-        self._tls = tls
+        self.tls = tls
         self._is_insecure = is_insecure
         # Clients and servers verify certificates differently. Each set of credentials is loaded on
         # first use.
         self._client_credentials: Credentials | None = None
-        self._server_credentials: Credentials | None = None
+        self.server_credentials: Credentials | None = None
 
     async def connect(self, address: Address) -> Transport:
         """Connect to the listener; raises `Unreachable` if no process listens there."""
         _check_kind(address)
         if address.kind == "unix":
             return await connect_unix(address, frame_timeout=self._frame_timeout)
-        if self._tls is not None and self._client_credentials is None:
-            self._client_credentials = Credentials(self._tls, is_server=False)
+        if self.tls is not None and self._client_credentials is None:
+            self._client_credentials = Credentials(self.tls, is_server=False)
         connect = functools.partial(
             connect_tcp,
             address,
@@ -72,8 +72,8 @@ class SystemNetwork:
                 accept,
                 frame_timeout=self._frame_timeout,
             )
-        if self._tls is not None:
-            self._server_credentials = Credentials(self._tls, is_server=True)
+        if self.tls is not None:
+            self.server_credentials = Credentials(self.tls, is_server=True)
         elif not (self._is_insecure or address.is_loopback):
             raise AddressError(
                 f"{address} can be reached from other machines, and without TLS every process there"
@@ -84,7 +84,7 @@ class SystemNetwork:
             address,
             accept,
             frame_timeout=self._frame_timeout,
-            credentials=self._server_credentials,
+            credentials=self.server_credentials,
         )
 
 
@@ -93,6 +93,21 @@ def _check_kind(address: Address) -> None:
         raise AddressError(f"{address} exists only inside one process: use host:port or unix:/path")
     if address.kind == "unix" and not HAS_UNIX_SOCKETS:
         raise AddressError(f"{address} is a Unix socket, which this system lacks: use host:port")
+
+
+def refusal_of(network: Network) -> str:
+    """Return the likely reason why a server closed a new connection, as the end of a sentence.
+
+    A server cannot send that reason if the TLS handshake fails. It follows from what the client
+    lacks.
+    """
+    if not isinstance(network, SystemNetwork):
+        return ""
+    if network.tls is None:
+        return ": it probably requires TLS, which this client does not use (tls=, --tls-authority)"
+    if not network.tls.certificate:
+        return ": it probably requires a client certificate, and none is set (--tls-certificate)"
+    return f": it probably does not accept the client certificate {network.tls.certificate}"
 
 
 def choose_network(network: Network | None, tls: Tls | None, *, is_insecure: bool) -> Network:

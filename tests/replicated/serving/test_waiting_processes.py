@@ -49,7 +49,7 @@ def test_waiting_requests_occupy_no_thread_of_the_gateway(
 
     async def requests() -> None:
         transport, key = httpx.ASGITransport(gateway), {"key": "a"}
-        async with httpx.AsyncClient(transport=transport, base_url="http://test") as client:
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
             kept, left = (asyncio.create_task(client.post("/Board/text", json=key)) for _ in "ab")
             await asyncio.to_thread(wait_for_queries, cluster, 2)
             left.cancel()

@@ -57,6 +57,7 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import FRAME_BYTES_MAX, Network, Transport
+from liferaft.transport.system import refusal_of
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -131,7 +132,7 @@ class ClientConnection(CallDriver):
         self.lender: Final = SocketLender(calls, self.begin)
         self._network = network
         self._inquiry: asyncio.Task[None] | None = None
-        self._transport: Transport | None = None
+        self.transport: Transport | None = None
         self._events: _ConnectionEvents | None = None
         # The last transport that this client closed after sending `Goodbye`. That transport may
         # still be flushing its write buffer.
@@ -162,6 +163,11 @@ class ClientConnection(CallDriver):
     def is_bound(self) -> bool:
         """Whether the handshake is complete and the server accepts new calls."""
         return self._calls.state is State.BOUND
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the server that answered last is a node of a cluster."""
+        return bool(self._calls.handshake.is_durable)
 
     @property
     def failure(self) -> LiferaftError | None:
@@ -210,10 +216,7 @@ class ClientConnection(CallDriver):
             if type(reason) is ConnectionLost:
                 # The handshake did not finish, so no call was sent. Raise `Unreachable`, which
                 # guarantees that nothing was executed.
-                reason = Unreachable(
-                    f"{reason} before it answered: it has too many connections, only one side uses"
-                    " TLS, or it does not accept the client's certificate"
-                )
+                reason = Unreachable(str(reason))
             elif isinstance(reason, Unreachable) and str(self.addresses[0]) not in str(reason):
                 reason = Unreachable(f"no server answers at {self.address_text}: {reason}")
             raise reason from None
@@ -229,9 +232,9 @@ class ClientConnection(CallDriver):
         self._set_closed("is closed")
         self._calls.fail_all(StubClosed(f"the {self.interface.name} stub was closed"))
         self._finish_wait_bound(StubClosed(f"the {self.interface.name} stub was closed"))
-        if self._transport is not None:
-            self._transport.send(encode(wire.Goodbye("closed by the client", is_final=True)))
-            self._transport.close()
+        if self.transport is not None:
+            self.transport.send(encode(wire.Goodbye("closed by the client", is_final=True)))
+            self.transport.close()
         self._flush()
         if self._reconnecting is not None:
             self._reconnecting.cancel()
@@ -240,7 +243,7 @@ class ClientConnection(CallDriver):
     @override
     async def aclose(self) -> None:
         """Close the connection, and wait until its socket is closed."""
-        transports, reconnecting = (self._transport, self._closing), self._reconnecting
+        transports, reconnecting = (self.transport, self._closing), self._reconnecting
         self.close()
         if self._stopping_callbacks:
             await asyncio.wait(self._stopping_callbacks)
@@ -252,7 +255,7 @@ class ClientConnection(CallDriver):
 
     def send_now(self, frame: CallFrame) -> None:
         """Write an encoded one-way call to the socket at once. Without a connection it is lost."""
-        transport = self._transport
+        transport = self.transport
         if transport is not None and self._calls.state.is_bound:
             transport.send(frame)
             transport.flush()
@@ -358,7 +361,7 @@ class ClientConnection(CallDriver):
         # With references, the server may call back at any time, so the loop keeps the socket.
         # Otherwise lend it now, before the thread wakes up and makes its next call.
         if type(call.waiter) is ThreadCall and not self._has_references:
-            self.lender.note_answer(call, self._transport, self._loop.time)
+            self.lender.note_answer(call, self.transport, self._loop.time)
         super()._answered(call, outcome)
 
     @override
@@ -377,7 +380,7 @@ class ClientConnection(CallDriver):
             self._leave(effect)
 
     def _connected(self) -> None:
-        calls, transport = self._calls, self._transport
+        calls, transport = self._calls, self.transport
         assert transport is not None
         self._book.bound()
         transport.limit_frames(max(calls.frame_bytes_max, FRAME_BYTES_MAX))
@@ -405,8 +408,8 @@ class ClientConnection(CallDriver):
             return
         if disconnect.address is not None:
             self._redirected(disconnect.address)
-        if disconnect.is_graceful and self._transport is not None:
-            self._closing = self._transport
+        if disconnect.is_graceful and self.transport is not None:
+            self._closing = self.transport
             self._closing.close()
         is_gone = disconnect.address is None and not isinstance(disconnect.reason, Refused)
         self._events.end(disconnect.reason, is_gone=is_gone, stays=disconnect.stays)
@@ -571,7 +574,7 @@ class ClientConnection(CallDriver):
         """Run the connection until either side ends it."""
         opened_at = self._loop.time()
         events = _ConnectionEvents(self, self._loop.create_future())
-        self._transport, self._events = transport, events
+        self.transport, self._events = transport, events
         self._send = transport.send
         transport.start(events)
         silent = Unreachable("the server does not answer the handshake")
@@ -595,11 +598,13 @@ class ClientConnection(CallDriver):
             timer.cancel()
             self._end_loan()
             was_bound = self._calls.state.is_bound
-            self._transport = self._events = self._send = None
+            self.transport = self._events = self._send = None
             events.is_current = False
             if not self.is_closed and not transport.is_closed:
                 transport.abort()
             reason = reason or ConnectionLost(f"{transport.peer}: closed")
+            if type(reason) is ConnectionLost and self._calls.state is State.GREETING:
+                reason = ConnectionLost(f"{reason} before it answered{refusal_of(self._network)}")
             self._calls.connection_lost(self._book.failed(reason), stays=events.stays)
             self._flush()
             if was_bound and self._loop.time() - opened_at > SETTLED_AFTER:

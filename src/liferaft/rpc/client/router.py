@@ -40,7 +40,7 @@ class Router(Connection):
     def __init__(
         self,
         addresses: Sequence[Address],
-        make: Callable[[Sequence[Address]], ClientConnection],
+        make: Callable[..., ClientConnection],
         balance: Balance = "failover",
     ) -> None:
         self._is_balanced = balance != "failover"
@@ -49,7 +49,7 @@ class Router(Connection):
         """The connections that take new calls."""
         self.interface = self.connections[0].interface
         self.timeout = self.connections[0].timeout
-        self._make = make
+        self.make = make
         self._balance = balance
         self._turn = 0
         self._draining: dict[ClientConnection, None] = {}
@@ -223,7 +223,7 @@ class Router(Connection):
     def replace(self, leaving: ClientConnection, addresses: Sequence[Address]) -> None:
         """See `Owner`."""
         self._draining[leaving] = None
-        self.connections = [self._make(addresses)]
+        self.connections = [self.make(addresses)]
         self.open()
 
     def take_over(self, calls: Sequence[PendingCall[Any]]) -> None:

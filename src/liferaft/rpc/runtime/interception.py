@@ -118,32 +118,32 @@ class InterceptedConnection(Connection):
     def __init__(self, inner: Connection, interceptors: Sequence[Interceptor]) -> None:
         self.interface = inner.interface
         self.timeout = inner.timeout
-        self._inner = inner
+        self.inner = inner
         self._interceptors = tuple(interceptors)
         self._tasks: Tasks = {}
 
     @property
     @override
     def address_text(self) -> str:
-        return self._inner.address_text
+        return self.inner.address_text
 
     @property
     @override
     def is_closed(self) -> bool:
-        return self._inner.is_closed
+        return self.inner.is_closed
 
     @property
     @override
     def is_in_use(self) -> bool:
-        return bool(self._tasks) or self._inner.is_in_use
+        return bool(self._tasks) or self.inner.is_in_use
 
     @override
     def open(self) -> None:
-        self._inner.open()
+        self.inner.open()
 
     @override
     async def wait_bound(self) -> None:
-        await self._inner.wait_bound()
+        await self.inner.wait_bound()
 
     @override
     async def call(self, request: CallRequest) -> Any:
@@ -154,7 +154,7 @@ class InterceptedConnection(Connection):
             if is_begun and has_streams:
                 raise not_repeatable()
             is_begun = True
-            return self._inner.call(changed)
+            return self.inner.call(changed)
 
         # One ambient deadline covers the interceptors and all attempts, so that retries must end.
         left, request.time_left = request.time_left, None
@@ -169,7 +169,7 @@ class InterceptedConnection(Connection):
 
         def begin(follow: Follow) -> Awaitable[Any]:
             return self._through(
-                request, lambda changed: follow(lambda: self._inner.start_streaming(changed))
+                request, lambda changed: follow(lambda: self.inner.start_streaming(changed))
             )
 
         return start_deferred(begin, tasks=self._tasks, is_closed=lambda: self.is_closed)
@@ -179,7 +179,7 @@ class InterceptedConnection(Connection):
         """Send the call. If an interceptor raises, the event loop logs the exception."""
 
         async def send(changed: CallRequest) -> None:
-            self._inner.notify(changed)
+            self.inner.notify(changed)
 
         spawn(lambda: self._through(request, send), self._tasks)
 
@@ -187,13 +187,13 @@ class InterceptedConnection(Connection):
     def close(self) -> None:
         for task in self._tasks:
             task.cancel()
-        self._inner.close()
+        self.inner.close()
 
     @override
     async def aclose(self) -> None:
         for task in self._tasks:
             task.cancel()
-        await self._inner.aclose()
+        await self.inner.aclose()
 
     def _through(
         self, request: CallRequest, send: Callable[[CallRequest], Awaitable[Any]]

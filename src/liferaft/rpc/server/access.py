@@ -84,14 +84,15 @@ class Tokens:
 
 
 def _digest(token: str) -> bytes:
-    return hashlib.sha256(token.encode("utf-8", "surrogatepass")).digest()
+    # A token from a file or a Kubernetes secret often ends in a newline.
+    return hashlib.sha256(token.strip().encode("utf-8", "surrogatepass")).digest()
 
 
 def _digested(roles_by_token: Mapping[str, Collection[str]]) -> dict[bytes, Roles]:
     for token, roles in roles_by_token.items():
-        if not TOKEN_CHARACTERS_MIN <= len(token) <= TOKEN_CHARACTERS_MAX:
+        if not TOKEN_CHARACTERS_MIN <= len(token.strip()) <= TOKEN_CHARACTERS_MAX:
             raise ConfigurationError(
-                f"a token has {len(token)} characters: give {TOKEN_CHARACTERS_MIN} to "
+                f"a token has {len(token.strip())} characters: give {TOKEN_CHARACTERS_MIN} to "
                 f"{TOKEN_CHARACTERS_MAX}, such as `liferaft certs token` makes"
             )
         if isinstance(roles, str):

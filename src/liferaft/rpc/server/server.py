@@ -133,6 +133,8 @@ class Server:
         """The encoded `Members` frame, if the server is a node of a cluster."""
         self.redirect_reason = redirect_reason
         self.tokens = tokens
+        self.on_refused: Callable[[str, str], None] = self.warn
+        """Called with the address of a client whose token is refused, and with the reason."""
         self.limits = limits or Limits()
         self.frame_bytes_max = self.limits.frame_bytes_max
         self.incarnation = random.randbytes(INCARNATION_BYTES)
@@ -475,6 +477,8 @@ LEND_AGAIN_AFTER: Final = 100
 """The number of calls after which a connection tries again to lend its socket."""
 
 _NOTHING: Final[Roles] = frozenset()
+_NO_TOKEN: Final = "the server requires a token, and the client has none (token=, --token-file)"  # noqa: S105
+_WRONG_TOKEN: Final = "the server requires a token, and does not accept this one"  # noqa: S105
 
 
 class ServedConnection:
@@ -496,7 +500,8 @@ class ServedConnection:
             in_flight_max=server.limits.in_flight_max,
             redirect_reason=server.redirect_reason,
         )
-        self._is_admitted = server.tokens is None
+        # Why the client's token is not accepted; empty if it is.
+        self._token_problem = "" if server.tokens is None else _NO_TOKEN
         self._server = server
         self._binding: set[str] = set()
         self._is_ended = False
@@ -612,7 +617,9 @@ class ServedConnection:
         server = self._server
         if server.tokens is not None:
             roles = server.tokens.roles_of(frame.token)
-            self._is_admitted, self._protocol.roles = roles is not None, roles or _NOTHING
+            self._protocol.roles = roles or _NOTHING
+            problem = _WRONG_TOKEN if frame.token else _NO_TOKEN
+            self._token_problem = problem if roles is None else ""
         self.send(encode(wire.Welcome(frame.version, server.incarnation, server.frame_bytes_max)))
 
     def _bind(self, frame: wire.Bind) -> None:
@@ -627,9 +634,9 @@ class ServedConnection:
         session, asked = self.session, frame.object
         assert session is not None
         try:
-            if not self._is_admitted:
-                text = "the server requires a token, and does not accept this one"
-                raise Unauthenticated(text)
+            if self._token_problem:
+                self._server.on_refused(self.transport.peer, self._token_problem)
+                raise Unauthenticated(self._token_problem)
             name, dispatcher = self._server.find(asked, frame)
             description = _description_for(frame, dispatcher)
             if self._server.refuses(session, dispatcher):

@@ -1,0 +1,71 @@
+"""`Idempotency-Key`: a cluster executes a repeated POST once, through any gateway.
+
+A cluster stores the reply to each command under the client's session and the number of the call. So
+a request with a key becomes call 1 of a session whose id is a digest of the request. The gateway
+stores nothing, and the rule holds as long as the cluster keeps the session.
+"""
+
+import hashlib
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from random import Random
+from typing import Any, Final
+
+import msgspec
+from typing_extensions import override
+
+from liferaft.errors import InvalidArgument
+from liferaft.rpc.client.router import Router
+from liferaft.rpc.runtime.interception import InterceptedConnection
+from liferaft.rpc.runtime.stub import borrowing_stub, core_of, is_stub
+
+KEY_HEADER: Final = "Idempotency-Key"
+KEY_CHARACTERS_MAX: Final = 255
+
+_NEEDS_CLUSTER: Final = (
+    f"{KEY_HEADER} works only for the objects of a cluster. Nothing was executed: send the request"
+    " without this header"
+)
+
+
+class _SessionOfRequest(Random):
+    """Gives a connection the same session id for each request with the same digest."""
+
+    def __init__(self, digest: bytes) -> None:
+        super().__init__()
+        self._digest = digest
+
+    @override
+    def randbytes(self, n: int) -> bytes:
+        return self._digest[:n]
+
+
+@asynccontextmanager
+async def stub_for_key(stub: object, key: str, method: str, body: bytes) -> AsyncIterator[Any]:
+    """Yield a stub like `stub` for exactly one call, which is that of this request.
+
+    `body` is valid JSON. Raises `InvalidArgument` for a wrong key, or if `stub` is no stub of a
+    cluster, and the errors of connecting.
+    """
+    if not 0 < len(key) <= KEY_CHARACTERS_MAX:
+        raise InvalidArgument(f"{KEY_HEADER} must have 1 to {KEY_CHARACTERS_MAX} characters")
+    router = core_of(stub).connection if is_stub(stub) else None
+    if isinstance(router, InterceptedConnection):
+        # An interceptor could retry, and would then send the command under a second number.
+        router = router.inner
+    if not isinstance(router, Router):
+        raise InvalidArgument(_NEEDS_CLUSTER)
+    shared = router.connections[0]
+    # White space and the order of the members do not change a request.
+    arguments = msgspec.json.decode(body or b"{}")
+    request = msgspec.json.encode([key, method, arguments], order="sorted")
+    session = _SessionOfRequest(hashlib.blake2b(request).digest())
+    connection = router.make(shared.addresses, random=session, is_balanced=False)
+    connection.open()
+    try:
+        await connection.wait_bound()
+        if not connection.is_durable:
+            raise InvalidArgument(_NEEDS_CLUSTER)
+        yield borrowing_stub(connection)
+    finally:
+        await connection.aclose()

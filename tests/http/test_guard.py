@@ -1,0 +1,46 @@
+"""Web pages of other sites cannot call the methods of a gateway."""
+
+import pytest
+
+from liferaft.errors import ConfigurationError
+from liferaft.http import Gateway
+from tests.http.test_gateway import Todo, TodoList, client_of
+
+
+@pytest.mark.parametrize(
+    ("host", "origin", "is_allowed"),
+    [
+        ("127.0.0.1:8080", None, True),
+        ("[::1]:8080", "http://[::1]:8080", True),
+        ("LOCALHOST", None, True),
+        ("api.example", "https://api.example", True),
+        ("api.example", "https://shop.example", True),
+        ("evil.example", None, False),
+        ("evil.example:8080", "http://evil.example:8080", False),
+        ("127.0.0.1.evil.example", None, False),
+        ("[", None, False),
+        ("127.0.0.1:8080", "http://evil.example", False),
+        ("127.0.0.1:8080", "http://127.0.0.1:9999", False),
+        ("127.0.0.1:8080", "null", False),
+    ],
+)
+async def test_only_known_hosts_and_origins_reach_a_method(
+    host: str, origin: str | None, is_allowed: bool
+) -> None:
+    todo, app = TodoList(), Gateway(hosts=["api.example"], origins=["https://shop.example"])
+    app.host(todo, Todo)
+    headers = {"Host": host} | ({"Origin": origin} if origin else {})
+    async with client_of(app) as client:
+        added = await client.post("/Todo/add", json={"text": "milk"}, headers=headers)
+        described = await client.get("/openapi.json", headers=headers)
+    app.close()
+
+    assert {200 if is_allowed else 403} == {added.status_code, described.status_code}
+    assert is_allowed == bool(await todo.items())
+    if origin == "https://shop.example":
+        assert origin == added.headers["access-control-allow-origin"]
+
+
+def test_a_string_is_not_taken_for_a_list_of_hosts() -> None:
+    with pytest.raises(ConfigurationError):
+        Gateway(hosts="*.example")

@@ -1,0 +1,61 @@
+"""A cluster executes a POST with an `Idempotency-Key` once."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft.http import Gateway
+from liferaft.interceptors import retry
+from liferaft.recipes.todo import Todo, TodoList
+from liferaft.testing.local import LocalClusterFactory
+from liferaft.transport.leaky import Leak
+from liferaft.transport.memory import MemoryNetwork
+from tests.http.test_gateway import client_of
+
+
+async def add(stub: object, key: str, body: str = '{"text": "milk", "by": "ann"}') -> Any:
+    """Send a request through a new gateway."""
+    gateway = Gateway(timeout=60)
+    gateway.host(stub, Todo)
+    async with client_of(gateway) as client:
+        headers = {"Idempotency-Key": key, "Content-Type": "application/json"}
+        response = await client.post("/Todo/add", content=body, headers=headers)
+    gateway.close()
+    return response.json()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_a_repeated_request_gets_the_first_reply_from_any_gateway_and_leader(
+    local_cluster: LocalClusterFactory,
+) -> None:
+    leak = Leak(loss=0.05, duplicate=0.1)
+    async with local_cluster.on_loop(TodoList, leak=leak) as cluster:
+        leader = await cluster.wait_leader()
+        stub: Any = await liferaft.aconnect(
+            Todo, cluster.address, timeout=60, interceptors=[retry()]
+        )
+        replies = await asyncio.gather(*(add(stub, "a") for _ in range(3)))
+        await cluster.kill(leader.node_id)
+        replies.append(await add(stub, "a", '{"by":"ann","text":"milk"}'))
+        others = [await add(stub, "b"), await add(stub, "a", '{"text": "tea"}')]
+        too_long = await add(stub, "x" * 256)
+        items = await stub.items()
+        await liferaft.aclose(stub)
+
+    assert [replies[0]] * 4 == replies
+    assert [1, 2, 3] == [each["id"] for each in (replies[0], *others)]
+    assert (3, 422) == (len(items), too_long["status"])
+
+
+async def test_an_object_without_a_cluster_refuses_the_key_and_executes_nothing() -> None:
+    todo, network = TodoList(), MemoryNetwork()
+    async with await liferaft.aserve(todo, Todo, "memory:todo", network=network):
+        stub = await liferaft.aconnect(Todo, "memory:todo", network=network)
+        refusals = [await add(each, "a") for each in (todo, stub)]
+        await liferaft.aclose(stub)
+
+    assert all("only for the objects of a cluster" in each["detail"] for each in refusals)
+    assert [] == todo.items()
