@@ -3,7 +3,7 @@ PYTHON ?= python3
 BIN    := .venv/bin
 PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
 PYTEST := $(BIN)/python -m pytest -q -n 2 --dist worksteal
-JS     := $(shell find clients src tests -name '*.js' -o -name '*.mjs')
+JS     := $(shell find clients src tests -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
 
 # Unset it, or each of the many test processes would compile all modules again.
 export PYTHONDONTWRITEBYTECODE :=
@@ -14,9 +14,10 @@ export DENO_NO_UPDATE_CHECK := 1
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-10s %s\n", $$1, $$2}' Makefile
 
-demo: .venv/.cli ## Run three nodes and four clients, kill the leader, and check the result
-	@$(BIN)/liferaft demo
+demo: .venv/.cli $(if $(DASHBOARD),.venv/.http) ## Run three nodes and four clients, kill the leader, and check the result
+	@$(BIN)/liferaft demo $(if $(DASHBOARD),--dashboard)
 	@printf '%s\n' '' 'To try next, after `. .venv/bin/activate`:' \
+	  '  make demo DASHBOARD=1                   watch the same run in the browser' \
 	  '  liferaft demo --keep                    keep the cluster, and call it yourself' \
 	  '  liferaft sim --seed 1 --trace run.html  simulate faults; open run.html in a browser' \
 	  '  python examples/todo_rpc/server.py      share a to-do list (examples/todo_rpc/README.md)' \
@@ -66,8 +67,12 @@ $(BIN)/pip:
 	@$(PIP) -e '.[cli]'
 	@touch $@
 
+.venv/.http: .venv/.cli
+	@$(PIP) -e '.[http]'
+	@touch $@
+
 .venv/.dev: pyproject.toml constraints.txt | $(BIN)/pip
 	@echo 'Installing liferaft and the development tools into .venv'
 	@$(PIP) --upgrade 'pip>=25.1'
 	@$(PIP) -e '.[all]' --group dev --group bench --group fuzz
-	@touch $@ .venv/.cli
+	@touch $@ .venv/.cli .venv/.http

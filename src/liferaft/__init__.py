@@ -11,9 +11,9 @@ The packages, from the highest layer to the lowest:
 
     cli                        the command `liferaft`
     demo, testing              the demonstration; clusters for your tests
-    sim                        the cluster simulator
+    sim, dashboard             the cluster simulator; the operator's web page
     recipes                    locks, a key-value store, queues and schedules that are ready to use
-    http, interceptors, ops    HTTP access; retries, metrics, tracing; `Node` and node processes
+    http, interceptors, ops    HTTP access; retries, tracing; node processes, status, administration
     api                        serve and connect
     replicated                 runs a class as a replicated state machine
     cluster                    one node: connects raft, storage and rpc
@@ -73,8 +73,12 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
+    from liferaft.ops.admin import Admin
     from liferaft.ops.client import Client
     from liferaft.ops.embedded.handle import Node
+    from liferaft.ops.health import ClusterStatus
+    from liferaft.ops.monitoring.report import NodeFigures
+    from liferaft.ops.status import Monitor, astatus, status
     from liferaft.replicated.object_api import (
         after,
         cancel_timer,
@@ -108,11 +112,13 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AddressError",
+    "Admin",
     "BackgroundLoop",
     "CalleeStub",
     "CallerStubCreator",
     "Client",
     "ClusterReplaced",
+    "ClusterStatus",
     "ConfigurationError",
     "ConnectionLost",
     "DamagedLog",
@@ -133,10 +139,12 @@ __all__ = [
     "LiferaftError",
     "Limits",
     "MemoryLimits",
+    "Monitor",
     "NoLeader",
     "NoSuchObject",
     "Node",
     "NodeExited",
+    "NodeFigures",
     "NotYet",
     "OutcomeUnknown",
     "Overloaded",
@@ -162,6 +170,7 @@ __all__ = [
     "adescribe",
     "after",
     "aserve",
+    "astatus",
     "cancel_timer",
     "cancelled",
     "changed",
@@ -184,6 +193,7 @@ __all__ = [
     "random",
     "role",
     "serve",
+    "status",
     "time_left",
     "uuid4",
     "version",
@@ -221,6 +231,10 @@ _MODULES: Final = {
     **dict.fromkeys(("deadline", "time_left"), "liferaft.rpc.context.deadline"),
     "BackgroundLoop": "liferaft.api",
     "Client": "liferaft.ops.client",
+    "Admin": "liferaft.ops.admin",
+    "ClusterStatus": "liferaft.ops.health",
+    "NodeFigures": "liferaft.ops.monitoring.report",
+    **dict.fromkeys(("Monitor", "astatus", "status"), "liferaft.ops.status"),
     "Description": "liferaft.rpc.schema.description",
     "interface_class": "liferaft.rpc.schema.generation",
     "Within": "liferaft.rpc.context.reads",

@@ -17,7 +17,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import BinaryIO, Final, NoReturn
 
 from liferaft.errors import ConfigurationError
 
@@ -124,6 +124,22 @@ def living_processes() -> list[tuple[int, int]]:
     return [(int(pid), int(parent)) for pid, parent, state in rows if state[0] not in "ZX"]
 
 
+def resident_bytes() -> int:
+    """Return the memory that this process uses. macOS knows only the highest value so far."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+    except OSError:
+        unit = 1 if sys.platform == "darwin" else 1024
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit
+
+
+def notify_service_manager(message: str) -> None:
+    """Send a line such as READY=1 to systemd, if it has started this process; see sd_notify(3)."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+            sender.sendto(message.encode(), "\0" + address[1:] if address[0] == "@" else address)
+
+
 def open_files_max() -> int | None:
     """Return this process's limit on open files; None if it has no limit."""
     if sys.platform == "win32":
@@ -145,6 +161,12 @@ def raise_open_files_max(wanted: int) -> None:
 
 
 # Files. All functions raise `OSError`.
+
+
+def create_private(path: Path) -> BinaryIO:
+    """Open an empty file for writing. From its creation on, only its owner can read it."""
+    path.unlink(missing_ok=True)
+    return open(path, "xb", opener=lambda name, flags: os.open(name, flags, 0o600))
 
 
 def sync_data(descriptor: int) -> None:

@@ -11,18 +11,17 @@ from msgspec.structs import replace
 
 import liferaft
 from liferaft.cli import main
-from liferaft.cli.status import describe, summarize
-from liferaft.cluster.admin.interface import Member, Membership, NodeStatus, VersionStatus
+from liferaft.cli.status import describe
+from liferaft.cluster.admin.interface import VersionStatus
 from liferaft.errors import ConfigurationError
+from liferaft.ops.health import summarize
 from liferaft.ops.local_cluster import free_addresses
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_edited_nodes import cluster_status
 from tests.docs.pages import wait_until
 from tests.ops.embedded.hosted import Alarm
+from tests.ops.reports import LEADER, report_of
 from tests.replicated.tills import Till
-
-LEADER = NodeStatus("n1", "shop", "leader", 2, "n1", 5, 5, 5)
-MEMBERSHIP = Membership((Member("n1", "a:1", "voter", True, 5, 0, "up to date"),), "n1", 0)
 
 
 @pytest.mark.slow
@@ -57,12 +56,6 @@ def test_the_status_follows_the_loss_of_nodes(
         assert wait_until(lambda: shows(3, "--timeout=0.2", health="unavailable", leader=None))
 
 
-def test_a_leader_that_cannot_execute_commands_is_unavailable() -> None:
-    assert "healthy" == summarize(LEADER, MEMBERSHIP, []).health
-    assert "unavailable" == summarize(replace(LEADER, problem="other code"), MEMBERSHIP, []).health
-    assert "unavailable" == summarize(LEADER, replace(MEMBERSHIP, spare=-1), []).health
-
-
 @pytest.mark.parametrize(
     ("versions", "line"),
     [
@@ -82,7 +75,7 @@ def test_a_leader_that_cannot_execute_commands_is_unavailable() -> None:
     ],
 )
 def test_the_text_explains_the_versions(versions: VersionStatus, line: str) -> None:
-    found = summarize(replace(LEADER, versions=versions), MEMBERSHIP, [])
+    found = summarize([report_of(replace(LEADER, versions=versions))], {}, {})
 
     assert line in describe(found).splitlines()
 
@@ -100,35 +93,3 @@ def test_a_failed_snapshot_makes_the_cluster_degraded() -> None:
 
         assert ("degraded", "healthy") == (found.health, cluster_status(cluster).health)
         assert "n2: it cannot store a snapshot: Till.extra" in found.problems[0]
-
-
-@pytest.mark.parametrize(
-    ("halted", "snapshot_problem", "advice"),
-    [
-        ("n2", "", "restart the next node that runs the old code"),
-        ("n2 n3", "", "keep n1 running until the others have copied its state"),
-        ("n2 n3", "it cannot store a snapshot", "do not restart n1"),
-        ("n1 n2 n3", "", "advice: follow the advice in the log of n1, n2, n3"),
-    ],
-)
-def test_the_text_never_advises_to_restart_the_last_node_with_the_state(
-    halted: str, snapshot_problem: str, advice: str
-) -> None:
-    names = ("n1", "n2", "n3")
-    members = tuple(
-        Member(
-            each,
-            "a:1",
-            "voter",
-            False,
-            5,
-            0,
-            "stopped applying" if each in halted else "up to date",
-        )
-        for each in names
-    )
-    leader, *followers = (replace(LEADER, node_id=each) for each in names)
-    leader = replace(leader, snapshot_problem=snapshot_problem)
-
-    assert advice in describe(summarize(leader, replace(MEMBERSHIP, members=members), followers))
-    assert "advice" not in describe(summarize(LEADER, MEMBERSHIP, []))

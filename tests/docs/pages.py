@@ -117,7 +117,7 @@ class Shell:
 
         def succeeds() -> bool:
             # A subshell keeps the shell's notices about killed jobs out of the output.
-            is_builtin = re.match(r"kill |wait |\w+=", command)
+            is_builtin = re.match(r"kill |wait |export |\w+=", command)
             status = self._execute(
                 command if is_builtin else f"({command}\n) </dev/null >{output} 2>&1"
             )

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.cli.connection import is_silent
 from liferaft.ops.local_cluster import LocalCluster
+from liferaft.ops.node_connection import probe
 from tests.cli.harness import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -43,7 +43,7 @@ async def test_an_endless_command_is_named_and_can_be_skipped(tmp_path: Path) ->
         async with cluster_of(tmp_path, 1) as cluster:
             plan = await liferaft.aconnect(Plan, cluster.address, timeout=30.0)
             assert 30 == await liferaft.acall(plan.advance, 10, 25)
-            assert not await is_silent(cluster.address)
+            await probe(cluster.address)
             with pytest.raises(liferaft.LiferaftError), liferaft.deadline(2.0):
                 await liferaft.acall(plan.advance, 0, 40)
             await liferaft.aclose(plan)
@@ -53,7 +53,8 @@ async def test_an_endless_command_is_named_and_can_be_skipped(tmp_path: Path) ->
             status = await asyncio.to_thread(run, "status", cluster.address, "--timeout=0.5")
             assert "accepts connections but does not answer" in status.stdout
             assert 128 + signal.SIGINT == await cluster.stop_node("n1"), "one signal ends the node"
-            assert not await is_silent(cluster.address)
+            with pytest.raises(liferaft.Unreachable, match="connection refused"):
+                await probe(cluster.address)
 
         async with cluster_of(tmp_path, 1, f"--skip-entry={found[1]}") as cluster:
             plan = await liferaft.aconnect(Plan, cluster.address, timeout=30.0)

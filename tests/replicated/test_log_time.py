@@ -121,7 +121,7 @@ def test_after_a_pause_of_all_nodes_every_client_session_is_known() -> None:
         cluster.resume("n1")
         cluster.run(cluster.stub(Dictionary).put(b"k", b"2"))
 
-        machine = cluster.world.nodes["n1"]._machine
+        machine = cluster.world.nodes["n1"].machine
         assert isinstance(machine, ReplicatedMachine)
         assert 2 == len(machine.sessions)
 

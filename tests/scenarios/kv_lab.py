@@ -155,7 +155,7 @@ class KvLab:
 
         The description of the interface is not counted. Only the first sessions' entries have it.
         """
-        code = self.cluster.world.nodes[node_id]._machine.versions.own["Store"].description
+        code = self.cluster.world.nodes[node_id].machine.versions.own["Store"].description
         core, applied = self.cluster.world.cores()[node_id], self.cluster.world.safety.applied
         snapshot = core.state.snapshot
         held = applied[snapshot.index if snapshot else 0 : core.last_index]
@@ -168,7 +168,7 @@ class KvLab:
         """
         disk = self.cluster.world.disks[node_id]
         members = encoded(self.cluster.world.cores()[node_id].configuration)
-        code = msgspec.msgpack.encode(self.cluster.world.nodes[node_id]._machine.versions.active)
+        code = msgspec.msgpack.encode(self.cluster.world.nodes[node_id].machine.versions.active)
         paths = [path for path in disk.paths() if path.endswith(".snapshot")]
         return [len(disk.content(path)) - len(members + code) for path in sorted(paths)]
 

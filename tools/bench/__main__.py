@@ -60,8 +60,8 @@ def compare(
     ----------
     sections
         Any of first-call, connections, writes, reads, consistency, sizes, clients, slow-follower,
-        memory, store-size, methods, locks, failover, upgrade, rpc, idle and simulation. The default
-        is all of them.
+        memory, store-size, methods, locks, monitoring, failover, upgrade, rpc, idle and simulation.
+        The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds

@@ -5,7 +5,16 @@ from typing import Final
 
 import msgspec
 
-from tools.bench import first_call, plots, recipes, replication, rpc, simulation, upgrade
+from tools.bench import (
+    first_call,
+    monitoring,
+    plots,
+    recipes,
+    replication,
+    rpc,
+    simulation,
+    upgrade,
+)
 from tools.bench.samples import Options, Sample
 
 
@@ -151,6 +160,19 @@ SECTIONS: Final = {
         recipes.handovers,
         (Table("rate", "Handovers per second"), Table("p99", "99th percentile of the wait, ms")),
         "Each client has its own session on three nodes, and releases the lock at once.",
+    ),
+    "monitoring": Section(
+        "Cost of monitoring",
+        monitoring.monitoring,
+        (
+            Table("idle", "CPU time of the idle nodes and the observer, % of one core"),
+            Table("rate", "Writes per second", "alone"),
+        ),
+        """
+        Either a client reads `/metrics` of each node once a second, or the dashboard asks for its
+        overview. The browser is not included. The throughput varies by more than these observers
+        cost, so the first table is the more precise one. A node always counts its work.
+        """,
     ),
     "failover": Section(
         "Time without writes after the leader is killed",

@@ -5,14 +5,15 @@
     lock, cron, kv, queue          use the recipes; `elect` and `locks` are in lock
     call, describe, shell, http    work with any server, without its interface
     up, run_node, member, demo     run and change clusters; `transfer` is in member
-    status                         reports the health of a cluster
+    init                           writes the configuration and the secrets of a cluster
+    status, dashboard              show the health of a cluster
     upgrade                        shows or holds the version of the classes, and tests a new class
     snapshot, wal, recover         work with data directories and backups
     sim, check                     are for tests
     certs                          creates certificates and tokens
     completion                     prints a script for the shell
 
-Several commands share `connection` (address, TLS and token options, finding the leader), `output`
+Several commands share `connection` (the options for address, TLS and token), `output`
 (tables and JSON) and `remote` (stubs made from a server's description, arguments parsed from text).
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
 

@@ -9,6 +9,7 @@ import msgspec
 from rich.console import Console
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.up import optional_dashboard
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, SilentDisplay
 from liferaft.demo.scenario import OBJECT, Demo, DemoOptions, Summary
 from liferaft.operating_system import check_can_run_node
@@ -25,6 +26,7 @@ def demo(
     duration: float = _DEFAULTS.duration,
     seed: int = _DEFAULTS.seed,
     keep: bool = False,
+    dashboard: bool = False,
     json: bool = False,
 ) -> int:
     """Run a replicated to-do list on a bad network, kill its leader and disconnect a follower.
@@ -45,6 +47,8 @@ def demo(
         Random seed. The same seed gives the same sequence of faults.
     keep
         Keep the cluster running at the end, until Ctrl-C.
+    dashboard
+        Open the cluster's dashboard in the browser, and keep the cluster running.
     json
         Print only the result, as a JSON object.
     """
@@ -52,25 +56,27 @@ def demo(
     options = DemoOptions(nodes=nodes, loss=loss, delay=delay, duration=duration, seed=seed)
     options.check()
     try:
-        summary = asyncio.run(_run(options, is_kept=keep, is_json=json))
+        summary = asyncio.run(_run(options, is_kept=keep, is_json=json, is_shown=dashboard))
     except asyncio.CancelledError:  # SIGTERM; everything was stopped as after Ctrl-C
         return ExitStatus.INTERRUPTED
     return ExitStatus.OK if summary.is_ok else ExitStatus.NEGATIVE
 
 
-async def _run(options: DemoOptions, *, is_kept: bool, is_json: bool) -> Summary:
+async def _run(options: DemoOptions, *, is_kept: bool, is_json: bool, is_shown: bool) -> Summary:
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     cluster = LocalCluster(options.nodes, objects=[OBJECT], leak=options.leak, seed=options.seed)
     with contextlib.closing(_display(is_json=is_json)) as display:
-        async with cluster:
+        async with optional_dashboard(cluster.address, is_wanted=is_shown) as url, cluster:
+            if url:
+                print(f"The dashboard is at {url}", file=sys.stderr, flush=True)
             summary = await Demo(options, cluster, display).run()
             if is_json:
                 print(msgspec.json.encode(summary).decode(), flush=True)
             if not summary.is_ok:
                 print(f"The data and logs are in {cluster.keep()}", file=sys.stderr)
-            if is_kept:
+            if is_kept or is_shown:
                 await _wait_for_ctrl_c(cluster)
     return summary
 

@@ -41,12 +41,14 @@ COMMANDS: Final = {
     "http": (OBJECTS, "Serve the objects of a server over HTTP and JSON."),
     "certs": (OBJECTS, "Create certificates for development, and tokens."),
     "demo": (CLUSTERS, "Run a cluster, kill its leader, and check that no data is lost."),
+    "init": (CLUSTERS, "Write the configuration and the secrets for the machines of a cluster."),
     "node": (CLUSTERS, "Run a node of a cluster."),
     "status": (CLUSTERS, "Show the health, the leader and the versions of a cluster."),
+    "dashboard": (CLUSTERS, "Show a cluster in the browser."),
     "member": (CLUSTERS, "List, add, replace and remove the members of a cluster."),
     "transfer": (CLUSTERS, "Transfer leadership to another node."),
     "upgrade": (CLUSTERS, "Show or hold the version of the classes, or test a new class."),
-    "snapshot": (CLUSTERS, "Save, verify and restore backups of a cluster."),
+    "snapshot": (CLUSTERS, "Save, verify, print and restore backups of a cluster."),
     "wal": (DATA, "Inspect, verify and repair the log of a node."),
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),
     "sim": (TESTS, "Simulate clusters with faults and check their safety properties."),
@@ -59,7 +61,8 @@ MODULES: Final = {"node": "run_node", "transfer": "member", "elect": "lock", "lo
 """The subcommands whose module has another name than the subcommand."""
 
 ADDRESS_FIRST: Final = frozenset(
-    {"call", "describe", "shell", "http", "status", "member", "transfer", "upgrade", "snapshot"}
+    {"call", "describe", "shell", "http"}
+    | {"status", "dashboard", "member", "transfer", "upgrade", "snapshot"}
 )
 """The subcommands that take the address also as their first argument. The recipes' commands do not,
 because names and keys often contain a colon."""
@@ -69,6 +72,9 @@ EXTRAS: Final = {
     "prompt_toolkit": "cli",
     "rich": "cli",
     "uvicorn": "http",
+    "starlette": "http",
+    "sse_starlette": "http",
+    "markdown_it": "http",
     "cryptography": "tls",
 }
 """The extra that installs each optional package."""
@@ -168,15 +174,16 @@ def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentColle
     from cyclopts import Token  # noqa: PLC0415 - an optional extra
 
     options = {each.name: each for each in arguments}
-    if words != ("node",) and "--token-file" not in options:
+    is_for_node = words in (("node",), ("snapshot", "restore"))
+    if not is_for_node and "--token-file" not in options:
         return
     from liferaft.ops import settings  # noqa: PLC0415 - slow to import
 
-    read = settings.read_settings if words == ("node",) else settings.read_client_settings
+    read = settings.read_settings if is_for_node else settings.read_client_settings
     config = next((token.value for token in options["--config"].tokens), None)
     for name, value in read(settings.find_config(config)).items():
-        option = options[f"--{name.replace('_', '-')}"]
-        if not option.tokens and value is not None:
+        option = options.get(f"--{name.replace('_', '-')}")
+        if option is not None and not option.tokens and value is not None:
             for each in value if isinstance(value, list) else [value]:
                 option.append(Token(keyword=option.name, value=str(each), source="settings"))
 

@@ -5,14 +5,14 @@ Each command asks the given nodes for the leader's address, and sends its reques
 
 import asyncio
 import time
-from functools import partial
 
 from cyclopts import App
 
-from liferaft.cli.connection import UNSET, ConnectionOptions, ask_leader
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
-from liferaft.cluster.admin.interface import Member, Membership, NodeAdmin
+from liferaft.cluster.admin.interface import Member, Membership
+from liferaft.ops.admin import Admin
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 
@@ -26,7 +26,7 @@ def show(*, connection: ConnectionOptions = UNSET, json: bool = False) -> int:
     json
         Print one line of JSON.
     """
-    membership = asyncio.run(ask_leader(connection, lambda admin: admin.members()))
+    membership = asyncio.run(Admin(connection.client()).members())
     report(json, membership, member_table(membership))
     return ExitStatus.OK
 
@@ -52,7 +52,7 @@ def add(
     learner
         Add the node as a learner, which receives the log but never votes.
     """
-    asyncio.run(ask_leader(connection, partial(_add, node, node_address, is_learner=learner)))
+    asyncio.run(Admin(connection.client()).add(node, node_address, is_learner=learner))
     role = (
         "a learner" if learner else "a member; it becomes a voter as soon as it has the whole log"
     )
@@ -81,7 +81,7 @@ def replace(
     node_address
         Address at which other nodes and clients reach the new node.
     """
-    asyncio.run(ask_leader(connection, partial(_add, node, node_address, replaces=old)))
+    asyncio.run(Admin(connection.client()).add(node, node_address, replaces=old))
     text = f"{node} was added, and replaces {old} as soon as it has the whole log"
     report(json, {"added": node, "replaces": old}, text)
     return ExitStatus.OK
@@ -105,7 +105,7 @@ def remove(
     force
         Remove the member even if one further failure could then stop the cluster.
     """
-    asyncio.run(ask_leader(connection, lambda admin: admin.remove(node, is_forced=force)))
+    asyncio.run(Admin(connection.client()).remove(node, is_forced=force))
     report(json, {"removed": node}, f"{node} was removed")
     return ExitStatus.OK
 
@@ -119,7 +119,7 @@ def promote(node: str, /, *, connection: ConnectionOptions = UNSET, json: Json =
     node
         Name of the learner.
     """
-    asyncio.run(ask_leader(connection, lambda admin: admin.promote(node)))
+    asyncio.run(Admin(connection.client()).promote(node))
     report(json, {"promoted": node}, f"{node} becomes a voter as soon as it has the whole log")
     return ExitStatus.OK
 
@@ -137,7 +137,7 @@ def prioritize(
     priority
         A number of at least 0. New members have priority 0.
     """
-    asyncio.run(ask_leader(connection, lambda admin: admin.prioritize(node, priority)))
+    asyncio.run(Admin(connection.client()).prioritize(node, priority))
     report(json, {"node": node, "priority": priority}, f"{node} has priority {priority}")
     return ExitStatus.OK
 
@@ -150,17 +150,11 @@ def transfer(*, to: str = "", connection: ConnectionOptions = UNSET, json: Json 
     to
         Name of the new leader; by default the current leader chooses a voter.
     """
-    asyncio.run(ask_leader(connection, lambda admin: admin.transfer(to)))
+    asyncio.run(Admin(connection.client()).transfer(to))
     report(
         json, {"leader": to or None}, f"{to} is the leader" if to else "another node is the leader"
     )
     return ExitStatus.OK
-
-
-async def _add(
-    node: str, address: str, admin: NodeAdmin, *, is_learner: bool = False, replaces: str = ""
-) -> None:
-    await admin.add(node, address, is_learner=is_learner, replaces=replaces)
 
 
 def member_table(membership: Membership) -> str:

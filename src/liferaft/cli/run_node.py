@@ -1,16 +1,18 @@
 """`liferaft node`: run one node of a cluster."""
 
 import asyncio
+import datetime as dt
+import json
 import logging
 import sys
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 
 from cyclopts import App, Parameter
+from typing_extensions import override
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.operating_system import check_can_run_node
+from liferaft.operating_system import check_can_run_node, notify_service_manager
 from liferaft.ops.child import watch_stdin
 from liferaft.ops.loader import load_objects
 from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
@@ -43,17 +45,47 @@ def run(
         liferaft.toml. See docs/reference/configuration.md.
     """
     check_can_run_node()
-    logging.basicConfig(level=settings.log_level.upper(), format=LOG_FORMAT, stream=sys.stderr)
+    handler = logging.StreamHandler(sys.stderr)
+    is_json = settings.log_format == "json"
+    handler.setFormatter(_JsonFormatter(settings.id) if is_json else logging.Formatter(LOG_FORMAT))
+    logging.basicConfig(level=settings.log_level.upper(), handlers=[handler])
     raise_limit()
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     check_directory(Path(settings.data))
     recipes = CLASSES if settings.recipes or not settings.object else {}
     options = NodeOptions.of(settings, load_objects(settings.object or (), recipes))
 
+    def announce(text: str) -> None:
+        if not is_json:  # The log has the same facts, and collectors merge the two streams.
+            print(text, flush=True)
+        notify_service_manager("READY=1")
+
     async def serve(stop: asyncio.Event) -> None:
         if stop_with_stdin:
             watch_stdin(stop)
-        await serve_node(options, stop=stop, on_listening=partial(print, flush=True))
+        await serve_node(options, stop=stop, on_listening=announce)
 
     NodeThread(serve).run_until_stopped()
     return ExitStatus.OK
+
+
+class _JsonFormatter(logging.Formatter):
+    """Formats a record as one line of JSON."""
+
+    def __init__(self, node_id: str) -> None:
+        super().__init__()
+        self._node_id = node_id
+
+    @override
+    def format(self, record: logging.LogRecord) -> str:
+        time = dt.datetime.fromtimestamp(record.created, dt.UTC)
+        fields = {
+            "time": time.isoformat(timespec="milliseconds"),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "node": self._node_id,
+            "message": record.getMessage(),
+        }
+        if record.exc_info:
+            fields["exception"] = self.formatException(record.exc_info)
+        return json.dumps(fields)

@@ -1,35 +1,27 @@
-"""`liferaft snapshot`: saves a backup of a running cluster, verifies it, and restores it."""
+"""`liferaft snapshot`: saves a backup of a running cluster, verifies, prints and restores it."""
 
 import asyncio
-import math
 import sys
-import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from cyclopts import App
 
-from liferaft.cli.connection import UNSET, ConnectionOptions, ask_leader
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
 from liferaft.cluster.config import parse_peers
-from liferaft.errors import ConfigurationError, DamagedSnapshot, Unreachable
-from liferaft.operating_system import sync_all
+from liferaft.errors import ConfigurationError
+from liferaft.ops.admin import Admin
+from liferaft.ops.dump import dump_snapshot
 from liferaft.raft.types import Configuration
-from liferaft.rpc.context.deadline import deadline
 from liferaft.storage.directory import Identity
-from liferaft.storage.disk import SystemDisk, size_text
+from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup import restore_backup
 from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
 from liferaft.transport.address import parse_address
-
-CHUNK_BYTES: Final = 512 * 1024
-
-PROGRESS_INTERVAL: Final = 2.0
-"""Seconds between two lines about the progress of a backup."""
 
 RESTORE_WARNING: Final = (
     "Warning: the new cluster has forgotten the writes that it does not contain, so counters and"
@@ -38,9 +30,7 @@ RESTORE_WARNING: Final = (
     " once."
 )
 
-_NEW_SUFFIX: Final = ".new"
-
-snapshot = App(name="snapshot", help="Save, verify and restore backups of a cluster.")
+snapshot = App(name="snapshot", help="Save, verify, print and restore backups of a cluster.")
 
 
 @snapshot.command
@@ -55,17 +45,9 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
     file
         The path of the backup. An existing file is replaced.
     """
-    disk = SystemDisk(is_read_only=True)
-    partial_file = file.with_name(file.name + _NEW_SUFFIX)
-    try:
-        with partial_file.open("wb") as target:
-            asyncio.run(ask_leader(connection, partial(_save, write=target.write)))
-            target.flush()
-            sync_all(target.fileno())
-        content = verify_snapshot(disk, str(partial_file))
-        partial_file.replace(file)
-    finally:
-        partial_file.unlink(missing_ok=True)
+    content = asyncio.run(
+        Admin(connection.client()).save_backup(file, partial(print, file=sys.stderr))
+    )
     report(json, content, f"{file}: {_description(content)}")
     return ExitStatus.OK
 
@@ -88,6 +70,22 @@ def status(file: Path, /, *, json: Json = False) -> int:
 
 
 @snapshot.command
+def dump(file: Path, /) -> int:
+    """Print the state in a backup, or in a snapshot of a node, as JSON.
+
+    It needs no classes. Bytes appear as text, or after "base64:" if they are not UTF-8, and all
+    keys become text. So the output is for reading and searching; it cannot be restored.
+
+    Parameters
+    ----------
+    file
+        The path of the backup.
+    """
+    print(msgspec.json.format(msgspec.json.encode(dump_snapshot(str(file)))).decode())
+    return ExitStatus.OK
+
+
+@snapshot.command
 def restore(
     file: Path,
     /,
@@ -96,6 +94,7 @@ def restore(
     peers: str,
     data: Path,
     cluster: str,
+    config: str = "",  # noqa: ARG001 - `main` reads it
     json: Json = False,
 ) -> int:
     """Create the data directory of one node of a new cluster from a backup.
@@ -115,6 +114,8 @@ def restore(
         The node's data directory. It must be empty or missing.
     cluster
         The name of the new cluster. It must differ from that of the old one.
+    config
+        The configuration file of the new node, instead of the four options above.
     """
     members = dict(parse_peers(peers))
     if id not in members:
@@ -134,43 +135,6 @@ def restore(
     )
     print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK
-
-
-async def _take(admin: NodeAdmin) -> TakenSnapshot:
-    """Let the leader take a snapshot, and wait for as long as the leader answers other calls.
-
-    The leader itself gives up if the process that writes the snapshot makes no progress.
-    """
-    began = time.monotonic()
-    with deadline(math.inf):
-        taking = asyncio.ensure_future(admin.take_snapshot())
-    try:
-        while not (await asyncio.wait([taking], timeout=PROGRESS_INTERVAL))[0]:
-            node = (await admin.status()).node_id
-            print(f"{node} writes the snapshot: {time.monotonic() - began:.0f} s", file=sys.stderr)
-        return taking.result()
-    finally:
-        taking.cancel()
-
-
-async def _save(admin: NodeAdmin, *, write: Callable[[bytes], object]) -> None:
-    taken = await _take(admin)
-    offset, shown_at = 0, time.monotonic()
-    while offset < taken.size_bytes:
-        if time.monotonic() > shown_at + PROGRESS_INTERVAL:
-            shown_at = time.monotonic()
-            print(f"copied {size_text(offset)} of {size_text(taken.size_bytes)}", file=sys.stderr)
-        chunk = await admin.read_snapshot(taken.index, taken.term, offset, CHUNK_BYTES)
-        if not chunk:
-            raise Unreachable(
-                "the node has removed the snapshot before all of it was read: repeat the command"
-            )
-        write(chunk)
-        offset += len(chunk)
-    if offset != taken.size_bytes:
-        raise DamagedSnapshot(
-            "the node has sent more bytes than the snapshot has: repeat the command"
-        )
 
 
 def _description(content: SnapshotContent) -> str:

@@ -6,7 +6,8 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Annotated, Final
@@ -17,12 +18,12 @@ from msgspec.structs import replace
 from rich.console import Console
 from rich.text import Text
 
-from liferaft.cli.connection import ConnectionOptions, ask_leader
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import check_can_run_node
 from liferaft.ops.child import ChildProcess
+from liferaft.ops.client import local_client
 from liferaft.ops.loader import load_objects
 from liferaft.ops.local_cluster import STOP_TIMEOUT
 from liferaft.ops.settings import (
@@ -32,6 +33,7 @@ from liferaft.ops.settings import (
     read_client_settings,
     read_settings,
 )
+from liferaft.ops.status import astatus
 from liferaft.recipes import CLASSES
 from liferaft.transport.address import parse_addresses
 
@@ -52,6 +54,7 @@ def up(
     data: Path = Path("liferaft-data"),
     address: str = "",
     config: str = "",
+    dashboard: bool = False,
     json: Json = False,
 ) -> int:
     """Run a cluster on this machine until Ctrl-C, for development.
@@ -75,6 +78,8 @@ def up(
         ports.
     config
         Configuration file, of which only address, peers, object and recipes are used.
+    dashboard
+        Open the cluster's dashboard in the browser, with its data and with changes allowed.
     """
     check_can_run_node()
     file = find_config(config)
@@ -95,19 +100,36 @@ def up(
     cluster = _Cluster(addresses, data, options, Console(stderr=True, soft_wrap=True))
     is_found = addresses["n1"] in configured.split(",")
 
-    def announce() -> None:
-        contacts = ",".join(addresses.values())
+    contacts = ",".join(addresses.values())
+
+    def announce(url: str) -> None:
         facts = {"address": contacts, "objects": names, "data": str(data), "pids": cluster.pids}
         steps = [] if is_found else [f"export LIFERAFT_ADDRESS={contacts}"]
         steps += ["liferaft status"]
         steps += ["liferaft lock deploy -- sleep 5", "liferaft kv put color blue"] * has_recipes
         steps += [f"liferaft describe {names[0]}"] * bool(classes)
         lines = [f"The cluster is ready at {contacts}", f"It hosts {', '.join(names)}."]
+        if url:
+            facts["dashboard"] = url
+            lines += [f"The dashboard is at {url}"]
         lines += [f"Ctrl-C stops it, and its data stays in {data}. In another terminal, try:"]
         report(json, facts, "\n".join([*lines, *(f"  {step}" for step in steps)]))
 
-    asyncio.run(cluster.run(announce))
+    async def run() -> None:
+        async with optional_dashboard(contacts, is_wanted=dashboard) as url:
+            await cluster.run(partial(announce, url))
+
+    asyncio.run(run())
     return ExitStatus.OK
+
+
+def optional_dashboard(address: str, *, is_wanted: bool) -> AbstractAsyncContextManager[str]:
+    """Return a context that serves the dashboard of a local cluster, and yields its URL or ""."""
+    if not is_wanted:
+        return nullcontext("")
+    from liferaft.cli.dashboard import for_local_cluster  # noqa: PLC0415 - an optional extra
+
+    return for_local_cluster(address)
 
 
 def _addresses(text: str, count: int | None) -> dict[str, str]:
@@ -164,10 +186,7 @@ class _Cluster:
     async def _wait_ready(self, events: list[asyncio.Event], announce: Callable[[], None]) -> None:
         for event in events:
             await event.wait()
-        connection = ConnectionOptions(
-            address=",".join(self._addresses.values()), timeout=START_TIMEOUT
-        )
-        await ask_leader(connection, lambda admin: admin.status())
+        await astatus(local_client(",".join(self._addresses.values()), START_TIMEOUT))
         announce()
 
     async def _run_node(self, node: str, listening: asyncio.Event) -> None:

@@ -5,11 +5,11 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from liferaft.cli.connection import UNSET, ConnectionOptions, ask_leader
+from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.cluster.admin.interface import NodeAdmin, VersionStatus
 from liferaft.errors import ConfigurationError
+from liferaft.ops.admin import Admin
 from liferaft.ops.loader import load_objects
 from liferaft.ops.upgrade_check import check_upgrade
 
@@ -60,7 +60,7 @@ def upgrade(
             "pass at most one of --hold and --release, or pass --check module:Class with --data"
         )
     is_held = hold if hold or release else None
-    status = asyncio.run(ask_leader(connection, partial(_ask, is_held=is_held)))
+    status = asyncio.run(Admin(connection.client()).versions(is_held=is_held))
     lines = []
     for name, active in status.active.items():
         newest = status.newest.get(name, active)
@@ -71,12 +71,6 @@ def upgrade(
         lines += ["the version is held until `liferaft upgrade --release`"]
     report(json, status, "\n".join(lines))
     return ExitStatus.OK
-
-
-async def _ask(admin: NodeAdmin, *, is_held: bool | None) -> VersionStatus:
-    if is_held is not None:
-        await admin.hold_version(is_held=is_held)
-    return (await admin.status()).versions
 
 
 def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:

@@ -122,7 +122,8 @@ def parse_peers(text: str) -> Mapping[NodeId, str]:
         node_id, equals, address = part.partition("=")
         if not (node_id and equals and address):
             raise ConfigurationError(f"{part!r} is not of the form NODE=HOST:PORT")
-        if node_id in peers:
+        # The same pair may repeat: a template cannot know whether its own node is a first member.
+        if peers.get(node_id, address) != address:
             raise ConfigurationError(f"node {node_id!r} is named twice")
         peers[node_id] = address
     if not peers:

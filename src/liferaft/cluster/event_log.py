@@ -83,8 +83,11 @@ class EventLog:
         """Why the last attempt to take a snapshot has failed; empty after a success."""
         self.unreached: Callable[[], list[str]] = list
         """Returns the nodes that this node cannot reach, each with its address and the reason."""
+        self.on_line: Callable[[str, int, str], None] = lambda *_: None
+        """Called with the topic, the level and the text of each line, whatever the log level is."""
 
-    def _line(self, topic: str, level: int, text: str, *arguments: object) -> None:
+    def line(self, topic: str, level: int, text: str, *arguments: object) -> None:
+        """Log a line, unless its topic has reached the rate limit."""
         limit = self._topic(topic)
         if not limit.take(self._loop.time()):
             limit.left_out += 1
@@ -92,7 +95,11 @@ class EventLog:
         left_out, limit.left_out = limit.left_out, 0
         if left_out:
             text += f" ({left_out} lines about this were left out before)"
-        _log.log(level, f"node %s: {text}", self._node_id, *arguments)
+        self._write(topic, level, text % arguments)
+
+    def _write(self, topic: str, level: int, text: str) -> None:
+        _log.log(level, "node %s: %s", self._node_id, text)
+        self.on_line(topic, level, text)
 
     def _topic(self, name: str) -> _Topic:
         if name not in self._topics:
@@ -107,16 +114,12 @@ class EventLog:
         self._leaderless_since = self._loop.time()
         self._logged_leader = (core.current_term, None)
         self._configuration = core.configuration
-        _log.info(
-            "node %s: started at %s; cluster %s, data directory %s, last log entry %d of term %d;"
-            " %s",
-            self._node_id,
-            address,
-            cluster_id,
-            data,
-            core.last_index,
-            core.term_at(core.last_index),
-            _described(core.configuration),
+        self._write(
+            "start",
+            logging.INFO,
+            f"started at {address}; cluster {cluster_id}, data directory {data}, last log entry"
+            f" {core.last_index} of term {core.term_at(core.last_index)};"
+            f" {_described(core.configuration)}",
         )
 
     def joined(self, cluster: str, configuration: Configuration) -> None:
@@ -126,7 +129,7 @@ class EventLog:
         """
         self._configuration = configuration
         self._leaderless_since = self._loop.time()
-        _log.info("node %s: cluster %s; %s", self._node_id, cluster, _described(configuration))
+        self._write("members", logging.INFO, f"cluster {cluster}; {_described(configuration)}")
 
     def stopped(self) -> None:
         """Log the stop, if the start was logged."""
@@ -184,7 +187,7 @@ class EventLog:
         """Log that the leader stepped down although no higher term has begun."""
         self._is_absence_logged = True
         self._logged_leader = (core.current_term, None)
-        self._line(
+        self.line(
             "majority",
             logging.WARNING,
             "lost contact with the majority of the voters (%s), and no longer leads term %d;"
@@ -202,7 +205,7 @@ class EventLog:
             text += "; this node handed over leadership" if is_planned else "; this node led before"
         if self._is_absence_logged and self._leaderless_since is not None:
             text += f"; this node knew no leader for {now - self._leaderless_since:.1f} s"
-        _log.info("node %s: %s", self._node_id, text)
+        self._write("leader", logging.INFO, text)
 
     def _check_missing_leader(self, core: RaftCore, since: float) -> None:
         seconds = self._loop.time() - since
@@ -210,7 +213,7 @@ class EventLog:
         if not voters or seconds < NO_LEADER_TIMEOUTS * core.state.config.election_timeout:
             return
         self._is_absence_logged = True
-        self._line(
+        self.line(
             "majority",
             logging.WARNING,
             "there has been no leader for %.1f s; commands fail until a majority of the voters (%s)"
@@ -238,7 +241,7 @@ class EventLog:
             # This node has just joined and learns of all members at once. Do not log them as added.
             changes = ["the members are known"]
         if changes:
-            self._line("members", logging.INFO, "%s; %s", ", ".join(changes), _described(after))
+            self.line("members", logging.INFO, "%s; %s", ", ".join(changes), _described(after))
 
     # The disk.
 
@@ -255,7 +258,7 @@ class EventLog:
             self._writes.popleft()
         self._is_stall_logged = False
         if seconds >= SLOW_WRITE:
-            self._line(
+            self.line(
                 "disk",
                 logging.WARNING,
                 "the disk is slow: a write of the log took %.1f s; commands wait for it",
@@ -266,7 +269,7 @@ class EventLog:
         seconds = self._loop.time() - since
         if seconds >= STALLED_WRITE:
             self._is_stall_logged = True
-            self._line(
+            self.line(
                 "disk",
                 logging.WARNING,
                 "the disk does not answer: a write of the log has been under way for %.1f s;"
@@ -286,9 +289,9 @@ class EventLog:
         """Log that the disk is full or, if `reason` is None, that writes have resumed."""
         self._is_disk_full = reason is not None
         if reason is not None:
-            _log.error("node %s: %s", self._node_id, reason)
+            self._write("disk", logging.ERROR, str(reason))
             return
-        _log.warning("node %s: there is enough space again, and writes continue", self._node_id)
+        self._write("disk", logging.WARNING, "there is enough space again, and writes continue")
         # Reset the start times of the pending writes: waiting for space does not mean a slow disk.
         now = self._loop.time()
         self._writes = deque((mark, now) for mark, _ in self._writes)
@@ -298,7 +301,7 @@ class EventLog:
     def snapshot_taken(self, snapshot: Snapshot, seconds: float) -> None:
         """Log a snapshot that this node took."""
         self.snapshot_problem = ""
-        self._line(
+        self.line(
             "snapshot",
             logging.INFO,
             "took a snapshot of the state up to entry %d: %s in %.1f s",
@@ -310,7 +313,7 @@ class EventLog:
     def snapshot_failed(self, error: BaseException, again_after: float) -> None:
         """Log that no snapshot could be taken."""
         self.snapshot_problem = f"it cannot store a snapshot: {error}"
-        self._line(
+        self.line(
             "failed snapshot",
             logging.ERROR,
             "no snapshot could be taken: %s. Nothing is lost, but the log grows; the next attempt"
@@ -322,7 +325,7 @@ class EventLog:
     def snapshot_fetched(self, snapshot: Snapshot, source: NodeId, seconds: float) -> None:
         """Log a snapshot that this node fetched from `source`."""
         self.snapshot_problem = ""
-        self._line(
+        self.line(
             "fetched snapshot",
             logging.INFO,
             "fetched the snapshot up to entry %d from %s: %s in %.1f s",
@@ -334,7 +337,7 @@ class EventLog:
 
     def fetch_failed(self, snapshot: Snapshot, source: NodeId, error: BaseException) -> None:
         """Log that a snapshot could not be fetched."""
-        self._line(
+        self.line(
             "failed fetch",
             logging.WARNING,
             "the snapshot up to entry %d could not be fetched from %s: %s. It is tried again",

@@ -10,7 +10,6 @@ the event loop. So the simulator runs this class unchanged.
 
 import asyncio
 import logging
-import math
 import random as random_module
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -20,7 +19,6 @@ from typing import Protocol
 from liferaft.cluster.admin.interface import (
     ADMIN_OBJECT,
     NodeAdmin,
-    NodeStatistics,
     NodeStatus,
     QueryCounts,
     StateDigest,
@@ -119,7 +117,8 @@ class ClusterNode:
     """A member of a cluster. Create it in its event loop, start it once, and stop it once.
 
     `dispatchers` makes the objects that clients call. `level` is the feature level that the node
-    announces (see `envelope.LEVEL`); tests override it.
+    announces (see `envelope.LEVEL`); tests override it. `ops.monitoring` reads the public parts:
+    `machine`, `event_log` and `query_counts`, and from `start` on `server`, `peers` and `store`.
     """
 
     member_table: MemberTable
@@ -145,7 +144,7 @@ class ClusterNode:
         self.on_role: Callable[[RoleChanged], None] | None = None
         """Called when the node's role, its term or its leader has changed."""
         self._level = level
-        self._machine = machine
+        self.machine = machine
         self._dispatchers = dispatchers
         self._network = network
         self._disk = disk
@@ -153,9 +152,9 @@ class ClusterNode:
         self._observer = observer
         self._work_clock = work_clock
         self._loop = asyncio.get_running_loop()
-        self._event_log = EventLog(config.node_id)
+        self.event_log = EventLog(config.node_id)
         self._failure: asyncio.Future[LiferaftError] = self._loop.create_future()
-        self._query_counts = QueryCounts()
+        self.query_counts = QueryCounts()
         self._driver: Driver | None = None
         self._tasks: list[asyncio.Task[None]] = []
         # The components that `stop` shuts down, in reverse order of their registration.
@@ -182,26 +181,26 @@ class ClusterNode:
         config = self.config
         recovered = await recover_node(
             config,
-            self._machine,
+            self.machine,
             disk=self._disk,
             random=self._random,
             level=self._level,
-            event_log=self._event_log,
+            event_log=self.event_log,
             parts=self._parts,
         )
         directory, core, first = recovered.directory, recovered.core, recovered.first
-        self._store, self.member_table = recovered.store, recovered.member_table
+        self.store, self.member_table = recovered.store, recovered.member_table
 
-        peers = self._peers = Peers(
+        peers = self.peers = Peers(
             {node: at for node, at in self.addresses.items() if node != config.node_id},
             network=self._network,
             random=self._random,
             member_table=self.member_table,
             token=read_token(config.token) if config.token else "",
         )
-        self._event_log.unreached = lambda: peers.unreached
+        self.event_log.unreached = lambda: peers.unreached
         self._parts.push_async_callback(peers.stop)
-        server = self._server = Server(
+        server = self.server = Server(
             parse_address(config.address),
             network=self._network,
             random=self._random,
@@ -231,7 +230,7 @@ class ClusterNode:
         self._host(server, driver, discovery)
         self._announce_members()
         await server.start()
-        self._event_log.started(
+        self.event_log.started(
             core, cluster_id=config.cluster_id, data=config.data, address=config.address
         )
         peers.start()
@@ -262,8 +261,8 @@ class ClusterNode:
             wait_between_entries: Callable[[], Awaitable[None]],
         ) -> Snapshots:
             return Snapshots(
-                self._store,
-                self._machine,
+                self.store,
+                self.machine,
                 disk=self._disk,
                 cluster=self._cluster,
                 policy=self.config.snapshots,
@@ -271,17 +270,17 @@ class ClusterNode:
                 post=post,
                 position=position,
                 wait_between_entries=wait_between_entries,
-                event_log=self._event_log,
+                event_log=self.event_log,
             )
 
         return Driver(
             core=core,
             log=wal,
-            machine=self._machine,
+            machine=self.machine,
             deliver=peers.deliver,
             snapshots=snapshots,
             on_failure=self._fail,
-            event_log=self._event_log,
+            event_log=self.event_log,
             on_configuration=self._configuration_changed,
             on_halt=self._halted,
             on_role=self._role_changed,
@@ -300,9 +299,9 @@ class ClusterNode:
         )
         self._upgrades = UpgradeCoordinator(
             driver,
-            self._machine.versions,
+            self.machine.versions,
             announce=self.member_table.announce_code,
-            is_initial=lambda: self._machine.is_initial,
+            is_initial=lambda: self.machine.is_initial,
             cluster=self._cluster,
         )
         self._parts.push_async_callback(self._upgrades.stop)
@@ -310,7 +309,7 @@ class ClusterNode:
             config.node_id,
             self._cluster,
             driver,
-            self._machine,
+            self.machine,
             reach=peers.reach_snapshots,
             can_use_leaders_state=self._upgrades.can_use_leaders_state,
         )
@@ -318,7 +317,7 @@ class ClusterNode:
         self.comparison = Comparison(
             self._cluster,
             driver,
-            self._machine,
+            self.machine,
             interval=config.compare_interval,
             disk=self._disk,
             reach=peers.reach_replica,
@@ -345,12 +344,12 @@ class ClusterNode:
             COMPARISON_OBJECT: ObjectDispatcher(self.comparison, Interface.of(ReplicaComparison)),
             SHUTDOWN_OBJECT: ObjectDispatcher(self._shutdown, Interface.of(ShutdownPeer)),
             ADMIN_OBJECT: ObjectDispatcher(
-                Admin(self, reach=self._peers.reach_admin), Interface.of(NodeAdmin)
+                Admin(self, reach=self.peers.reach_admin), Interface.of(NodeAdmin)
             ),
         }
         for name, dispatcher in reserved.items():
             server.host(name, dispatcher, is_reserved=True)
-        for name, each in self._dispatchers(driver, self.addresses, self._query_counts).items():
+        for name, each in self._dispatchers(driver, self.addresses, self.query_counts).items():
             server.host(name, each)
 
     # Stop and failure.
@@ -362,7 +361,7 @@ class ClusterNode:
         code must not execute. See `shutdown`.
         """
         if self._driver is not None and not self._driver.is_stopped:
-            await self._shutdown.run(lambda: self._machine.is_initial)
+            await self._shutdown.run(lambda: self.machine.is_initial)
 
     async def stop(self) -> None:
         """Stop the node, and close all its tasks, timers, sockets and files."""
@@ -371,7 +370,7 @@ class ClusterNode:
         await self._parts.aclose()
         if not self._failure.done():
             self._failure.cancel()
-        self._event_log.stopped()
+        self.event_log.stopped()
 
     async def _stop_driver(self, driver: Driver) -> None:
         await driver.stop()
@@ -447,10 +446,10 @@ class ClusterNode:
         """Gives read access to the snapshots; raises `StubClosed` if the node is not running."""
         driver = self.driver
         return SnapshotProvider(
-            self._store,
+            self.store,
             self._cluster,
             applied_index=lambda: driver.applied_index,
-            command_index=lambda: self._machine.applied_index,
+            command_index=lambda: self.machine.applied_index,
             take=driver.take_snapshot,
         )
 
@@ -458,7 +457,7 @@ class ClusterNode:
         """Return the node's view of itself and of the cluster."""
         driver = self.driver
         core = driver.core
-        log_time, pending_timers = self._machine.time_status()
+        log_time, pending_timers = self.machine.time_status()
         return NodeStatus(
             node_id=self.config.node_id,
             cluster_id=self.config.cluster_id,
@@ -472,14 +471,14 @@ class ClusterNode:
             address=self.config.peers[self.config.node_id],
             leader_address="" if core.leader is None else self.addresses.get(core.leader, ""),
             members=members(core.configuration),
-            reach=self._describe_reach(),
+            reach="" if core.leader else self._describe_reach(),
             cluster=self._cluster(),
             problem=self._upgrades.problem() if driver.halt is None else str(driver.halt.error),
             log_time=log_time,
             pending_timers=pending_timers,
-            waiting_queries=self._query_counts.waiting,
-            disk_problem=self._event_log.disk_problem,
-            snapshot_problem=self._event_log.snapshot_problem,
+            waiting_queries=self.query_counts.waiting,
+            disk_problem=self.event_log.disk_problem,
+            snapshot_problem=self.event_log.snapshot_problem,
             difference=self.comparison.recent_difference,
             versions=self._upgrades.status(),
         )
@@ -488,22 +487,13 @@ class ClusterNode:
         """Block version upgrades of the hosted classes if `is_held`, or allow them again."""
         await self._upgrades.hold(is_held=is_held)
 
-    def statistics(self) -> NodeStatistics:
-        """Return the node's counters."""
-        driver = self.driver
-        return NodeStatistics(
-            core=driver.core.statistics(),
-            reads=dict(self._query_counts.answered),
-            age=driver.age if math.isfinite(driver.age) else None,
-        )
-
     def digest(self) -> StateDigest:
         """Return the digest of the present state of the state machine."""
-        return StateDigest(self.driver.applied_index, self._machine.digest())
+        return StateDigest(self.driver.applied_index, self.machine.digest())
 
     def encoded_state(self, name: str) -> bytes:
         """Return the present state of one object on this node."""
-        return self._machine.encoded_state(name)
+        return self.machine.encoded_state(name)
 
     def _cluster(self) -> str:
         """Return the identity of the node's cluster, empty while it belongs to none."""
@@ -528,10 +518,10 @@ class ClusterNode:
         """Start taking part in Raft, now that the node has founded or joined its cluster."""
         founding = directory.founding
         assert founding is not None
-        self._event_log.joined(founding.cluster, founding.configuration)
+        self.event_log.joined(founding.cluster, founding.configuration)
         self.member_table.joined(founding)
         if self._driver is not None and founding.disks:
-            newest = self._store.newest
+            newest = self.store.newest
             first = founding.configuration if newest is None else newest.configuration
             self._driver.post(Founded(first))
 
@@ -546,7 +536,7 @@ class ClusterNode:
         except ConfigurationError as error:
             self._fail(error)
         self._announce_members()
-        self._peers.reach(
+        self.peers.reach(
             {node: self.addresses[node] for node, _ in configuration.addresses if node != own}
         )
         if effect.is_committed and own in configuration.retired:
@@ -559,9 +549,9 @@ class ClusterNode:
 
     def _announce_members(self) -> None:
         known = [node for node in members(self.configuration) if node in self.addresses]
-        self._server.announce_members(tuple(self.addresses[node] for node in known))
+        self.server.announce_members(tuple(self.addresses[node] for node in known))
 
     def _describe_reach(self) -> str:
-        if self._driver is None or self._peers is None:
+        if self._driver is None or self.peers is None:
             return f"{self.config.node_id} is stopping"
-        return self._peers.describe_reach(self.config.node_id, self.configuration.voters)
+        return self.peers.describe_reach(self.config.node_id, self.configuration.voters)

@@ -1,7 +1,7 @@
-"""A certificate authority for development, and certificates that it signs. Needs `liferaft[tls]`.
+"""A small certificate authority, and certificates that it signs. Needs `liferaft[tls]`.
 
 Keys use the curve P-256, and only their owner can read them. The authority keeps no list of its
-certificates and cannot revoke them, so use a real certificate authority in production.
+certificates and cannot revoke them. To lock out a stolen certificate, change the tokens.
 """
 
 import datetime as dt
@@ -76,6 +76,24 @@ def issue_certificate(
     )
     _write(certificate_path, key_path, builder.sign(authority_key, hashes.SHA256()), key)
     return certificate_path
+
+
+def check_hosts(hosts: Sequence[str]) -> None:
+    """Raise `ConfigurationError` if a certificate cannot name one of the hosts."""
+    for host in hosts:
+        _host_name(host)
+
+
+def expiry_wall(*files: str) -> float:
+    """Return when the first certificate in one of these files expires, in seconds since 1970.
+
+    Empty names are skipped. Raises `OSError`, and `ConfigurationError` for an invalid file.
+    """
+    try:
+        first = [x509.load_pem_x509_certificate(Path(each).read_bytes()) for each in files if each]
+    except ValueError as error:
+        raise ConfigurationError(f"{' or '.join(files)} holds no certificate") from error
+    return min(each.not_valid_after_utc.timestamp() for each in first)
 
 
 def _certificate(

@@ -7,6 +7,7 @@ import secrets
 import socket
 import time
 from collections.abc import Coroutine
+from dataclasses import asdict
 from typing import Any, TypeVar
 
 from typing_extensions import TypeForm
@@ -14,7 +15,10 @@ from typing_extensions import TypeForm
 from liferaft import api
 from liferaft.operating_system import lease_clock
 from liferaft.ops.settings import ClientSettings, ConfigPath, find_config, read_client_settings
+from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context import deadline
+from liferaft.rpc.context.reads import Reads
+from liferaft.rpc.schema.description import Description
 
 ResultT = TypeVar("ResultT")
 InterfaceT = TypeVar("InterfaceT")
@@ -44,6 +48,7 @@ class Client:
         found = read_client_settings(find_config(config), address=address or None, **settings)
         chosen = ClientSettings(**found)
         self.address = chosen.address
+        self.timeout = chosen.timeout
         self._options: dict[str, Any] = {
             "timeout": chosen.timeout,
             "tls": chosen.credentials(),
@@ -58,6 +63,16 @@ class Client:
     async def aconnect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
         """Return a stub for the running event loop, as `liferaft.aconnect` does."""
         return await api.aconnect(interface, self.address, name=name, **self._options)
+
+    def stub_creator(
+        self, interface: TypeForm[InterfaceT], name: str = "", *, reads: Reads = "linearizable"
+    ) -> CallerStubCreator[InterfaceT]:
+        """Return a creator of stubs with these credentials, for any address and kind of reads."""
+        return CallerStubCreator(interface, name=name, reads=reads, **self._options)
+
+    async def adescribe(self, name: str = "") -> Description:
+        """Return the description of an object, as `liferaft.adescribe` does."""
+        return await api.adescribe(self.address, name=name, **self._options)
 
     async def aclose(self, stub: object) -> None:
         """Close a stub from `aconnect`."""
@@ -80,3 +95,11 @@ class Client:
         context = contextvars.copy_context()
         context.run(deadline.clear)
         return asyncio.create_task(work, context=context)
+
+
+def local_client(address: str, timeout: float = ClientSettings.timeout) -> Client:
+    """Return a client for nodes that this process has started without TLS and tokens.
+
+    It ignores the configuration, which may describe another cluster.
+    """
+    return Client(config=os.devnull, **asdict(ClientSettings(address=address, timeout=timeout)))

@@ -10,27 +10,38 @@ import signal
 import socket
 import threading
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 import msgspec
 from typing_extensions import override
 
 from liferaft.api import aserve
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import new_event_loop
+from liferaft.ops.auto_join import AutoJoin
+from liferaft.ops.backups import BackupPolicy, Backups
+from liferaft.ops.monitoring.endpoints import Endpoints
+from liferaft.ops.monitoring.links import Links
+from liferaft.ops.monitoring.logs import ElectionLog
+from liferaft.ops.monitoring.recorder import Recorder, TimedDisk
+from liferaft.ops.monitoring.service import StatusService
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
+from liferaft.ops.node_connection import peer_creator
 from liferaft.ops.settings import NodeSettings
 from liferaft.ops.watchdog import Watchdog
-from liferaft.raft.effects import RoleChanged
+from liferaft.raft.effects import Effect, RoleChanged
+from liferaft.raft.events import Event
 from liferaft.replicated.node_factory import replicated_node
-from liferaft.storage.disk import SystemDisk
 from liferaft.storage.memory import MemoryDisk
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
@@ -45,7 +56,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
 
     `objects` maps names to the objects to serve, in their initial state. `leak` sets the faults for
     outgoing frames, and `seed` makes them reproducible. `control` is the address of the node's
-    `ConnectionControl`, or empty for none.
+    `ConnectionControl`, or empty for none. The other fields are those of `NodeSettings`.
     """
 
     config: NodeConfig
@@ -53,12 +64,27 @@ class NodeOptions(msgspec.Struct, frozen=True):
     leak: Leak = Leak()
     seed: int = 0
     control: str = ""
+    http_listen: str = ""
+    backups: BackupPolicy | None = None
+    auto_join: bool = False
+    replaces: str = ""
 
     @classmethod
     def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
         """Return the options for these settings; raises `ConfigurationError` or `AddressError`."""
+        backups = BackupPolicy(
+            settings.backup_directory, settings.backup_interval, settings.backup_keep
+        )
         return cls(
-            settings.node_config(), objects, settings.leak(), settings.seed, settings.control
+            settings.node_config(),
+            objects,
+            settings.leak(),
+            settings.seed,
+            settings.control,
+            settings.http_listen,
+            backups if backups.directory else None,
+            settings.auto_join,
+            settings.replaces,
         )
 
 
@@ -68,7 +94,7 @@ async def serve_node(
     stop: asyncio.Event,
     on_listening: Callable[[str], None],
     on_role: Callable[[RoleChanged], None] | None = None,
-    make_disk: Callable[[], SystemDisk | MemoryDisk] = SystemDisk,
+    make_disk: Callable[[], TimedDisk | MemoryDisk] = TimedDisk,
     socket_path: str = "",
 ) -> None:
     """Run the node until `stop` is set, then stop it cleanly.
@@ -80,21 +106,65 @@ async def serve_node(
     Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
     """
     config = options.config
-    async with _network(options, socket_path) as network, AsyncExitStack() as stack:
+    system = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    async with _network(system, options, socket_path) as network, AsyncExitStack() as stack:
         disk = make_disk()
         stack.push_async_callback(disk.close)
+        joining = AutoJoin(config, network, options.replaces) if options.auto_join else None
+        if joining is not None:
+            config = await joining.choose_identity(disk)
+        recorder = Recorder(config.node_id)
+        _run_aside(stack, recorder.watch_loop())
+        # Listen before the recovery, which can take minutes, so that /livez answers meanwhile.
+        endpoints = Endpoints(options.http_listen, recorder) if options.http_listen else None
+        if endpoints is not None:
+            stack.push_async_callback(endpoints.stop)
+
+        def turn_ended(driver: Driver, events: Sequence[Event], effects: Sequence[Effect]) -> None:
+            recorder.turn_ended(driver, effects)
+            elections.turn_ended(events, effects)
+
         # Do not use the seed here: a restarted node must not use the same session ids again.
         random = random_module.Random()
-        node = replicated_node(config, options.objects, network=network, disk=disk, random=random)
-        node.on_role = on_role
+        node = replicated_node(
+            config, options.objects, network=network, disk=disk, random=random, observer=turn_ended
+        )
+        elections = ElectionLog(node.event_log)
+        node.on_role, node.event_log.on_line = on_role, recorder.note_event
         await node.start()
         stack.push_async_callback(node.stop)
+
+        links = Links(node, peer_creator(config, network, NodeAdmin, ADMIN_OBJECT))
+        backups = None if options.backups is None else Backups(node, options.backups)
+        service = StatusService(node, disk, recorder, links, backups)
+        service.serve(system.server_credentials)
+        if endpoints is not None:
+            endpoints.service = service
+        _run_aside(stack, service.run())
+        _run_aside(stack, links.run())
+        if backups is not None:
+            _run_aside(stack, backups.run())
+        if joining is not None:
+            _run_aside(stack, joining.join(node))
         on_listening(
             f"node {config.node_id} of cluster {config.cluster_id} "
             f"listens on {config.address}, data in {config.data}"
         )
         await _wait_stopped_or_failed(node, stop)
+        service.is_stopping = True
         await node.prepare_stop()
+
+
+def _run_aside(stack: AsyncExitStack, work: Coroutine[Any, Any, None]) -> None:
+    """Run `work` until `stack` is closed. Its failure is logged, and does not stop the node."""
+
+    def log_failure(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()):
+            _log.error("%r has failed; the node continues", work, exc_info=error)
+
+    task = asyncio.create_task(work)
+    task.add_done_callback(log_failure)
+    stack.push_async_callback(cancel_and_wait, task)
 
 
 async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> None:
@@ -110,10 +180,11 @@ async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> Non
 
 
 @asynccontextmanager
-async def _network(options: NodeOptions, socket_path: str) -> AsyncIterator[Network]:
+async def _network(
+    network: Network, options: NodeOptions, socket_path: str
+) -> AsyncIterator[Network]:
     """Yield the node's `Network`, which injects faults only if `options` asks for them."""
     config = options.config
-    network: Network = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
     if socket_path and config.address != f"unix:{socket_path}":
         network = _AlsoListening(network, Address("unix", socket_path))
     if not options.control and options.leak == Leak():

@@ -67,6 +67,27 @@ class NodeSettings:
     """Join a running cluster: wait until `liferaft member add` adds this node. --peers then
     contains this node and some members. Only the first start needs this option."""
 
+    auto_join: bool = False
+    """If the data directory is empty and the nodes in --peers have a cluster, join it without
+    `liferaft member add`. A node that has lost its disk gets a new name, and replaces its old
+    member. The node's token needs the role admin. See docs/guides/kubernetes.md."""
+
+    replaces: str = ""
+    """With --auto-join: name of a voter that is removed when this node has caught up."""
+
+    http_listen: str = ""
+    """Address for /metrics, /livez and /readyz over HTTP, such as 0.0.0.0:7500. They need no token.
+    See docs/guides/operations.md."""
+
+    backup_directory: str = ""
+    """Directory into which this node writes backups of the cluster's state."""
+
+    backup_interval: float = 3600.0
+    """Seconds between two backups."""
+
+    backup_keep: int = 24
+    """Number of backups to keep. The node deletes its older ones."""
+
     cluster: str = CLUSTER_ID_DEFAULT
     """Name of the cluster. After `liferaft snapshot restore` or `liferaft recover`, pass the new
     name."""
@@ -105,6 +126,9 @@ class NodeSettings:
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Lowest level of log messages on stderr. "info" reports changes of the leader, the members and
     the disk. See docs/guides/operations.md."""
+
+    log_format: Literal["text", "json"] = "text"
+    """With "json", each log message is a JSON object on one line."""
 
     loss: float = 0.0
     """For tests: probability that a frame that this node sends is dropped, from 0 to 1."""
@@ -157,6 +181,10 @@ class NodeSettings:
         """Return the checked configuration; raises `ConfigurationError` or `AddressError`."""
         if self.skip_entry < 0:
             raise ConfigurationError(f"--skip-entry is {self.skip_entry}: give a log index")
+        if not (self.backup_interval >= 1 and self.backup_keep >= 1):
+            raise ConfigurationError("--backup-interval and --backup-keep must be at least 1")
+        if self.replaces and not self.auto_join:
+            raise ConfigurationError("--replaces needs --auto-join")
         former_names = dict.fromkeys(self.remove_object or (), "")
         for each in self.rename_object or ():
             old, _, former_names[old] = each.partition("=")
@@ -253,7 +281,15 @@ ADDRESS_DEFAULT: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 _NODE_TYPES: Final = {field.name: field.type for field in fields(NodeSettings)}
 _CLIENT_TYPES: Final = {field.name: field.type for field in fields(ClientSettings)}
 _TYPES: Final = _NODE_TYPES | _CLIENT_TYPES
-_PATHS: Final = ("data", "tls_certificate", "tls_key", "tls_authority", "tokens", "token_file")
+_PATHS: Final = (
+    "data",
+    "tls_certificate",
+    "tls_key",
+    "tls_authority",
+    "tokens",
+    "token_file",
+    "backup_directory",
+)
 
 ConfigPath: TypeAlias = str | os.PathLike[str] | None
 

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
         Put,
         Range,
         Transaction,
+        end_of,
     )
     from liferaft.recipes.limiter import RateLimiter
     from liferaft.recipes.queue import Job, JobQueue
@@ -106,6 +107,7 @@ __all__ = [
     "Store",
     "Task",
     "Transaction",
+    "end_of",
 ]
 
 _MODULES: Final = {
@@ -119,7 +121,17 @@ _MODULES: Final = {
     "helpers.rate_limit": ("AsyncRateLimit", "RateLimit"),
     "helpers.session": ("AsyncSession", "Session"),
     "helpers.store": ("AsyncStore", "Change", "Store"),
-    "kv": ("Compare", "Delete", "Entry", "KeyValue", "Outcome", "Put", "Range", "Transaction"),
+    "kv": (
+        "Compare",
+        "Delete",
+        "Entry",
+        "KeyValue",
+        "Outcome",
+        "Put",
+        "Range",
+        "Transaction",
+        "end_of",
+    ),
     "limiter": ("RateLimiter",),
     "queue": ("Job", "JobQueue"),
     "schedule": ("Schedule",),

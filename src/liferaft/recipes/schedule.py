@@ -8,6 +8,7 @@ A run time is in whole seconds since 1970. It can be claimed only if it is later
 claimed one, so none is claimed twice, however the clocks jump.
 """
 
+import heapq
 from typing import Final
 
 from msgspec import Struct
@@ -18,6 +19,7 @@ from liferaft.recipes.errors import BadInput, LimitReached, check_name, check_ra
 
 SCHEDULES_MAX: Final = 10_000
 RUNS_KEPT: Final = 20
+NAMES_PER_PAGE: Final = 100
 RESULT_CHARACTERS_MAX: Final = 200
 
 EARLY_MAX: Final = 1.0
@@ -97,3 +99,9 @@ class Schedule:
     def runs(self, name: str) -> list[Run]:
         """Return the last runs of a schedule, the oldest first."""
         return list(self._schedules[name].runs) if name in self._schedules else []
+
+    @query
+    def last_runs(self, after_name: str = "") -> dict[str, Run | None]:
+        """Return a page of the schedules in order, with the last run of each."""
+        names = heapq.nsmallest(NAMES_PER_PAGE, filter(after_name.__lt__, self._schedules))
+        return {name: next(reversed(self._schedules[name].runs), None) for name in names}

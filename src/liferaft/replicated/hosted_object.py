@@ -58,8 +58,12 @@ LOG_INTERVAL: Final = 1.0
 """Seconds between two log lines with a traceback for the same exception of the same method."""
 
 
-class _Method(msgspec.Struct, frozen=True):
-    """The data for executing one method, kept together so that a call needs only one lookup."""
+class HostedMethod(msgspec.Struct):
+    """The data for executing one method, kept together so that a call needs only one lookup.
+
+    `calls`, `errors` and `seconds` count the executions on this node, for its metrics. An error is
+    an exception that the interface does not declare.
+    """
 
     signature: MethodSignature
     is_query: bool
@@ -67,6 +71,9 @@ class _Method(msgspec.Struct, frozen=True):
     check: Callable[[Any], None] | None
     # Whether the method may recurse, and so must run through `recursion.call_unspecialized`.
     is_unspecialized: bool
+    calls: int = 0
+    errors: int = 0
+    seconds: float = 0.0
 
 
 class ReplicatedObject:
@@ -118,8 +125,8 @@ class ReplicatedObject:
         }
         needed = {method: each.check for method, each in checks.items() if each.is_needed}
         self._unspecialized = recursive_methods(cls) - self.queries if BUILTINS_USE_DEPTH else ()
-        self._methods = {
-            method: _Method(
+        self.methods = {
+            method: HostedMethod(
                 signature, method in self.queries, needed.get(method), method in self._unspecialized
             )
             for method, signature in self.interface.methods.items()
@@ -130,7 +137,7 @@ class ReplicatedObject:
 
     def check_arguments(self, call: Call) -> None:
         """Raise `InvalidArgument` if `execute` would refuse the arguments."""
-        method = self._methods[call.method]
+        method = self.methods[call.method]
         method.signature.arguments.decode(call.arguments, method.check)
 
     def execute(self, call: Call) -> CallFrame:
@@ -138,11 +145,11 @@ class ReplicatedObject:
 
         The reply to a query refers to a large result instead of copying it on the event loop.
         """
-        method = self._methods.get(call.method)
+        method = self.methods.get(call.method)
         if method is None:
             missing = NoSuchObject(f"{self.name} has no method {call.method}")
             return encode_failure(call.number, missing)
-        signature = method.signature
+        signature, began = method.signature, time.perf_counter()
         result: Any
         try:
             arguments = signature.arguments.decode(call.arguments, method.check)
@@ -170,6 +177,9 @@ class ReplicatedObject:
                 # Do not turn this error into a reply: other replicas may have enough memory.
                 raise MemoryError from error
             return self._failure_of(call, error, signature.declared)
+        finally:
+            method.calls += 1
+            method.seconds += time.perf_counter() - began
 
     def execute_timer(self, timers: Timers, timer: TimerCall) -> None:
         """Execute the method of a timer. No client waits for it, so any exception is logged."""
@@ -209,6 +219,7 @@ class ReplicatedObject:
     ) -> bytes:
         """Return the reply for an exception of a method, and log it unless it is expected."""
         if not isinstance(error, (InvalidArgument, *(codec.cls for codec in declared))):
+            self.methods[call.method].errors += 1
             advice = ". If clients should handle this exception, declare it with @liferaft.raises"
             is_declarable = isinstance(error, Exception) and not isinstance(error, LiferaftError)
             self._log_exception(call.method, call.arguments, error, advice if is_declarable else "")

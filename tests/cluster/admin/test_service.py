@@ -331,7 +331,7 @@ async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
     disk.capacity_bytes = disk.used_bytes()
     await cluster.write(5, data=bytes(2000))
     await asyncio.sleep(0.5)
-    service = Admin(leader, reach=leader._peers.reach_admin)
+    service = Admin(leader, reach=leader.peers.reach_admin)
     listed = await service.members()
     with pytest.raises(ChangeRefused, match="fewer than a majority are up to date"):
         await service.remove(healthy, is_forced=False)

@@ -41,8 +41,8 @@ THREE = ("n1", "n2", "n3")
 
 
 def admin_of(node: ClusterNode) -> Admin:
-    assert node._peers is not None
-    return Admin(node, reach=node._peers.reach_admin)
+    assert node.peers is not None
+    return Admin(node, reach=node.peers.reach_admin)
 
 
 # Whole clusters.

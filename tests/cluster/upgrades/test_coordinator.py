@@ -46,7 +46,7 @@ def administer(
 ) -> None:
     node_id = node_id or cluster.run(cluster.wait_leader)
     node, context = cluster.world.nodes[node_id], cluster.world.machines[node_id].context
-    admin = Admin(node, reach=node._peers.reach_admin)
+    admin = Admin(node, reach=node.peers.reach_admin)
     cluster.run(lambda: asyncio.create_task(work(admin), context=context))
     cluster.sleep(1.5)
 

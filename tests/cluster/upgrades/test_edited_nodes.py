@@ -6,12 +6,13 @@ from collections.abc import Iterator
 import pytest
 
 import liferaft
-from liferaft.cli.status import ClusterStatus, summarize
 from liferaft.cluster.admin.service import Admin
+from liferaft.ops.health import ClusterStatus, summarize
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer, roll
+from tests.ops.reports import report_of
 from tests.replicated.board import start, waiting_on
 from tests.replicated.tills import Edited, Till
 
@@ -110,8 +111,8 @@ def cluster_status(cluster: SimulatedCluster) -> ClusterStatus:
 
     async def ask(admin: Admin) -> None:
         leader = await admin.status()
-        followers = [each for each in statuses.values() if each.node_id != leader.node_id]
-        found.append(summarize(leader, await admin.members(), followers))
+        members, statuses[leader.node_id] = await admin.members(), leader
+        found.append(summarize([report_of(each, members) for each in statuses.values()], {}, {}))
 
     administer(cluster, ask)
     return found[0]

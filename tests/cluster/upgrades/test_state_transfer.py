@@ -60,7 +60,7 @@ async def stop_in_order(cluster: SimulatedCluster, *node_ids: NodeId) -> None:
 
 
 def machine(cluster: SimulatedCluster, node_id: NodeId) -> ReplicatedMachine:
-    found = cluster.world.nodes[node_id]._machine
+    found = cluster.world.nodes[node_id].machine
     assert isinstance(found, ReplicatedMachine)
     return found
 

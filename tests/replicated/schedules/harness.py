@@ -44,7 +44,7 @@ def settings_of(seed: int, *, election_timeout: float = 0.3) -> Settings:
 
 def machine_of(cluster: SimulatedCluster, node_id: str) -> ReplicatedMachine:
     """Return the state machine of a running node."""
-    machine = cluster.world.nodes[node_id]._machine
+    machine = cluster.world.nodes[node_id].machine
     assert isinstance(machine, ReplicatedMachine)
     return machine
 

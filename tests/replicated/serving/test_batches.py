@@ -30,7 +30,7 @@ class Bound:
         await self.stranger.bind(self.world, "n1")
         self.stranger.heard.clear()
         self.driver = self.world.nodes["n1"].driver
-        (self.connection,) = self.world.nodes["n1"]._server._transports
+        (self.connection,) = self.world.nodes["n1"].server._transports
         self.dispatcher: Any = self.connection._protocol.bound["TodoList"]
         return self
 
@@ -111,7 +111,7 @@ async def test_each_query_of_a_batch_is_answered_and_counted() -> None:
         node.read(listing(1), listing(2))
 
         assert ["Reply"] * 2 == await node.answers()
-        assert 2 == node.world.nodes["n1"].statistics().reads["linearizable"]
+        assert 2 == node.world.nodes["n1"].query_counts.answered["linearizable"]
 
 
 @simulated

@@ -217,7 +217,7 @@ async def test_a_duplicate_of_an_answered_command_gets_its_reply_even_at_the_cal
     await stranger.bind(world, "n1")
     add = wire.Call(1, 1, "TodoList", "add", None, msgspec.Raw(encode(("milk", "me"))))
     answer = await stranger.say(add)
-    server: Any = world.nodes["n1"]._server
+    server: Any = world.nodes["n1"].server
     for connection in server._transports:
         connection._protocol._in_flight_max = 0
     copy = await stranger.say(add)
@@ -265,12 +265,12 @@ def test_each_command_of_a_batch_is_checked_as_if_it_came_alone(
         await stranger.say(adding(1))
         stranger.heard.clear()
         node: Any = world.nodes["n1"]
-        (connection,) = node._server._transports
+        (connection,) = node.server._transports
         connection._protocol._in_flight_max = 70
         dispatcher = connection._protocol.bound["TodoList"]
         dispatcher._command_bytes_max = 2000
         before = node.driver.core.last_index
-        node._machine.checkpoints.next_time = float("inf")  # A comparison needs an entry.
+        node.machine.checkpoints.next_time = float("inf")  # A comparison needs an entry.
 
         for calls in reads:
             connection.frames_received(list(map(encode, calls)))
@@ -292,7 +292,7 @@ async def test_a_batch_of_commands_that_the_active_version_lacks_is_refused() ->
     stranger = Stranger()
     await stranger.bind(world, "n1")
     stranger.heard.clear()
-    server: Any = world.nodes["n1"]._server
+    server: Any = world.nodes["n1"].server
     (connection,) = server._transports
     connection._protocol.bound["TodoList"]._versions = SimpleNamespace(
         differs=True, is_inactive=False, for_log=mock.Mock(side_effect=NoSuchObject("too new"))

@@ -403,7 +403,7 @@ def test_a_read_at_a_node_without_a_leader_is_redirected() -> None:
     assert frames.Redirect(1, None) == request.outcome
 
 
-def test_a_node_reports_its_read_count_and_the_age_of_its_state() -> None:
+def test_a_node_counts_its_reads_by_kind() -> None:
     kinds: tuple[Reads, ...] = ("linearizable", "lease", "follower", Within(5.0), "stale")
     with SimulatedCluster(Dictionary, lease_clock_error=0.1) as cluster:
         leader, other, silent = settled(cluster)
@@ -416,13 +416,10 @@ def test_a_node_reports_its_read_count_and_the_age_of_its_state() -> None:
 
         cluster.run(read)
         counted = {
-            node_id: cluster._on_loop(cluster.world.nodes[node_id].statistics)
+            node_id: cluster.world.nodes[node_id].query_counts.answered
             for node_id in (leader, other, silent)
         }
 
-    assert {"linearizable": 1, "lease": 2} == counted[leader].reads
-    assert {"follower": 3, "within": 4, "stale": 5} == counted[other].reads
-    assert {} == counted[silent].reads
-    assert counted[other].age is not None
-    assert None is counted[silent].age
-    assert counted[leader].core.node_id == leader
+    assert {"linearizable": 1, "lease": 2} == counted[leader]
+    assert {"follower": 3, "within": 4, "stale": 5} == counted[other]
+    assert {} == counted[silent]

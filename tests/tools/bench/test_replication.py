@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.tools.bench.rounds import measure_with_calls
-from tools.bench import replication
+from tools.bench import monitoring, replication
 from tools.bench.load import CLOSED_WARM_UP, Calls, closed_loop, measurement_of
 from tools.bench.samples import Options, in_turns
 from tools.bench.stores.base import until_success
@@ -32,6 +32,15 @@ async def test_each_kind_of_read_is_measured_without_an_error() -> None:
 
     assert list(READS) == [each.case for each in samples]
     assert all(each.figures["rate"] > 0 and each.errors == 0 for each in samples)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_each_observer_of_a_cluster_is_measured() -> None:
+    samples = [each async for each in monitoring.monitoring(Options(rounds=1, seconds=0.1))]
+
+    assert ["alone", "scraped", "dashboard"] * 2 == [each.system for each in samples]
+    assert not any(each.errors for each in samples)
 
 
 def test_the_systems_take_turns_in_changing_order() -> None:

@@ -8,8 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from liferaft import api
-from liferaft.cluster.admin import ADMIN_OBJECT, NodeAdmin
+from liferaft import api, astatus
 from liferaft.ops.local_cluster import LocalCluster
 from liferaft.sim.dictionary import Dictionary
 from tools.hostile.attacks import Attacker, Target
@@ -42,11 +41,9 @@ async def test_a_cluster_withstands_messages_with_huge_numbers() -> None:
         found = await store.get(b"honest")
         await api.aclose(store)
         growth_bytes = resident_bytes(cluster.pid(before.node_id)) - memory_before
-        admin = await api.aconnect(NodeAdmin, cluster.addresses[before.node_id], name=ADMIN_OBJECT)
-        statistics = await admin.statistics()
-        await api.aclose(admin)
+        figures = (await astatus(cluster.address)).figures[before.node_id]
 
-        assert statistics.core.invalid_messages > 0, "the messages must reach the Raft core"
+        assert figures.invalid_messages > 0, "the messages must reach the Raft core"
         assert b"%d" % puts == found
         assert all(cluster.is_running(node) for node in cluster.nodes)
         assert growth_bytes < GROWTH_BYTES_MAX

@@ -6,7 +6,6 @@ from typing import Final, Literal, Protocol
 import msgspec
 
 from liferaft.errors import ChangeRefused
-from liferaft.raft.state import CoreStatistics
 from liferaft.raft.types import NodeId
 from liferaft.rpc.schema.interface import raises, role
 
@@ -43,7 +42,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `members`: the members in the node's log; empty while it waits to be added.
     - `cluster`: the identity of its cluster, empty while it belongs to none.
     - `problem`: why the node cannot apply committed entries, empty while it can.
-    - `reach`: which voters the node can reach, as a text that explains why there is no leader.
+    - `reach`: why the node knows no leader, and which voters it reaches; empty if it knows one.
     - `log_time`: log time at the last applied entry, in seconds.
     - `pending_timers`: the number of timers that have neither run nor been cancelled.
     - `waiting_queries`: the number of waiting and watched queries on this node.
@@ -76,29 +75,16 @@ class NodeStatus(msgspec.Struct, frozen=True):
     versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
 
 
-class NodeStatistics(msgspec.Struct, frozen=True):
-    """The counters of a node since its start.
-
-    `reads` has the number of answered queries by kind: "linearizable", "lease", "follower",
-    "within" and "stale" (docs/explanation/reads.md). `age` is the maximum age of the state in
-    seconds, None if it is unknown. The age is measured from the last read that a majority
-    confirmed, even on the leader.
-    """
-
-    core: CoreStatistics
-    reads: dict[str, int]
-    age: float | None
-
-
 class QueryCounts(msgspec.Struct):
-    """Counters that the dispatchers of a node update, for its status and statistics.
+    """Counters that the dispatchers of a node update, for its status and metrics.
 
     `answered` counts the answered queries by read mode. `waiting` is the number of queries that
-    wait for a change of the state.
+    wait for a change of the state. `refused_commands` counts the refusals because of overload.
     """
 
     answered: Counter[str] = msgspec.field(default_factory=Counter)
     waiting: int = 0
+    refused_commands: int = 0
 
 
 class StateDigest(msgspec.Struct, frozen=True):
@@ -237,9 +223,6 @@ class NodeAdmin(Protocol):
     @role(ADMIN_ROLE, "peer")
     async def status(self) -> NodeStatus:
         """Return the node's view of itself and of the cluster."""
-
-    async def statistics(self) -> NodeStatistics:
-        """Return the node's counters."""
 
     async def digest(self) -> StateDigest:
         """Return the digest of the whole state. This takes time in proportion to its size."""

@@ -16,7 +16,6 @@ from liferaft.cluster.admin.interface import (
     Membership,
     MemberState,
     NodeAdmin,
-    NodeStatistics,
     NodeStatus,
     StateDigest,
     TakenSnapshot,
@@ -71,9 +70,6 @@ class AdministeredNode(Protocol):
     async def hold_version(self, *, is_held: bool) -> None:
         """Block version upgrades of the hosted classes if `is_held`, or allow them again."""
 
-    def statistics(self) -> NodeStatistics:
-        """Return the node's counters."""
-
     def digest(self) -> StateDigest:
         """Return the digest of the node's state."""
 
@@ -91,10 +87,6 @@ class Admin:
     async def status(self) -> NodeStatus:
         """Return the node's own view of itself and the cluster."""
         return self._node.status()
-
-    async def statistics(self) -> NodeStatistics:
-        """Return the node's counters."""
-        return self._node.statistics()
 
     async def digest(self) -> StateDigest:
         """Return the digest of the node's state."""

@@ -47,6 +47,8 @@ class ApplyQueue:
         self._waiting: deque[Entry] = deque()
         self._depth = RecursionDepth()
         self._unfinished: Entry | None = None
+        self.slice_seconds = 0.0
+        """The duration of the last slice that had entries."""
 
     @property
     def is_inside_entry(self) -> bool:
@@ -70,7 +72,7 @@ class ApplyQueue:
         if not waiting:
             return None
         apply, clock = self._apply, self._clock
-        until = clock() + SLICE
+        began = clock()
         # If an earlier slice left an entry unfinished, stop as soon as that entry is finished.
         # Otherwise all slices of a busy node could end inside an entry, and the node could never
         # take a snapshot.
@@ -92,7 +94,8 @@ class ApplyQueue:
                 except CannotApply as error:
                     waiting.clear()
                     return Halt(entry.index, error)
-                if clock() >= until:
+                self.slice_seconds = (now := clock()) - began
+                if now >= began + SLICE:
                     break
         return None
 

@@ -185,7 +185,7 @@ class Driver:
         self._disk_reads: set[asyncio.Task[None]] = set()
         handlers: dict[type, Callable[..., object]] = {
             Persist: self._persist,
-            Apply: lambda effect: self._applying.take(effect.entries),
+            Apply: lambda effect: self.applying.take(effect.entries),
             ReadEntries: self._read_entries,
             ChangeAccepted: self._changes.accepted,
             ChangeRejected: self._changes.rejected,
@@ -199,7 +199,7 @@ class Driver:
             core, machine, deliver=deliver, on_role=self._role_changed, handlers=handlers
         )
         self._proposals, self._reads = self._executor.proposals, self._executor.reads
-        self._applying: ApplyQueue = ApplyQueue(self._executor.apply, work_clock)
+        self.applying: ApplyQueue = ApplyQueue(self._executor.apply, work_clock)
 
     @property
     def applied_index(self) -> int:
@@ -354,7 +354,7 @@ class Driver:
 
         Raises `ChangeRefused` if the node stops or halts while an entry is partly applied.
         """
-        while self._applying.is_inside_entry:
+        while self.applying.is_inside_entry:
             self._check_running()
             self._entry_ended = self._entry_ended or asyncio.Event()
             await self._entry_ended.wait()
@@ -409,15 +409,15 @@ class Driver:
         # Send the messages first, so that the followers can write their logs while this node
         # applies entries.
         self._executor.flush()
-        if self._has_deferred_write and (self.core.role != "leader" or not self._applying):
+        if self._has_deferred_write and (self.core.role != "leader" or not self.applying):
             # A follower writes its log before it applies entries, because the leader waits for its
             # acknowledgement.
             self._write()
-        if (halt := self._applying.run_slice()) is not None:
+        if (halt := self.applying.run_slice()) is not None:
             self._halt(halt)
         if self.after_applying is not None:
             self.after_applying()
-        if self._entry_ended is not None and not self._applying.is_inside_entry:
+        if self._entry_ended is not None and not self.applying.is_inside_entry:
             # Wake the waiting tasks before the next turn is scheduled, so that they run first.
             self._entry_ended.set()
             self._entry_ended = None
@@ -431,7 +431,7 @@ class Driver:
         if self._applied_waiters:
             self._wake_applied_waiters()
         self._snapshots.after_turn(self.applied_index, self._log.written_bytes)
-        if self._applying:
+        if self.applying:
             self._schedule()
         self._arm_timer(self.core.deadline)
         self._event_log.turn_ended(self.core)
@@ -539,7 +539,7 @@ class Driver:
 
     def _restore_snapshot(self, effect: RestoreSnapshot) -> None:
         snapshot = effect.snapshot
-        self._applying.clear()
+        self.applying.clear()
         self._snapshots.restore(snapshot)
         self.halt = None
         self._executor.applied_index = snapshot.index

@@ -37,8 +37,8 @@ from liferaft.ops.embedded.messages import (
 )
 from liferaft.ops.embedded.process import remove_socket
 from liferaft.ops.loader import make_objects
+from liferaft.ops.monitoring.recorder import TimedDisk
 from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
-from liferaft.storage.disk import SystemDisk
 from liferaft.storage.memory import MemoryDisk
 from liferaft.transport.descriptors import raise_limit
 
@@ -101,8 +101,8 @@ class Reporter(logging.Handler):
                 self._control.sendall(encode(report))
 
 
-class _ApplicationDisk(SystemDisk):
-    """A `SystemDisk` that waits up to `LOCK_TIMEOUT` for the lock on the data directory.
+class _ApplicationDisk(TimedDisk):
+    """A disk that waits up to `LOCK_TIMEOUT` for the lock on the data directory.
 
     If the directory stays locked, the error explains how to run an application with several
     workers.

@@ -305,6 +305,7 @@ class ReplicatedDispatcher(BatchDispatcher):
             deadline=request.deadline,
         )
         if not isinstance(ticket, Ticket):
+            self._counts.refused_commands += 1
             request.refuse(Overloaded(_OVERLOADED, max(RETRY_AFTER, ticket)))
             return
         command = pending[call.number] = _Command(self, request, pending, ticket)

@@ -1,0 +1,114 @@
+# Three nodes as a StatefulSet. docs/guides/kubernetes.md creates the secret and explains the design.
+apiVersion: v1
+kind: Service
+metadata:
+  name: liferaft
+  labels: { app.kubernetes.io/name: liferaft }
+spec:
+  clusterIP: None
+  # The nodes must find each other before any of them can be ready.
+  publishNotReadyAddresses: true
+  selector: { app.kubernetes.io/name: liferaft }
+  ports:
+    - { name: rpc, port: 7400 }
+    - { name: http, port: 7500 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: liferaft
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: liferaft }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: liferaft
+spec:
+  serviceName: liferaft
+  replicas: 3
+  # A cluster is founded only when its first three nodes run at the same time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: { app.kubernetes.io/name: liferaft }
+  template:
+    metadata:
+      labels: { app.kubernetes.io/name: liferaft }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "7500" }
+    spec:
+      # Otherwise Kubernetes would set variables whose names begin with LIFERAFT_.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      # A stopping node hands over the leadership and writes a snapshot.
+      terminationGracePeriodSeconds: 300
+      securityContext: { runAsNonRoot: true, fsGroup: 10001 }
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: liferaft }
+      containers:
+        - name: node
+          image: liferaft:0.1.0
+          args: [node]
+          env:
+            - name: LIFERAFT_ID
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - { name: DOMAIN, value: "liferaft.$(NAMESPACE).svc" }
+            # The first three pods, and this one. Do not change the list when you scale.
+            - name: LIFERAFT_PEERS
+              value: >-
+                liferaft-0=liferaft-0.$(DOMAIN):7400,
+                liferaft-1=liferaft-1.$(DOMAIN):7400,
+                liferaft-2=liferaft-2.$(DOMAIN):7400,
+                $(LIFERAFT_ID)=$(LIFERAFT_ID).$(DOMAIN):7400
+            # A pod with an empty disk becomes a new member, and replaces its old one.
+            - { name: LIFERAFT_AUTO_JOIN, value: "true" }
+            - { name: LIFERAFT_LISTEN, value: "0.0.0.0:7400" }
+            - { name: LIFERAFT_HTTP_LISTEN, value: "0.0.0.0:7500" }
+            - { name: LIFERAFT_LOG_FORMAT, value: json }
+            - { name: LIFERAFT_DATA, value: /var/lib/liferaft/data }
+            - { name: LIFERAFT_BACKUP_DIRECTORY, value: /var/lib/liferaft/backups }
+            - { name: LIFERAFT_TLS_CERTIFICATE, value: /etc/liferaft/node.crt }
+            - { name: LIFERAFT_TLS_KEY, value: /etc/liferaft/node.key }
+            - { name: LIFERAFT_TLS_AUTHORITY, value: /etc/liferaft/authority.crt }
+            - { name: LIFERAFT_TOKENS, value: /etc/liferaft/tokens.json }
+            - { name: LIFERAFT_TOKEN_FILE, value: /etc/liferaft/token }
+          ports:
+            - { name: rpc, containerPort: 7400 }
+            - { name: http, containerPort: 7500 }
+          # It never depends on other nodes, so an outage does not restart the remaining pods.
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 12
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources:
+            # A CPU limit would pause the node, and cause elections.
+            requests: { cpu: 500m, memory: 256Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/liferaft }
+            - { name: secrets, mountPath: /etc/liferaft, readOnly: true }
+      volumes:
+        - name: secrets
+          secret: { secretName: liferaft, defaultMode: 288 } # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }

@@ -1,0 +1,155 @@
+# Alert rules for Prometheus. The limits for leader changes, failed commands, errors, syncs and
+# round trips are those of etcd's rules (contrib/mixin).
+groups:
+  - name: liferaft
+    rules:
+      - alert: LiferaftNoLeader
+        expr: liferaft_has_leader == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} has known no leader for a minute."
+          runbook: docs/guides/troubleshooting.md#no-leader
+
+      - alert: LiferaftMajorityDown
+        expr: 2 * sum by (job) (up{job=~"liferaft.*"}) <= count by (job) (up{job=~"liferaft.*"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No majority of the nodes of {{ $labels.job }} answers."
+          runbook: docs/guides/troubleshooting.md#no-leader
+
+      - alert: LiferaftNodeDown
+        expr: up{job=~"liferaft.*"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer."
+          runbook: docs/guides/troubleshooting.md#a-node-is-down
+
+      - alert: LiferaftNoSpareVoter
+        expr: liferaft_spare_voters < 1 and liferaft_members >= 3
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "One more failure would stop cluster {{ $labels.cluster_name }}."
+          runbook: docs/guides/troubleshooting.md#a-node-is-down
+
+      - alert: LiferaftMemberUnreachable
+        expr: liferaft_peer_up == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node_id }} cannot reach {{ $labels.peer }}."
+          runbook: docs/guides/troubleshooting.md#a-node-is-down
+
+      - alert: LiferaftFrequentLeaderChanges
+        expr: max by (cluster_name) (increase(liferaft_leader_changes_total[15m])) >= 4
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The leader of cluster {{ $labels.cluster_name }} changes often."
+          runbook: docs/guides/troubleshooting.md#the-leader-changes-often
+
+      - alert: LiferaftSlowEventLoop
+        expr: histogram_quantile(0.99, rate(liferaft_loop_delay_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The event loop of {{ $labels.node_id }} is often blocked."
+          runbook: docs/guides/troubleshooting.md#the-leader-changes-often
+
+      - alert: LiferaftSlowNetwork
+        expr: histogram_quantile(0.99, rate(liferaft_peer_round_trip_seconds_bucket[5m])) > 0.15
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Requests of {{ $labels.node_id }} to other members take more than 150 ms."
+          runbook: docs/guides/troubleshooting.md#the-leader-changes-often
+
+      - alert: LiferaftApplyingStopped
+        expr: liferaft_applying_stopped == 1
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} cannot execute the commands of the log."
+          runbook: docs/guides/troubleshooting.md#a-node-has-stopped-applying
+
+      - alert: LiferaftReplicasDiffered
+        expr: liferaft_replicas_differed == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} found that the states of the nodes differed."
+          runbook: docs/guides/troubleshooting.md#the-replicas-differ
+
+      - alert: LiferaftCommandsFail
+        expr: rate(liferaft_proposals_failed_total[5m]) > 5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node_id }} refuses or loses more than five commands per second."
+          runbook: docs/guides/troubleshooting.md#calls-fail-or-are-slow
+
+      - alert: LiferaftSlowCommits
+        expr: histogram_quantile(0.99, rate(liferaft_commit_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Commands on {{ $labels.node_id }} take more than 0.5 s."
+          runbook: docs/guides/troubleshooting.md#calls-fail-or-are-slow
+
+      - alert: LiferaftMethodErrors
+        expr: sum by (cluster_name, object) (rate(liferaft_server_calls_total{outcome="error"}[5m]))
+          > 0.01 * sum by (cluster_name, object) (rate(liferaft_server_calls_total[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 1 % of the calls of {{ $labels.object }} raise an undeclared exception."
+          runbook: docs/guides/troubleshooting.md#calls-fail-or-are-slow
+
+      - alert: LiferaftSlowDisk
+        expr: histogram_quantile(0.99, rate(liferaft_wal_sync_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Syncs of the log on {{ $labels.node_id }} take more than 0.5 s."
+          runbook: docs/guides/troubleshooting.md#a-disk-is-full-or-slow
+
+      - alert: LiferaftDiskBlocked
+        expr: liferaft_disk_blocked == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} stores no entries, because its disk is full or does not answer."
+          runbook: docs/guides/troubleshooting.md#a-disk-is-full-or-slow
+
+      - alert: LiferaftDiskFilling
+        expr: predict_linear(liferaft_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The disk of {{ $labels.node_id }} will be full within four hours."
+          runbook: docs/guides/troubleshooting.md#a-disk-is-full-or-slow
+
+      - alert: LiferaftSnapshotFails
+        expr: liferaft_snapshot_failed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node_id }} cannot store a snapshot."
+          runbook: docs/guides/troubleshooting.md#a-snapshot-or-backup-fails
+
+      - alert: LiferaftBackupFails
+        expr: liferaft_backup_failed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node_id }} cannot write a backup."
+          runbook: docs/guides/troubleshooting.md#a-snapshot-or-backup-fails
+
+      - alert: LiferaftCertificateEnds
+        expr: liferaft_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.node_id }} or of its authority ends within 30 days."
+          runbook: docs/guides/troubleshooting.md#a-certificate-is-wrong

@@ -1,0 +1,41 @@
+# promtool test rules alerts_test.yml
+rule_files: [alerts.yml]
+evaluation_interval: 10s
+
+tests:
+  - name: an election raises no alert, and a lasting loss of the leader does
+    interval: 10s
+    input_series:
+      - series: liferaft_has_leader{cluster_name="shop", node_id="n1"}
+        values: 1 0 0 1x10 0x20
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="LiferaftNoLeader"}', value: 1 }]
+
+  - name: one node that is down is a warning, and two of three are critical
+    interval: 1m
+    input_series:
+      - { series: 'up{job="liferaft", instance="a"}', values: 1x20 }
+      - { series: 'up{job="liferaft", instance="b"}', values: 1x10 0x10 }
+      - { series: 'up{job="liferaft", instance="c"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count by (severity) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{severity="warning"}', value: 1 }]
+      - expr: count by (alertname) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 14m
+        exp_samples: [{ labels: '{alertname="LiferaftMajorityDown"}', value: 1 }]
+
+  - name: a disk that fills raises an alert before it is full
+    interval: 1m
+    input_series:
+      - series: liferaft_disk_free_bytes{cluster_name="shop", node_id="n1"}
+        values: 10000000000-50000000x60
+      - series: liferaft_disk_free_bytes{cluster_name="shop", node_id="n2"}
+        values: 10000000000x60
+    promql_expr_test:
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 50m
+        exp_samples: [{ labels: '{alertname="LiferaftDiskFilling", node_id="n1"}', value: 1 }]

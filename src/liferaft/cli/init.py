@@ -1,0 +1,78 @@
+"""`liferaft init`: the configuration, certificates and tokens of a secure cluster."""
+
+import re
+from pathlib import Path
+from typing import Annotated, Any
+
+from cyclopts import Parameter
+
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report, table
+from liferaft.cluster.config import CLUSTER_ID_DEFAULT
+from liferaft.errors import ConfigurationError
+
+
+def init(
+    *nodes: str,
+    directory: Path = Path("cluster"),
+    replace: str = "",
+    cluster: str = "",
+    objects: Annotated[list[str] | None, Parameter(name="--object")] = None,
+    recipes: bool = False,
+    json: Json = False,
+) -> int:
+    """Write a folder for each machine of a secure cluster, and folders for its clients.
+
+    Each node's folder has its configuration, a certificate, tokens and a systemd unit. If the
+    directory already has a cluster, the new nodes add themselves to it when they start. See
+    docs/guides/deployment.md.
+
+    Parameters
+    ----------
+    nodes
+        The nodes as NAME=HOST or NAME=HOST:PORT. The default port is 7400, and metrics and health
+        are served at the port plus 100.
+    directory
+        Directory for the folders. Keep it: it has the key for the certificates of later nodes.
+    replace
+        Name of a node, running or not, that the new node replaces.
+    cluster
+        Name of a new cluster; by default liferaft.
+    objects
+        Class that a new cluster hosts, as for `liferaft node`. Without any, it hosts the recipes.
+    recipes
+        Host the recipes in addition to --object.
+    """
+    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+
+    machines = provisioning.parse_machines(nodes)
+    rows = [(f"{directory / name}", f"copy it to {at.host}") for name, at in machines.items()]
+    start = "Then run in {} folder: liferaft node --config liferaft.toml"
+    if provisioning.is_cluster(directory):
+        if cluster or objects or recipes:
+            raise ConfigurationError(
+                f"{directory} has a cluster, whose name and classes new nodes take over: leave out"
+                " --cluster, --object and --recipes, or choose another --directory"
+            )
+        provisioning.add_machines(directory, machines, replace)
+        rows += [(f"{directory / 'client'}", "has the new addresses; copy it to your applications")]
+        effect = f"replaces {replace}" if replace else "adds itself to the cluster"
+        steps = [start.format("the node's"), f"The node {effect} as soon as it has the log."]
+    else:
+        if replace:
+            raise ConfigurationError(f"{directory} has no cluster: pass its --directory")
+        if not re.fullmatch(r"[A-Za-z0-9_.-]*", cluster):
+            raise ConfigurationError("--cluster may have only letters, digits, dots, - and _")
+        shared: dict[str, Any] = {"cluster": cluster or CLUSTER_ID_DEFAULT}
+        shared |= {"object": objects, "recipes": recipes} if objects else {}
+        provisioning.create_cluster(directory, machines, shared)
+        rows += [
+            (f"{directory / 'client'}", "copy it to your applications"),
+            (f"{directory / 'admin'}", "for you: it may change the cluster and read all data"),
+            (f"{directory / 'authority'}", "keep it secret: it signs the certificates"),
+        ]
+        steps = [start.format("each node's")]
+    steps += [f"Check it with: liferaft status --config {directory / 'admin' / 'liferaft.toml'}"]
+    facts = {"directory": str(directory), "nodes": {n: str(at) for n, at in machines.items()}}
+    report(json, facts, "\n".join([table(rows), *steps]))
+    return ExitStatus.OK

@@ -1,0 +1,14 @@
+"""The operator's web page: health, nodes, charts, events, objects and recipes of one cluster.
+
+The dashboard is a client, and uses only public names: `liferaft.Monitor` for the status, and
+`liferaft.Admin` for the state and for changes. It needs `liferaft[http]`.
+
+    app        Dashboard: the Starlette app, its JSON under /api, and its permissions
+    history    asks the nodes once a second, computes rates, and keeps one hour
+    objects    the hosted objects: their methods, and the contents of the recipes
+    static/    the page. Browsers load these files as they are; `app.js` is the entry point
+"""
+
+from liferaft.dashboard.app import Dashboard
+
+__all__ = ["Dashboard"]

@@ -1,0 +1,178 @@
+"""The objects that a cluster hosts: their methods with figures, and the contents of the recipes."""
+
+import asyncio
+from collections.abc import Collection
+from typing import Any, Final, TypeVar
+
+import liferaft
+from liferaft import recipes
+from liferaft.dashboard.history import NodeView
+from liferaft.http import Gateway
+
+StubT = TypeVar("StubT")
+
+ROWS_MAX: Final = 50
+TEXT_CHARACTERS_MAX: Final = 200
+
+
+class Objects:
+    """Reads the objects of one cluster. All methods raise the errors of their calls.
+
+    Without `shows_data`, the results have names, owners and counts, but no values and no errors of
+    jobs.
+    """
+
+    def __init__(self, client: liferaft.Client, *, shows_data: bool) -> None:
+        # The dashboard checks the host before a request reaches this gateway.
+        self.gateway: Final = Gateway(hosts=["*"], timeout=client.timeout)
+        self._client = client
+        self._shows_data = shows_data
+        self._descriptions: dict[tuple[str, int], liferaft.Description] = {}
+        self._readers: dict[type, Any] = {}
+        self._hosted: dict[str, object] = {}
+        self._hosting = asyncio.Lock()
+
+    async def close(self) -> None:
+        """Close all stubs."""
+        for stub in (*self._readers.values(), *self._hosted.values()):
+            await liferaft.aclose(stub)
+        self.gateway.close()
+
+    async def methods(self, nodes: Collection[NodeView]) -> list[dict[str, Any]]:
+        """Return each object with its version and methods, and their calls, errors and time."""
+        answering = [each for each in nodes if each.figures and not each.problem]
+        versions = answering[0].status.versions.active if answering else {}
+        objects = []
+        for name, version in sorted(versions.items()):
+            if (name, version) not in self._descriptions:
+                self._descriptions[name, version] = await self._client.adescribe(name)
+            described = self._descriptions[name, version]
+            methods = [_method_row(name, each, answering) for each in described.methods]
+            summary = described.doc.partition("\n")[0]
+            objects.append({"name": name, "version": version, "doc": summary, "methods": methods})
+        return objects
+
+    async def host(self, name: str) -> None:
+        """Add an object to `gateway`, unless it has that object."""
+        async with self._hosting:
+            if name not in self._hosted:
+                if name.startswith("_") or not name:
+                    raise liferaft.NoSuchObject(f"there is no object {name!r}")
+                interface = liferaft.interface_class(await self._client.adescribe(name))
+                stub: object = await self._client.aconnect(interface, name)
+                self._hosted[name] = stub
+                self.gateway.host(stub, interface, name=name)
+
+    async def locks(self, after: str) -> dict[str, Any]:
+        """Return a page of the names that have claims."""
+        names = await liferaft.acall(self._reader(recipes.Coordination).names, after)
+        rows = [
+            {
+                "name": each.name,
+                "size": each.size,
+                "holders": [self._claim_row(claim) for claim in each.holders[:ROWS_MAX]],
+                "holder_count": len(each.holders),
+                "waiters": [self._claim_row(claim) for claim in each.waiters[:ROWS_MAX]],
+                "waiter_count": len(each.waiters),
+            }
+            for each in names[:ROWS_MAX]
+        ]
+        return {"rows": rows, "next": rows[-1]["name"] if len(names) > ROWS_MAX else None}
+
+    async def queues(self, after: str) -> dict[str, Any]:
+        """Return a page of the queues, with their numbers of jobs."""
+        counts = await liferaft.acall(self._reader(recipes.JobQueue).queues, after)
+        rows = counts[:ROWS_MAX]
+        return {"rows": rows, "next": rows[-1].queue if len(counts) > ROWS_MAX else None}
+
+    async def dead_letters(self, queue: str) -> dict[str, Any]:
+        """Return the first jobs of a queue that have failed for good."""
+        jobs = await liferaft.acall(self._reader(recipes.JobQueue).jobs, queue, "dead")
+        rows = [
+            {
+                "id": each.id,
+                "attempts": each.attempt,
+                "added_wall": each.added_wall,
+                "body": self._data(each.body),
+                "error": self._data(each.error),
+            }
+            for each in jobs[:ROWS_MAX]
+        ]
+        return {"rows": rows, "next": None}
+
+    async def schedules(self, after: str) -> dict[str, Any]:
+        """Return a page of the schedules, each with its last run."""
+        runs = await liferaft.acall(self._reader(recipes.Schedule).last_runs, after)
+        rows = [
+            {"name": name}
+            if run is None
+            else {
+                "name": name,
+                "time_wall": run.time_wall,
+                "worker": run.worker,
+                "result": run.result if run.result in ("", "ok") else self._data(run.result),
+            }
+            for name, run in list(runs.items())[:ROWS_MAX]
+        ]
+        return {"rows": rows, "next": rows[-1]["name"] if len(runs) > ROWS_MAX else None}
+
+    async def keys(self, prefix: bytes, start: bytes) -> dict[str, Any]:
+        """Return a page of the keys with a prefix. `next` is a `start` in hexadecimal."""
+        store, end = self._reader(recipes.KeyValue), recipes.end_of(prefix)
+        page = await liferaft.acall(store.range, max(prefix, start), end, limit=ROWS_MAX)
+        rows = [
+            {
+                "key": _text(each.key),
+                "value": self._data(_text(each.value[: 4 * TEXT_CHARACTERS_MAX])),
+                "size_bytes": len(each.value),
+                "revision": each.mod_revision,
+                "version": each.version,
+                "has_lease": bool(each.lease),
+            }
+            for each in page.entries
+        ]
+        return {"rows": rows, "count": page.count, "next": page.next and page.next.hex()}
+
+    def _reader(self, recipe: type[StubT]) -> StubT:
+        if recipe not in self._readers:
+            # Follower reads are current, but open no session: looking changes nothing in the log.
+            creator = self._client.stub_creator(recipe, recipe.__name__, reads="follower")
+            address = self._client.address
+            self._readers[recipe] = creator.connect_in_background(address, is_async=True)
+        stub: StubT = self._readers[recipe]
+        return stub
+
+    def _claim_row(self, claim: recipes.Claim) -> dict[str, Any]:
+        facts = {"kind": claim.kind, "owner": claim.owner, "token": claim.token}
+        return facts | {"value": self._data(claim.value)}
+
+    def _data(self, text: str) -> str | None:
+        if not self._shows_data:
+            return None
+        return text[:TEXT_CHARACTERS_MAX] + "…" * (len(text) > TEXT_CHARACTERS_MAX)
+
+
+def _method_row(name: str, method: Any, nodes: Collection[NodeView]) -> dict[str, Any]:
+    counts = [
+        each
+        for node in nodes
+        for each in (node.figures.methods if node.figures else ())
+        if (each.object, each.method) == (name, method.name)
+    ]
+    if counts and not method.is_query:
+        # Every node executes each command. The one that has run for longest has seen the most.
+        counts = [max(counts, key=lambda each: each.calls)]
+    return {
+        "name": method.name,
+        "signature": method.signature,
+        "doc": method.doc.partition("\n")[0],
+        "parameters": [each.name for each in method.parameters],
+        "is_query": method.is_query,
+        "calls": sum(each.calls for each in counts),
+        "errors": sum(each.errors for each in counts),
+        "seconds": sum(each.seconds for each in counts),
+    }
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="backslashreplace")

@@ -1,0 +1,97 @@
+// Requests to the dashboard's /api. The token comes from the address and stays in this tab.
+
+import { useEffect, useState } from "preact/hooks";
+
+const SAMPLES_MAX = 3600;
+const EVENTS_MAX = 500;
+const REFRESH_MS = 2000;
+
+/** Move a token from the address into the tab's storage, and return whether there was one. */
+export function takeToken() {
+  const given = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (given) {
+    sessionStorage.setItem("token", given);
+    history.replaceState(null, "", location.pathname);
+  }
+  return Boolean(given);
+}
+
+/** Return the address of a path under /api, with the token, for links and for EventSource. */
+export function addressOf(path) {
+  return `api/${path}?token=${encodeURIComponent(sessionStorage.getItem("token") ?? "")}`;
+}
+
+/** Return the JSON of a GET, or of a POST with the text `body`. An error has the HTTP `status`. */
+export async function request(path, body) {
+  const response = await fetch(`api/${path}`, {
+    method: body === undefined ? "GET" : "POST",
+    headers: {
+      "Authorization": `Bearer ${sessionStorage.getItem("token") ?? ""}`,
+      "Content-Type": "application/json",
+    },
+    body,
+  });
+  const answer = await response.json().catch(() => ({ detail: response.statusText }));
+  if (response.ok) return answer;
+  throw Object.assign(new Error(answer.detail || answer.title), { status: response.status });
+}
+
+/** Read a path, and again every two seconds if `repeats`. The last data stays after an error. */
+export function useData(path, repeats = true) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    let timer, isCurrent = true;
+    const read = async () => {
+      try {
+        const data = await request(path);
+        if (isCurrent) setState({ path, data });
+      } catch (error) {
+        if (isCurrent) setState((old) => ({ ...(old.path === path && old), path, error }));
+      }
+      if (isCurrent && repeats) timer = setTimeout(read, REFRESH_MS);
+    };
+    read();
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [path]);
+  return state.path === path ? state : {};
+}
+
+/** Follow the cluster: its newest `moment`, and the `samples` and `events` of the last hour. */
+export function useCluster() {
+  const [cluster, setCluster] = useState({ samples: [], events: [] });
+  useEffect(() => {
+    const connect = async () => {
+      try {
+        const past = await request("history");
+        // The stream begins with all events.
+        setCluster((old) => ({ ...old, ...past, events: [], error: undefined }));
+      } catch (error) {
+        setCluster((old) => ({ ...old, error }));
+        if (error.status !== 401) setTimeout(connect, REFRESH_MS);
+        return;
+      }
+      const stream = new EventSource(addressOf("stream"));
+      stream.onmessage = (message) => setCluster((old) => updated(old, JSON.parse(message.data)));
+      stream.onerror = () => {
+        stream.close();
+        setTimeout(connect, REFRESH_MS);
+      };
+    };
+    connect();
+  }, []);
+  return cluster;
+}
+
+function updated(cluster, { moment, events }) {
+  const isNew = moment && moment.sample.time_wall !== cluster.samples.at(-1)?.time_wall;
+  return {
+    ...cluster,
+    moment,
+    receivedAt: performance.now(),
+    samples: isNew ? [...cluster.samples, moment.sample].slice(-SAMPLES_MAX) : cluster.samples,
+    events: [...cluster.events, ...events].slice(-EVENTS_MAX),
+  };
+}

@@ -1,0 +1,166 @@
+// The frame of the page: navigation, the health of the cluster, and its problems.
+
+import { render } from "preact";
+import { useEffect, useState } from "preact/hooks";
+import { addressOf, request, takeToken, useCluster } from "./api.js";
+import { Activity } from "./activity.js";
+import { Links, Nodes } from "./nodes.js";
+import { Objects } from "./objects.js";
+import * as parts from "./parts.js";
+import { Keys, Locks, Queues } from "./recipes.js";
+
+const { ChangeDialog, clock, Command, html, Icon, NONE, number, Permissions, sentence } = parts;
+
+const VIEWS = { Overview: null, Objects, Locks, Queues, Keys };
+const KINDS = { healthy: "good", degraded: "warning", unavailable: "bad" };
+
+/** Seconds without data after which the page no longer claims to know the health. */
+const STALE_AFTER = 4;
+
+function App() {
+  const cluster = useCluster();
+  const [hash, setHash] = useState(location.hash);
+  const [past, setPast] = useState(null);
+  const [change, setChange] = useState(null);
+  const [, setTick] = useState(0);
+  useEffect(() => {
+    addEventListener("hashchange", () => takeToken() ? location.reload() : setHash(location.hash));
+    setInterval(() => setTick((tick) => tick + 1), 1000);
+  }, []);
+
+  const name = Object.keys(VIEWS).find((each) => hash === `#${each.toLowerCase()}`) ?? "Overview";
+  const View = VIEWS[name];
+  const moment = (!View && past) || cluster.moment;
+  const age = (performance.now() - cluster.receivedAt) / 1000;
+  const health = age < STALE_AFTER ? cluster.moment?.status.health : undefined;
+  const clusterName = cluster.moment?.status.cluster;
+  document.title = [health, clusterName, "liferaft"].filter(Boolean).join(" · ");
+  const select = (time) => request(`status?time=${time}`).then(setPast);
+  const permissions = {
+    allowChanges: cluster.allow_changes && moment !== past,
+    showData: cluster.show_data,
+    confirm: setChange,
+  };
+  const link = (each) =>
+    html`<a href="#${each.toLowerCase()}" aria-current=${
+      each === name ? "page" : null
+    }>${each}</a>`;
+
+  return html`
+    <${Permissions.Provider} value=${permissions}>
+      <header class="top">
+        <h1>
+          <img src="static/icon.svg" alt="" />liferaft
+          ${clusterName && html`<span class="cluster">cluster ${clusterName}</span>`}
+        </h1>
+        <nav aria-label="Views">${Object.keys(VIEWS).map(link)}</nav>
+        <p class="muted age">
+          ${moment && (age < 2 ? "Live" : `Data is ${parts.duration(Math.round(age))} old`)}
+          <a href=${addressOf("status")}>JSON</a><a href="guide">Help</a>
+        </p>
+      </header>
+      <main>
+        ${!health && html`<${NoData} error=${cluster.error} hasData=${Boolean(moment)} />`}
+        ${moment && moment === past && html`
+          <p class="past" role="status">
+            This is the cluster at ${clock(past.sample.time_wall)}.
+            <button type="button" class="primary" onClick=${() =>
+              setPast(null)}>Back to now</button>
+          </p>
+        `}
+        ${health && html`<${Health} moment=${moment} />`}
+        ${moment && (View ? html`<${View} />` : html`
+          <div class="columns">
+            <${Nodes} moment=${moment} />
+            <${Links} moment=${moment} />
+            <${Activity} cluster=${cluster} selected=${past?.sample} onSelect=${select} />
+          </div>
+        `)}
+      </main>
+      ${change && html`<${ChangeDialog} change=${change} onClose=${() => setChange(null)} />`}
+    <//>
+  `;
+}
+
+function NoData({ error, hasData }) {
+  const [title, text] = error?.status === 401
+    ? ["The token is missing or wrong", "Open the address that “liferaft dashboard” has printed."]
+    : hasData || error
+    ? ["No current data", "The dashboard’s process does not answer. The cluster may be well."]
+    : ["Connecting", "The dashboard asks the nodes."];
+  return html`
+    <section class="health unknown" aria-label="Health">
+      <div class="verdict" role="status">
+        <${Icon} kind="unknown" />
+        <div>
+          <h2>${title}</h2>
+          <p>${text}</p>
+        </div>
+      </div>
+    </section>
+  `;
+}
+
+function Health({ moment: { status, sample, nodes } }) {
+  const spare = status.membership?.spare;
+  const answering = nodes.filter((node) => !node.problem).length;
+  const texts = {
+    healthy: nodes.length > 1
+      ? `All ${nodes.length} nodes are up to date.`
+      : "The node is running.",
+    degraded: spare > 0
+      ? "The cluster works, but needs attention."
+      : "The cluster works, but one more failure would stop it.",
+    unavailable: answering
+      ? "The cluster cannot execute commands."
+      : "The cluster is not reachable.",
+  };
+  const figure = (label, value, isLow) =>
+    html`
+      <div>
+        <dt>${label}</dt>
+        <dd class=${isLow ? "low" : ""}>${value ?? NONE}</dd>
+      </div>
+    `;
+  const advice = status.advice.length
+    ? status.advice
+    : status.problems.map((problem) => ({ problem }));
+  return html`
+    <section class="health ${KINDS[status.health]}" aria-label="Health">
+      <div class="summary">
+        <div class="verdict" role="status">
+          <${Icon} kind=${KINDS[status.health]} />
+          <div><h2>${status.health}</h2><p>${texts[status.health]}</p></div>
+        </div>
+        <dl>
+          ${figure("Voters that may fail", spare == null ? null : Math.max(0, spare), spare <= 0)}
+          ${figure("Nodes answering", `${answering} of ${nodes.length}`, answering < nodes.length)}
+          ${figure("Leader", status.leader ?? "none", !status.leader)}
+          ${figure("Term", status.term)}
+          ${figure("Commands/s", number(sample.commands))}
+        </dl>
+      </div>
+      ${advice.length > 0 && html`<ul class="problems">${advice.map(problem)}</ul>`}
+    </section>
+  `;
+}
+
+function problem(advice) {
+  return html`
+    <li key=${advice.problem}>
+      <div>
+        <strong>${sentence(advice.problem)}</strong>
+        ${advice.cause && html`<p class="muted">${sentence(advice.cause)}</p>`}
+      </div>
+      ${advice.action && html`
+        <div>
+          <p>${sentence(advice.action)} <a href="guide#${advice.section}">Read the guide</a></p>
+          ${advice.command && html`<${Command} text=${advice.command} />`}
+        </div>
+      `}
+    </li>
+  `;
+}
+
+takeToken();
+render(html`<${App} />`, document.body);

@@ -1,0 +1,153 @@
+// The hosted objects: their methods with calls, errors and time, and their state as a tree.
+
+import { useContext, useState } from "preact/hooks";
+import { useData } from "./api.js";
+import * as parts from "./parts.js";
+
+const { Card, ChangeButton, duration, Failure, html, NONE, number, Permissions, quoted } = parts;
+
+export function Objects() {
+  const { data: objects, error } = useData("objects");
+  const [chosen, setChosen] = useState();
+  const object = objects?.find((each) => each.name === chosen) ?? objects?.[0];
+  const choice = ({ name, methods }) =>
+    html`
+      <button type="button" aria-pressed=${name === object.name} onClick=${() => setChosen(name)}>
+        ${name} <small>calls: ${number(methods.reduce((sum, each) => sum + each.calls, 0))}</small>
+      </button>
+    `;
+  return html`
+    <${Failure} error=${error} />
+    ${objects?.length === 0 && html`<p class="empty">No node has reported its objects.</p>`}
+    ${object && html`
+      <div class="choices" role="group" aria-label="Objects">${objects.map(choice)}</div>
+      <div class="columns">
+        <${Methods} object=${object} />
+        <${State} key=${object.name} name=${object.name} />
+      </div>
+    `}
+  `;
+}
+
+function Methods({ object }) {
+  const { allowChanges } = useContext(Permissions);
+  const head = [
+    "Method",
+    "Kind",
+    "#Calls",
+    "#Errors",
+    "#Mean time",
+    ...allowChanges ? ["#Change"] : [],
+  ];
+  const row = (method) =>
+    html`
+      <tr key=${method.name}>
+        <th scope="row" class="wide">
+          <code title=${method.signature}><b>${method.name}</b>(${method.parameters.join(
+            ", ",
+          )})</code>
+          <div class="muted">${method.doc.replaceAll("`", "")}</div>
+        </th>
+        <td><span class="badge">${method.is_query ? "query" : "command"}</span></td>
+        <td class="number">${number(method.calls)}</td>
+        <td class="number">${method.errors
+          ? html`<mark class="bad">${number(method.errors)}</mark>`
+          : 0}</td>
+        <td class="number">${method.calls ? duration(method.seconds / method.calls) : NONE}</td>
+        ${allowChanges && html`
+          <td class="number">
+            <${ChangeButton} label="Call" change=${call(object, method)} />
+          </td>
+        `}
+      </tr>
+    `;
+  const note = `version ${object.version}; counted since the nodes started`;
+  return html`
+    <${Card} title="Methods of ${object.name}" tools=${html`<span class="muted">${note}</span>`}>
+      <${parts.Table} label="Table of the methods" head=${head}>${object.methods.map(row)}<//>
+    <//>
+  `;
+}
+
+function call(object, method) {
+  const given = (values) => Object.entries(values).filter(([, text]) => text !== "");
+  return {
+    title: `Call ${object.name}.${method.name}`,
+    text: `${method.name}${method.signature}. Write each argument as JSON; a text needs no quotes.`,
+    fields: Object.fromEntries(method.parameters.map((name) => [name, name])),
+    path: `call/${encodeURIComponent(object.name)}/${encodeURIComponent(method.name)}`,
+    showsResult: true,
+    // The texts are joined, not parsed, because JavaScript would round large integers.
+    body: (values) => `{${given(values).map(([name, text]) => `"${name}":${asJson(text)}`)}}`,
+    command: (values) => {
+      const options = given(values).map(([name, text]) => ` --${name} ${quoted(text)}`);
+      return `liferaft call ${quoted(`${object.name}.${method.name}`)}${options.join("")}`;
+    },
+  };
+}
+
+function asJson(text) {
+  try {
+    JSON.parse(text);
+    return text;
+  } catch {
+    return JSON.stringify(text);
+  }
+}
+
+function State({ name }) {
+  const { showData } = useContext(Permissions);
+  const [reads, setReads] = useState(0);
+  const tools = showData && html`
+    <button type="button" onClick=${() => setReads(reads + 1)}>Read again</button>
+  `;
+  return html`
+    <${Card} title="State" tools=${tools}>
+      ${showData
+        ? html`
+          <div class="tree">
+            <${Page} key=${reads} name=${name} path=${[]} start=${0} />
+          </div>
+        `
+        : html`<p class="empty">Start the dashboard with <code>--show-data</code> to see the state.</p>`}
+    <//>
+  `;
+}
+
+/** The children of one value from the position `start` on, and a button for the next page. */
+function Page({ name, path, start }) {
+  const { data, error } = useData(
+    `state?${new URLSearchParams({ object: name, path, start })}`,
+    false,
+  );
+  const [hasMore, setMore] = useState(false);
+  if (!data) {
+    return error ? html`<${Failure} error=${error} />` : html`<p class="muted">Reading…</p>`;
+  }
+  const next = start + data.items.length;
+  return html`
+    ${data.items.map((item, index) =>
+      html`<${Item} name=${name} path=${[...path, start + index]} item=${item} />`
+    )}
+    ${hasMore
+      ? html`<${Page} name=${name} path=${path} start=${next} />`
+      : next < data.size && html`
+        <button type="button" onClick=${() => setMore(true)}>Show more of ${number(
+          data.size,
+        )}</button>
+      `}
+  `;
+}
+
+function Item({ name, path, item }) {
+  const [isOpen, setOpen] = useState(false);
+  const line = html`<b>${item.label}</b> <span class=${
+    item.size ? "muted" : ""
+  }>${item.text}</span>`;
+  return !item.size ? html`<div class="leaf">${line}</div>` : html`
+    <details onToggle=${(event) => setOpen(event.target.open)}>
+      <summary>${line}</summary>
+      <div>${isOpen && html`<${Page} name=${name} path=${path} start=${0} />`}</div>
+    </details>
+  `;
+}

@@ -1,0 +1,174 @@
+// Formats and small components that all views share. Preact inserts each value as text.
+
+import { createContext, h } from "preact";
+import { useContext, useEffect, useRef, useState } from "preact/hooks";
+import htm from "htm";
+import { request } from "./api.js";
+
+export const html = htm.bind(h);
+
+/** What the dashboard may do, and `confirm(change)`, which opens the `ChangeDialog`. */
+export const Permissions = createContext({});
+
+export const NONE = "–";
+
+export function number(value) {
+  return value == null ? NONE : Math.round(value).toLocaleString("en");
+}
+
+export function duration(seconds) {
+  if (seconds == null) return NONE;
+  const units = [[86400, "d"], [3600, "h"], [60, "min"], [1, "s"], [1e-3, "ms"], [1e-6, "µs"]];
+  const [size, unit] = units.find(([size]) => seconds >= size) ?? [1, "s"];
+  const value = seconds / size;
+  return `${Number(value.toFixed(value < 10 && size <= 1 ? 1 : 0))}\u00a0${unit}`;
+}
+
+export function size(bytes) {
+  if (bytes == null) return NONE;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  const value = bytes / 1024 ** power;
+  const unit = ["B", "KiB", "MiB", "GiB", "TiB"][power];
+  return `${value.toFixed(power && value < 10 ? 1 : 0)}\u00a0${unit}`;
+}
+
+export function clock(timeWall) {
+  return new Date(1000 * timeWall).toLocaleTimeString("en-GB");
+}
+
+export function date(timeWall) {
+  return timeWall == null ? NONE : new Date(1000 * timeWall).toLocaleString("sv");
+}
+
+/** Return the text with a capital letter and a full stop. A node's name keeps its spelling. */
+export function sentence(text) {
+  const isWord = /^[a-z]+[ ,]|^wait:/.test(text);
+  return `${isWord ? text[0].toUpperCase() + text.slice(1) : text}${/[.?]$/.test(text) ? "" : "."}`;
+}
+
+/** Return a word of a shell command. */
+export function quoted(word) {
+  return /^[\w.:@/][\w.:@/=-]*$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+}
+
+const ICONS = {
+  good: "M7 12.5l3.5 3.5L17 9",
+  warning: "M12 7v6M12 17v.01",
+  bad: "M8.5 8.5l7 7M15.5 8.5l-7 7",
+  unknown: "M8 12h8",
+};
+
+/** Each state has its own shape, so that colour is never the only sign. */
+export function Icon({ kind }) {
+  return html`
+    <svg class="icon ${kind}" viewBox="0 0 24 24" aria-hidden="true">
+      <circle cx="12" cy="12" r="12" />
+      <path d=${ICONS[kind]} />
+    </svg>
+  `;
+}
+
+export function Card({ title, tools, children }) {
+  return html`
+    <section class="card">
+      <header><h2>${title}</h2><div class="tools">${tools}</div></header>
+      ${children}
+    </section>
+  `;
+}
+
+/** A table that scrolls sideways on a narrow screen. A heading that begins with # has numbers. */
+export function Table({ label, head, children }) {
+  const heading = (text) =>
+    html`<th scope="col" class=${text[0] === "#" ? "number" : ""}>${text.replace(/^#/, "")}</th>`;
+  return html`
+    <div class="scroll" role="region" aria-label=${label} tabindex="0">
+      <table>
+        <thead>
+          <tr>${head.map(heading)}</tr>
+        </thead>
+        <tbody>${children}</tbody>
+      </table>
+    </div>
+  `;
+}
+
+export function Command({ text }) {
+  const [isCopied, setCopied] = useState(false);
+  const copy = () => navigator.clipboard.writeText(text).then(() => setCopied(true));
+  return html`
+    <div class="command">
+      <code>${text}</code>
+      <button type="button" onClick=${copy} onBlur=${() => setCopied(false)}>
+        ${isCopied ? "Copied" : "Copy"}
+      </button>
+    </div>
+  `;
+}
+
+export function Failure({ error }) {
+  return error && html`
+    <p class="failure" role="alert"><${Icon} kind="bad" /><span>${sentence(
+      error.message,
+    )}</span></p>
+  `;
+}
+
+/** A button that asks before it makes a change. It exists only with --allow-changes. */
+export function ChangeButton({ label, change }) {
+  const { allowChanges, confirm } = useContext(Permissions);
+  return allowChanges && html`
+    <button type="button" aria-label=${change.title} onClick=${() => confirm(change)}>
+      ${label}
+    </button>
+  `;
+}
+
+/**
+ * Asks whether to make a change. A change has a `title`, a `text`, the `path` to which it posts,
+ * its input `fields` with their labels, and functions from their values to the `body` of the
+ * request and to the equivalent `command`.
+ */
+export function ChangeDialog({ change, onClose }) {
+  const dialog = useRef();
+  const [values, setValues] = useState({});
+  const [state, setState] = useState({});
+  useEffect(() => dialog.current.showModal(), []);
+
+  const submit = async (event) => {
+    event.preventDefault();
+    setState({ isRunning: true });
+    try {
+      const result = await request(change.path, change.body(values));
+      if (change.showsResult) setState({ result: JSON.stringify(result, null, 2) });
+      else dialog.current?.close();
+    } catch (error) {
+      setState({ error });
+    }
+  };
+  const field = ([name, label]) => {
+    const onInput = (event) => setValues({ ...values, [name]: event.target.value });
+    return html`<label>${label}<input value=${values[name] ?? ""} onInput=${onInput} /></label>`;
+  };
+  return html`
+    <dialog ref=${dialog} onClose=${onClose} aria-labelledby="change-title">
+      <form onSubmit=${submit}>
+        <h2 id="change-title">${change.title}</h2>
+        <p>${change.text}</p>
+        ${Object.entries(change.fields ?? {}).map(field)}
+        <p class="muted">The same from a terminal:</p>
+        <${Command} text=${change.command(values)} />
+        <${Failure} error=${state.error} />
+        ${state.result && html`<pre role="status" tabindex="0">${state.result}</pre>`}
+        <footer>
+          <button type="button" autofocus=${!change.fields} onClick=${() => dialog.current.close()}>
+            ${state.result ? "Close" : "Cancel"}
+          </button>
+          <button class="primary" disabled=${state.isRunning}>
+            ${state.isRunning ? "Waiting…" : "Confirm"}
+          </button>
+        </footer>
+      </form>
+    </dialog>
+  `;
+}

@@ -1,0 +1,182 @@
+// The contents of the recipes: locks, queues, schedules and keys.
+
+import { useContext, useState } from "preact/hooks";
+import { useData } from "./api.js";
+import * as parts from "./parts.js";
+
+const { ChangeButton, date, html, NONE, number, Permissions, quoted } = parts;
+
+const HIDDEN = html`<span class="muted" title="Start the dashboard with --show-data">hidden</span>`;
+
+/** A card with one page of a list. `empty` and `example` are shown if the list has no rows. */
+function List({ title, kind, name = "", head, row, tools, empty, example }) {
+  const [starts, setStarts] = useState([""]);
+  const { data, error } = useData(
+    `recipes/${kind}?${new URLSearchParams({ name, after: starts.at(-1) })}`,
+  );
+  const content = () => {
+    if (error?.status === 404) {
+      return html`
+        <p
+          class="empty">The cluster does not host this recipe. Start the nodes with <code>--recipes</code>.</p>
+      `;
+    }
+    if (!data) return !error && html`<p class="empty">Reading…</p>`;
+    if (data.rows.length) {
+      return html`<${parts.Table} label="Table: ${title}" head=${head}>${data.rows.map(row)}<//>`;
+    }
+    return html`<div class="empty"><p>${empty}</p>${
+      example && html`<${parts.Command} text=${example} />`
+    }</div>`;
+  };
+  return html`
+    <${parts.Card} title=${title} tools=${tools}>
+      ${error?.status !== 404 && html`<${parts.Failure} error=${error} />`}
+      ${content()}
+      ${(starts.length > 1 || data?.next) && html`
+        <footer class="tools">
+          <span class="muted">Page ${starts.length}</span>
+          <button type="button" disabled=${starts.length < 2} onClick=${() =>
+            setStarts(starts.slice(0, -1))}>Previous</button>
+          <button type="button" disabled=${!data?.next} onClick=${() =>
+            setStarts([...starts, data.next])}>Next</button>
+        </footer>
+      `}
+    <//>
+  `;
+}
+
+export function Locks() {
+  const { allowChanges } = useContext(Permissions);
+  const claims = (listed, count, describe) =>
+    html`
+      ${listed.map((claim) => html`<div>${describe(claim)}</div>`)}
+      ${count > listed.length &&
+        html`<div class="muted">and ${number(count - listed.length)} more</div>`}
+      ${count === 0 && NONE}
+    `;
+  const holder = (claim) =>
+    html`
+      <code>${claim.owner}</code> <span class="badge">token ${claim.token}</span> ${claim.value}
+    `;
+  const row = (lock) =>
+    html`
+      <tr key=${lock.name}>
+        <th scope="row" class="wide"><code><b>${lock.name}</b></code></th>
+        <td>${[...lock.holders, ...lock.waiters][0].kind}${lock.size > 1 && ` of ${lock.size}`}</td>
+        <td class="wide">${claims(lock.holders, lock.holder_count, holder)}</td>
+        <td class="wide">${claims(lock.waiters, lock.waiter_count, (claim) =>
+          html`<code>${claim.owner}</code>`)}</td>
+        ${allowChanges && html`
+          <td class="number">
+            <${ChangeButton} label="Release" change=${release(lock.name)} />
+          </td>
+        `}
+      </tr>
+    `;
+  const head = ["Name", "Kind", "Holders", "Waiters", ...allowChanges ? ["#Change"] : []];
+  return html`
+    <${List} title="Locks, semaphores and elections" kind="locks" head=${head} row=${row}
+      empty="No lock is held." example="liferaft lock deploy -- sleep 60" />
+  `;
+}
+
+function release(name) {
+  return {
+    title: `Release ${name}`,
+    text:
+      "The holders learn this at their next renewal and stop their work. Then the next waiter gets it.",
+    path: "changes/release",
+    body: () => JSON.stringify({ name }),
+    command: () => `liferaft locks release ${name[0] === "-" ? "-- " : ""}${quoted(name)}`,
+  };
+}
+
+export function Queues() {
+  const [opened, setOpened] = useState();
+  const queue = (counts) =>
+    html`
+      <tr key=${counts.queue}>
+        <th scope="row" class="wide"><code><b>${counts.queue}</b></code></th>
+        ${["ready", "delayed", "running", "idle_workers"].map((key) =>
+          html`<td class="number">${number(counts[key])}</td>`
+        )}
+        <td class="number">
+          ${counts.dead === 0 ? 0 : html`
+            <button type="button" onClick=${() => setOpened(counts.queue)}>Show ${number(
+              counts.dead,
+            )}</button>
+          `}
+        </td>
+      </tr>
+    `;
+  const letter = (job) =>
+    html`
+      <tr key=${job.id}>
+        <th scope="row">${job.id}</th>
+        <td>${date(job.added_wall)}</td>
+        <td class="number">${job.attempts}</td>
+        <td class="wide"><code>${job.body ?? HIDDEN}</code></td>
+        <td class="wide">${job.error ?? HIDDEN}</td>
+      </tr>
+    `;
+  const failed = (result) => html`<mark class="bad">✕ failed</mark> ${result}`;
+  const schedule = ({ name, time_wall, worker, result }) =>
+    html`
+      <tr key=${name}>
+        <th scope="row" class="wide"><code><b>${name}</b></code></th>
+        <td>${date(time_wall)}</td>
+        <td><code>${worker ?? NONE}</code></td>
+        <td class="wide">${!worker
+          ? NONE
+          : result === "ok"
+          ? "✓ ok"
+          : result === ""
+          ? "no result yet"
+          : failed(result)}</td>
+      </tr>
+    `;
+  return html`
+    <${List} title="Job queues" kind="queues" row=${queue}
+      head=${["Queue", "#Ready", "#Delayed", "#Running", "#Idle workers", "#Dead letters"]}
+      empty="No queue has jobs." example="liferaft queue put mail hello" />
+    ${opened && html`
+      <${List} key=${opened} title="First dead letters of ${opened}" kind="dead-letters"
+        name=${opened} row=${letter}
+        head=${["Job", "Added", "#Attempts", "Body", "Last error"]} empty="There are none." />
+    `}
+    <${List} title="Schedules" kind="schedules" row=${schedule} head=${[
+      "Name",
+      "Last run",
+      "Worker",
+      "Result",
+    ]}
+      empty="There is no schedule." example=${'liferaft cron report "0 3 * * *" -- ./report'} />
+  `;
+}
+
+export function Keys() {
+  const [prefix, setPrefix] = useState("");
+  const row = (entry) =>
+    html`
+      <tr key=${entry.key}>
+        <th scope="row" class="wide">
+          <code><b>${entry.key}</b></code> ${entry.has_lease &&
+            html`<span class="badge">lease</span>`}
+        </th>
+        <td class="wide"><code>${entry.value ?? HIDDEN}</code></td>
+        <td class="number">${parts.size(entry.size_bytes)}</td>
+        <td class="number">${number(entry.version)}</td>
+        <td class="number">${number(entry.revision)}</td>
+      </tr>
+    `;
+  return html`
+    <label class="search">
+      Keys that begin with
+      <input type="search" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} />
+    </label>
+    <${List} key=${prefix} title="Keys" kind="keys" name=${prefix} row=${row}
+      head=${["Key", "Value", "#Size", "#Version", "#Revision"]}
+      empty="There is no such key." example=${!prefix && "liferaft kv put color blue"} />
+  `;
+}

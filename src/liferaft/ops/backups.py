@@ -1,0 +1,129 @@
+"""Scheduled backups: a node copies a snapshot of its own state into a directory.
+
+Each node with the setting writes its own files, so the backups do not depend on which node leads.
+The time in the name of the newest file determines the next backup, so a restart changes nothing.
+"""
+
+import asyncio
+import datetime as dt
+import logging
+import re
+import time
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import msgspec
+
+from liferaft.cluster.node import ClusterNode
+from liferaft.errors import ChangeRefused, LiferaftError
+from liferaft.operating_system import create_private, sync_all
+from liferaft.ops.monitoring.report import BackupFigures
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.file import verify_snapshot
+
+RETRY_AFTER: Final = 30.0
+"""Seconds after a failed backup, unless the interval is shorter."""
+
+CHECK_INTERVAL: Final = 1.0
+PIECE_BYTES: Final = 512 * 1024
+
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
+
+
+class BackupPolicy(msgspec.Struct, frozen=True):
+    """Where a node writes backups, after how many seconds, and how many of them it keeps."""
+
+    directory: str
+    interval: float
+    keep: int
+
+
+class Backups:
+    """Writes the backups of one node, and deletes its oldest ones."""
+
+    def __init__(self, node: ClusterNode, policy: BackupPolicy) -> None:
+        self._node = node
+        self._policy = policy
+        self._directory = Path(policy.directory).absolute()
+        self._prefix = re.sub(r"[^\w.-]", "_", f"{node.config.cluster_id}-{node.config.node_id}-")
+        self._newest_wall: float | None = None
+        self._problem = ""
+
+    @property
+    def figures(self) -> BackupFigures:
+        """The time of the newest backup, and the last failure."""
+        return BackupFigures(str(self._directory), self._newest_wall, self._problem)
+
+    async def run(self) -> None:
+        """Write a backup whenever one is due, until this is cancelled."""
+        while True:
+            pause = CHECK_INTERVAL
+            try:
+                if self._newest_wall is None:
+                    self._newest_wall = max(await asyncio.to_thread(self._existing), default=None)
+                if self._is_due():
+                    await self._back_up()
+                    self._problem = ""
+            except ChangeRefused:
+                pause = CHECK_INTERVAL  # The state must not be stored now, as during an upgrade.
+            except (LiferaftError, OSError) as error:
+                self._problem, pause = str(error), min(RETRY_AFTER, self._policy.interval)
+                self._node.event_log.line(
+                    "failed backup", logging.ERROR, "no backup could be written: %s", error
+                )
+            await asyncio.sleep(pause)
+
+    def _is_due(self) -> bool:
+        driver, newest = self._node.driver, self._newest_wall
+        # An isolated or halted node has an old state, whose copies would displace better backups.
+        is_current = driver.core.leader is not None and driver.halt is None
+        if not is_current or self._node.machine.is_initial:
+            return False
+        return newest is None or not newest <= time.time() < newest + self._policy.interval
+
+    async def _back_up(self) -> None:
+        now = int(time.time())
+        name = dt.datetime.fromtimestamp(now, dt.UTC).strftime(_TIME_FORMAT)
+        path = self._directory / f"{self._prefix}{name}.backup"
+        aside = self._directory / f".{self._prefix}new"
+        snapshot, provider = await self._node.driver.take_snapshot(), self._node.snapshot_provider
+        try:
+            with await asyncio.to_thread(self._create, aside) as file:
+                offset = 0
+                while piece := await provider.read_own(
+                    snapshot.index, snapshot.term, offset, PIECE_BYTES
+                ):
+                    offset += await asyncio.to_thread(file.write, piece)
+                await asyncio.to_thread(file.flush)
+                await asyncio.to_thread(sync_all, file.fileno())
+            await asyncio.to_thread(self._publish, aside, path)
+        finally:
+            await asyncio.to_thread(aside.unlink, missing_ok=True)
+        self._newest_wall = now
+        self._node.event_log.line(
+            "backup", logging.INFO, "wrote the backup %s, up to entry %d", path, snapshot.index
+        )
+
+    def _create(self, path: Path) -> BinaryIO:
+        self._directory.mkdir(parents=True, exist_ok=True)
+        return create_private(path)
+
+    def _publish(self, aside: Path, path: Path) -> None:
+        """Give a verified file its name. Delete old backups when the new one is durable."""
+        disk = SystemDisk(is_read_only=True)
+        verify_snapshot(disk, str(aside))
+        aside.replace(path)
+        disk.sync_directory(str(self._directory))
+        older = [each for _, each in sorted(self._existing().items()) if each != path]
+        for each in older[: max(0, len(older) + 1 - self._policy.keep)]:
+            each.unlink()
+
+    def _existing(self) -> dict[float, Path]:
+        """Return this node's backups by their time. Other files are never touched."""
+        self._directory.mkdir(parents=True, exist_ok=True)
+        pattern = re.compile(re.escape(self._prefix) + r"(\d{8}T\d{6}Z)\.backup")
+        return {
+            dt.datetime.fromisoformat(match[1]).timestamp(): path
+            for path in self._directory.iterdir()
+            if (match := pattern.fullmatch(path.name))
+        }

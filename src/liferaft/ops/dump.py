@@ -1,0 +1,89 @@
+"""The state in a snapshot as plain data for JSON, without the classes that wrote it."""
+
+import base64
+import math
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from liferaft.replicated.log_time import MICROSECONDS
+from liferaft.replicated.snapshot import MachineHead, SectionKind, read_sections
+from liferaft.replicated.timers import StoredTimer
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.file import read_state, verify_snapshot
+
+
+def dump_snapshot(path: str) -> dict[str, Any]:
+    """Return the attributes of each object in a snapshot or a backup, and its pending timers.
+
+    Raises `DamagedSnapshot` and `OSError`.
+    """
+    disk = SystemDisk(is_read_only=True)
+    head = verify_snapshot(disk, path).head
+    found: dict[str, Any] = {"cluster": head.cluster_id, "index": head.index, "term": head.term}
+    objects: dict[str, dict[str, Any]] = {}
+    timers: list[dict[str, Any]] = []
+    attributes: dict[str, Any] = {}
+    names: Iterator[str] = iter(())
+    sessions = 0
+    for kind, body in read_sections(read_state(disk, path)):
+        if kind == SectionKind.MACHINE:
+            found["log_time"] = msgspec.msgpack.decode(body, type=MachineHead).log_time.seconds
+        elif kind == SectionKind.SESSIONS:
+            sessions += len(msgspec.msgpack.decode(body, type=list[msgspec.Raw]))
+        elif kind == SectionKind.TIMERS:
+            timers += map(_timer, msgspec.msgpack.decode(body, type=list[StoredTimer]))
+        elif kind == SectionKind.OBJECT:
+            described = msgspec.msgpack.decode(body)
+            attributes = objects[described["name"]] = {}
+            names = iter(described["pieces"])
+        else:
+            # A large list or dict has several pieces with the same name.
+            value, _ = msgspec.msgpack.decode(body, type=tuple[msgspec.Raw, msgspec.Raw])
+            name, piece = next(names), _decoded(bytes(value))
+            if name not in attributes:
+                attributes[name] = piece
+            elif isinstance(piece, list):
+                attributes[name] += piece
+            else:
+                attributes[name] |= piece
+    return found | {"sessions": sessions, "timers": timers, "objects": objects}
+
+
+def _timer(timer: StoredTimer) -> dict[str, Any]:
+    due, (name, method, arguments), _ = timer
+    call = {"object": name, "method": method, "arguments": _decoded(arguments)}
+    return {"log_time": due / MICROSECONDS, **call}
+
+
+def _decoded(body: bytes) -> Any:
+    try:
+        return _plain(msgspec.msgpack.decode(body))
+    except (msgspec.DecodeError, TypeError):
+        # Only the class can decode a dict whose keys are records. Keep it as MessagePack.
+        return {"msgpack": base64.b64encode(body).decode()}
+
+
+def _plain(value: Any) -> Any:
+    """Return the value with only those types and keys that JSON has."""
+    match value:
+        case dict():
+            return {_key(_plain(key)): _plain(each) for key, each in value.items()}
+        case list() | tuple():
+            return [_plain(each) for each in value]
+        case bytes():
+            try:
+                return value.decode()
+            except UnicodeDecodeError:
+                return f"base64:{base64.b64encode(value).decode()}"
+        case msgspec.msgpack.Ext():
+            return _plain(bytes(value.data))  # a time with its zone, or the name of a class
+        case float() if not math.isfinite(value):
+            return str(value)
+        case _:
+            return value
+
+
+def _key(value: Any) -> str:
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()

@@ -1,0 +1,103 @@
+"""The state of a hosted object as a tree, one page of children at a time.
+
+Encoding a whole state would block the node for seconds. A page reads only the objects on its path.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from itertools import islice
+from typing import Final, Protocol
+
+import msgspec
+
+from liferaft.cluster.admin.interface import ADMIN_ROLE
+from liferaft.cluster.engine.driver import Driver
+from liferaft.errors import InvalidArgument, NoSuchObject
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.rpc.schema.interface import idempotent, role
+from liferaft.rpc.wire.records import field_names
+
+STATE_OBJECT: Final = "_state"
+
+PAGE_ITEMS: Final = 50
+TEXT_CHARACTERS_MAX: Final = 200
+
+
+class StateItem(msgspec.Struct, frozen=True):
+    """An attribute, a key or an element. `size` is the number of its own children."""
+
+    label: str
+    text: str
+    size: int
+
+
+class StatePage(msgspec.Struct, frozen=True):
+    """Some children of a value, and the number of all its children."""
+
+    items: list[StateItem]
+    size: int
+
+
+@role(ADMIN_ROLE)
+class StateSource(Protocol):
+    """The remote object through which an operator reads the state on one node."""
+
+    @idempotent
+    async def page(self, name: str, path: list[int], start: int) -> StatePage:
+        """Return the children of a value in the object `name`, from the position `start` on.
+
+        `path` has the position of a child for each level, and is empty for the object itself.
+        """
+
+
+class StateTree:
+    """Implements `StateSource` for one node."""
+
+    def __init__(self, machine: ReplicatedMachine, driver: Driver) -> None:
+        self._machine = machine
+        self._driver = driver
+
+    async def page(self, name: str, path: list[int], start: int) -> StatePage:
+        """See `StateSource`."""
+        if min([start, *path]) < 0 or max([start, *path]) > 2**32 or len(path) > 64:
+            raise InvalidArgument("a position is out of range, or the path is too long")
+        if name not in self._machine.objects:
+            raise NoSuchObject(f"there is no object {name!r}")
+        await self._driver.wait_between_entries()
+        value = self._machine.objects[name].instance
+        for position in path:
+            # The state may have changed since the client read the parent. The page is then empty.
+            _, value = next(islice(_children(value)[0], position, None), (None, None))
+        children, size = _children(value)
+        items = [
+            StateItem(label if type(label) is str else _text(label), _text(each), _size(each))
+            for label, each in islice(children, start, start + PAGE_ITEMS)
+        ]
+        return StatePage(items, size)
+
+
+def _children(value: object) -> tuple[Iterable[tuple[object, object]], int]:
+    if isinstance(value, str | bytes | bytearray):
+        return (), 0
+    if isinstance(value, Mapping):
+        return value.items(), len(value)
+    if names := field_names(type(value)):
+        return ((name, getattr(value, name)) for name in names), len(names)
+    if isinstance(value, Collection):
+        return enumerate(value), len(value)
+    attributes = getattr(value, "__dict__", {})
+    return attributes.items(), len(attributes)
+
+
+def _size(value: object) -> int:
+    return _children(value)[1]
+
+
+def _text(value: object) -> str:
+    """Describe a value in a time that does not depend on its size."""
+    if isinstance(value, str | bytes | bytearray):
+        return repr(value[:TEXT_CHARACTERS_MAX]) + "..." * (len(value) > TEXT_CHARACTERS_MAX)
+    if type(value) is tuple and len(value) <= 4 and not any(map(_size, value)):
+        return f"({', '.join(map(_text, value))})"  # a typical key
+    if isinstance(value, Collection) and not field_names(type(value)):
+        return f"{type(value).__name__} of {len(value):,}"
+    return type(value).__name__ if _size(value) else repr(value)[:TEXT_CHARACTERS_MAX]

@@ -1,0 +1,132 @@
+"""`liferaft init`. docs/guides/deployment.md runs the whole cluster, and replaces a machine."""
+
+import os
+import shutil
+import socket
+import stat
+import subprocess
+import tomllib
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from liferaft.cli import main
+from liferaft.recipes import Store
+from tests.cli.harness import DEADLINE
+from tests.cli.provisioned import Provisioned
+
+
+@pytest.fixture(autouse=True)
+def in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    before = os.umask(0)
+    yield
+    os.umask(before)
+
+
+def init(words: str) -> int:
+    return main.run(["init", *words.split()])
+
+
+def settings_of(folder: str) -> dict[str, Any]:
+    return tomllib.loads(Path("cluster", folder, "liferaft.toml").read_text())
+
+
+def files() -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def test_only_the_owner_can_read_secrets_and_each_folder_has_only_its_own() -> None:
+    assert 0 == init("n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3")
+
+    for path in Path().rglob("*"):
+        is_public = path.suffix in (".crt", ".toml", ".service")
+        assert not stat.S_IMODE(path.stat().st_mode) & (0o033 if is_public else 0o077), path
+    keys = {str(path) for path in Path("cluster").rglob("*.key")}
+    folders = ("n1", "n2", "n3", "admin", "client", "authority")
+    assert {f"cluster/{each}/{each}.key" for each in folders} == keys
+    assert 3 == len({path.read_text() for path in Path("cluster").rglob("token")})
+    assert not Path("cluster/client/tokens.json").exists()
+
+
+def test_hosts_may_be_names_or_ipv6_addresses_and_may_have_ports() -> None:
+    assert 0 == init("a=db.example:8000 b=fd00::2 c=[::1]:7401 --object shop:Till --recipes")
+
+    peers = {"a": "db.example:8000", "b": "[fd00::2]:7400", "c": "[::1]:7401"}
+    assert peers == settings_of("a")["peers"] == settings_of("client")["peers"]
+    assert ["0.0.0.0:8100", "[fd00::2]:7500"] == [settings_of(n)["http_listen"] for n in "ab"]
+    assert 0 == init("d=10.0.0.4 --replace b")
+    added = settings_of("d")
+    assert (["shop:Till"], True, "b") == (added["object"], added["recipes"], added["replaces"])
+    assert ["a", "c", "d"] == list(settings_of("client")["peers"])
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("", "name the nodes"),
+        ("n4", "NAME=HOST"),
+        ("../x=h", "NAME=HOST"),
+        ("client=h", "is taken"),
+        ("n4=a n4=b", "is taken"),
+        ("n4=0.0.0.0", "cannot reach"),
+        ("n4=h:65500", "cannot reach"),
+        ("n1=10.0.0.9", "never used twice"),
+        ("n4=10.0.0.1", "the same address"),
+        ("n4=h --replace n9", "--replace needs"),
+        ("n4=h n5=i --replace n1", "--replace needs"),
+        ("n4=h --cluster other", "leave out"),
+        ("n4=h --replace n1 --directory other", "has no cluster"),
+        ("n4=h n5=h --directory other", "the same address"),
+        ("n4=h --directory .", "is not empty"),
+    ],
+)
+def test_invalid_arguments_change_no_file(
+    words: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    init("n1=10.0.0.1 n2=10.0.0.2")
+    before = files()
+
+    assert 2 == init(words)
+    assert message in capsys.readouterr().err
+    assert before == files()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="apt install systemd")
+def test_systemd_accepts_the_unit_without_a_warning() -> None:
+    init("n1=10.0.0.1")
+    command = ["systemd-analyze", "verify", "cluster/n1/liferaft.service"]
+    verified = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert 0 == verified.returncode
+    assert "liferaft.service" not in verified.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_node_notifies_systemd_and_a_second_machine_adds_itself(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ExitStack() as stack, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0{tmp_path}")
+        systemd.settimeout(DEADLINE)
+        monkeypatch.setenv("NOTIFY_SOCKET", f"@{tmp_path}")
+        cluster = Provisioned(tmp_path, stack, ("n1",))
+        cluster.start("n1")
+
+        assert b"READY=1" == systemd.recv(100)
+        socket.create_connection((cluster.host("n1"), 7400)).close()
+        with Store(cluster.client()) as store:
+            store.put("color", "blue")
+            cluster.init(f"n2={cluster.host('n2')}")
+            cluster.start("n2")
+            cluster.wait_for(lambda s: "n2" in s.figures and not s.figures["n2"].not_ready)
+            cluster.kill("n2")
+            cluster.start("n2")
+            store.put("size", "large")  # Both nodes are needed for this.
+
+    assert "n2 became a voter" in cluster.log("n1")

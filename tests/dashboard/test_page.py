@@ -1,0 +1,169 @@
+"""The page in Chromium, with real nodes."""
+
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
+from playwright.sync_api import Page, expect, sync_playwright
+
+from liferaft.recipes import Jobs, Lost, Session, Store
+from tests.cli.harness import DEADLINE
+from tests.cli.provisioned import NODES, Provisioned
+from tests.cli.recipes import LIFERAFT, Up, line_of
+from tests.running import running
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.processes,
+    pytest.mark.skipif(not shutil.which("chromium"), reason="apt install chromium"),
+]
+
+MARKUP = "<img src=x onerror=alert(1)><b id=injected>"
+
+
+@pytest.fixture
+def page() -> Iterator[Page]:
+    """Yield a page. The test fails if its script fails, or if it asks another machine."""
+    expect.set_options(timeout=1000 * DEADLINE)
+    faults: list[str] = []
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        page = browser.new_page()
+        page.set_default_timeout(1000 * DEADLINE)
+        page.on("pageerror", lambda error: faults.append(str(error)))
+        page.on("request", lambda request: faults.append(request.url))
+        page.on("console", lambda message: faults.extend(re.findall("Content Sec.*", message.text)))
+        yield page
+        browser.close()
+    assert [] == [each for each in faults if not each.startswith("http://127.0.0.1:")]
+
+
+def check_view(page: Page, *, in_all_forms: bool = False) -> None:
+    """Run axe, and check that the page does not scroll sideways and has no injected element."""
+    for width, is_dark in [(1280, False), (360, True)][: 1 + in_all_forms]:
+        page.set_viewport_size({"width": width, "height": 800})
+        page.emulate_media(color_scheme="dark" if is_dark else "light")
+        results = Axe().run(page)
+        assert 0 == results.violations_count, results.generate_report()
+        assert width >= page.evaluate("document.documentElement.scrollWidth")
+    page.set_viewport_size({"width": 1280, "height": 800})
+    assert 0 == page.locator("#injected, img[src=x]").count()
+
+
+def test_the_page_follows_the_loss_of_the_leader_and_of_the_majority(
+    page: Page, tmp_path: Path
+) -> None:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack)
+        cluster.start_all()
+        options = ["--listen=127.0.0.1:0", "--json", "--config", cluster.config("client")]
+        dashboard = stack.enter_context(running(*LIFERAFT, "dashboard", *options))
+        url = json.loads(line_of(dashboard))["url"]
+        health = page.get_by_role("region", name="Health")
+
+        page.goto(url.partition("#")[0])
+        expect(health).to_contain_text("The token is missing")
+        page.goto(url)
+        expect(health).to_contain_text("All 3 nodes are up to date")
+        assert "token" not in page.url
+        expect(page.get_by_role("button", name="Remove")).to_have_count(0)
+        check_view(page, in_all_forms=True)
+
+        leader = str(cluster.wait_healthy().leader)
+        cluster.kill(leader)
+        expect(health).to_contain_text(f"{leader}: unreachable")
+        expect(health).to_contain_text("one more failure would stop it")
+        expect(page.get_by_role("columnheader", name=re.compile(f"^{leader} "))).to_contain_text(
+            "no answer for"
+        )
+        check_view(page)
+
+        cluster.kill(next(node for node in NODES if node != leader))
+        expect(health).to_contain_text("1 of 3 nodes answers, no majority")
+        check_view(page, in_all_forms=True)
+
+        page.get_by_role("button", name=re.compile("started at")).last.click()
+        expect(page.get_by_text("This is the cluster at")).to_be_visible()
+        expect(health).not_to_contain_text("no majority")
+        page.get_by_role("button", name="Back to now").click()
+        expect(health).to_contain_text("no majority")
+
+        page.get_by_role("link", name="Read the guide").first.click()
+        expect(page.locator(":target")).to_have_text("No leader")
+        check_view(page)
+        page.go_back()
+        expect(health).to_contain_text("no majority")
+        dashboard.kill()
+        expect(health).to_contain_text("No current data")
+
+
+def test_data_stays_text_and_each_change_asks_first(page: Page, tmp_path: Path) -> None:
+    up = Up(tmp_path, nodes=2)
+    with ExitStack() as stack:
+        process = stack.enter_context(up.start(*LIFERAFT, "up", "--json", "--dashboard"))
+        stack.callback(process.wait, DEADLINE)
+        stack.callback(process.terminate)
+        page.goto(json.loads(line_of(process))["dashboard"])
+        stack.enter_context(Store(up.address)).put(MARKUP, MARKUP)
+        jobs = stack.enter_context(Jobs(up.address, MARKUP))
+        jobs.put(MARKUP, attempts=1)
+        with suppress(OSError), jobs.take():
+            raise OSError(MARKUP)
+        session = stack.enter_context(Session(up.address, ttl=5))
+        stack.enter_context(suppress(Lost))
+        stack.enter_context(session.lock(MARKUP))
+        main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
+
+        def show(view: str, text: str) -> None:
+            page.get_by_role("link", name=view).click()
+            expect(main).to_contain_text(text)
+
+        show("Keys", f"{MARKUP} {MARKUP}")
+        check_view(page, in_all_forms=True)
+        show("Queues", MARKUP)
+        page.get_by_role("button", name="Show 1").click()
+        expect(main).to_contain_text(f"OSError: {MARKUP}")
+        check_view(page)
+
+        show("Locks", MARKUP)
+        check_view(page)
+        page.get_by_role("button", name="Release").click()
+        expect(dialog).to_contain_text(f"liferaft locks release '{MARKUP}'")
+        check_view(page)
+        dialog.get_by_role("button", name="Confirm").click()
+        expect(main).to_contain_text("No lock is held")
+
+        show("Objects", "Methods of Coordination")
+        page.get_by_role("button", name=re.compile("^Counter")).click()
+        page.get_by_role("button", name="Call Counter.add").click()
+        dialog.get_by_label("name").fill(MARKUP)
+        dialog.get_by_label("amount").fill("7")
+        dialog.get_by_role("button", name="Confirm").click()
+        expect(dialog.get_by_role("status")).to_have_text("7")
+        page.keyboard.press("Escape")
+        page.get_by_role("button", name="Read again").click()
+        expect(page.locator(".tree")).to_contain_text("of 1")
+        for _ in range(4):
+            page.locator("details:not([open]) > summary").first.click()
+            expect(page.locator(".tree")).not_to_contain_text("Reading")
+            if MARKUP in page.locator(".tree").inner_text():
+                break
+        expect(page.locator(".tree")).to_contain_text(MARKUP)
+        check_view(page, in_all_forms=True)
+
+        show("Overview", "Connections")
+        page.get_by_role("button", name="Add a node").click()
+        dialog.get_by_label("Name").fill("n9")
+        dialog.get_by_label("Address").fill(MARKUP)
+        dialog.get_by_role("button", name="Confirm").click()
+        expect(dialog.get_by_role("alert")).to_contain_text(MARKUP)
+        check_view(page)
+        page.keyboard.press("Escape")
+        page.get_by_role("button", name=re.compile("Make n. the leader")).click()
+        dialog.get_by_role("button", name="Confirm").click()
+        expect(main).to_contain_text("handed over leadership")

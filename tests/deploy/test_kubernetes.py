@@ -1,0 +1,221 @@
+"""The files in deploy/. No container runs: `StatefulSet` starts the pods as processes."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+import liferaft
+from liferaft.cli import main
+from liferaft.ops.certificates import issue_certificate, make_authority
+from tests.cli.harness import DEADLINE
+from tests.cli.provisioned import get, loopback_network
+from tests.cli.recipes import LIFERAFT
+from tests.docs.pages import ROOT, wait_until
+from tests.running import running
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+MANIFEST = ROOT / "deploy/kubernetes/liferaft.yaml"
+
+TILL = """
+class Till:
+    def __init__(self) -> None:
+        self.total = 0
+
+    def sell(self) -> int:
+        self.total += PRICE
+        return self.total
+"""
+
+
+class Till:
+    def sell(self) -> int:
+        raise NotImplementedError
+
+
+def test_the_manifests_and_the_compose_file_fit_their_schemas() -> None:
+    for command in (
+        ["kubernetes_validate", "--strict", MANIFEST],
+        ["check_jsonschema", "--builtin-schema=vendor.compose-spec", ROOT / "deploy/compose.yaml"],
+    ):
+        subprocess.run([sys.executable, "-m", *map(str, command)], check=True)
+
+
+class StatefulSet:
+    """Runs the container of the manifest. Each pod has a loopback address instead of its name."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        (self._container,) = next(
+            each["spec"]["template"]["spec"]["containers"]
+            for each in yaml.safe_load_all(MANIFEST.read_text())
+            if each["kind"] == "StatefulSet"
+        )
+        self.pods: dict[int, subprocess.Popen[str]] = {}
+        self._directory, self._stack, self._network = directory, stack, loopback_network()
+        secret = directory / "secret"
+        make_authority(secret, name="test")
+        issue_certificate(secret, "node", hosts=[self._host(n) for n in range(5)], days=100)
+        (secret / "token").write_text(f"{(token := liferaft.new_token())}\n")
+        (secret / "tokens.json").write_text(json.dumps({token: ["peer", "admin"]}))
+        self.client = liferaft.Client(
+            ",".join(f"{self._host(n)}:7400" for n in range(3)),
+            token=token,
+            timeout=DEADLINE,
+            tls_certificate=secret / "node.crt",
+            tls_key=secret / "node.key",
+            tls_authority=secret / "authority.crt",
+        )
+
+    def _host(self, pod: int | str) -> str:
+        return f"{self._network}.{int(pod) + 1}"
+
+    def volume(self, pod: int) -> Path:
+        return self._directory / f"volume-{pod}"
+
+    def log(self, pod: int) -> str:
+        return (self._directory / f"{pod}.log").read_text()
+
+    def environment(self, pod: int) -> dict[str, str]:
+        fields = {"metadata.name": f"liferaft-{pod}", "metadata.namespace": "default"}
+        found: dict[str, str] = {}
+        for each in self._container["env"]:
+            text = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+            text = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], text)
+            text = re.sub(
+                r"liferaft-(\d)\.liferaft\.default\.svc", lambda n: self._host(n[1]), text
+            )
+            text = text.replace("0.0.0.0:", f"{self._host(pod)}:")
+            text = text.replace("/var/lib/liferaft", str(self.volume(pod)))
+            found[each["name"]] = text.replace("/etc/liferaft", str(self._directory / "secret"))
+        return found
+
+    def start(self, pod: int, price: int = 1) -> None:
+        image = self._directory / f"image-{price}"
+        if not image.exists():
+            image.mkdir()
+            (image / "till.py").write_text(TILL.replace("PRICE", str(price)))
+        extension = {"LIFERAFT_OBJECT": "till:Till", "LIFERAFT_SEGMENT_BYTES": "65536"}
+        environment = os.environ | self.environment(pod) | extension
+        with (self._directory / f"{pod}.log").open("a") as log:
+            started = running(
+                *LIFERAFT, *self._container["args"], env=environment, cwd=image, stderr=log.fileno()
+            )
+            self.pods[pod] = self._stack.enter_context(started)
+
+    def delete(self, pod: int) -> None:
+        self.pods[pod].terminate()
+        self.pods[pod].wait(DEADLINE)
+
+    def lose_disk(self, pod: int) -> None:
+        self.pods[pod].kill()
+        self.pods[pod].wait(DEADLINE)
+        shutil.rmtree(self.volume(pod))
+
+    def probe(self, pod: int, kind: str) -> bool:
+        path = self._container[f"{kind}Probe"]["httpGet"]["path"]
+        return get(f"{self._host(pod)}:7500", path)[0] == 200
+
+    def wait_ready(self, *pods: int) -> None:
+        for pod in pods:
+            assert wait_until(lambda: self.probe(pod, "readiness")), self.log(pod)  # noqa: B023
+
+    def wait_members(self, pattern: str) -> None:
+        def names() -> str:
+            status = liferaft.status(self.client)
+            return " ".join(sorted(status.addresses)) if status.health == "healthy" else ""
+
+        assert wait_until(lambda: bool(re.fullmatch(pattern, names()))), names()
+
+
+@pytest.fixture
+def pods(tmp_path: Path) -> Iterator[StatefulSet]:
+    with ExitStack() as stack:
+        pods = StatefulSet(tmp_path, stack)
+        for pod in range(3):
+            pods.start(pod)
+        pods.wait_ready(0, 1, 2)
+        yield pods
+
+
+@pytest.fixture
+def till(pods: StatefulSet) -> Iterator[Any]:
+    stub = pods.client.connect(Till)
+    assert 1 == stub.sell()
+    yield stub
+    liferaft.close(stub)
+
+
+def test_a_rolling_update_with_new_code_finds_each_pod_ready(
+    pods: StatefulSet, till: Till, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for pod in (2, 1, 0):
+        pods.delete(pod)
+        pods.start(pod, price=10)
+        pods.wait_ready(pod)
+    pods.wait_members("liferaft-0 liferaft-1 liferaft-2")
+
+    assert 11 == till.sell()
+    for name, value in pods.environment(0).items():
+        monkeypatch.setenv(name, value)
+    assert 0 == main.run(["status"]), "kubectl exec liferaft-0 -- liferaft status"
+
+
+def test_a_pod_without_its_disk_returns_as_a_new_member_and_a_further_pod_adds_itself(
+    pods: StatefulSet, till: Till
+) -> None:
+    # A restart with damaged data repeats the reason, and changes nothing.
+    pods.delete(1)
+    for segment in pods.volume(1).glob("data/*.log"):
+        segment.write_bytes(b"damaged" * 100)
+    damaged = {path: path.read_bytes() for path in pods.volume(1).glob("data/*.log")}
+    reasons = set()
+    for _ in range(2):
+        pods.start(1)
+        assert 6 == pods.pods[1].wait(DEADLINE)
+        reasons.add(pods.log(1).splitlines()[-1])
+    assert (1, damaged) == (len(reasons), {path: path.read_bytes() for path in damaged})
+
+    pods.lose_disk(1)
+    pods.start(1)
+    pods.start(3)
+    pods.wait_ready(1, 3)
+    pods.wait_members(r"liferaft-0 liferaft-1\.\w{4} liferaft-2 liferaft-3")
+
+    # The new members keep their names, and count for the majority.
+    before = liferaft.status(pods.client).addresses
+    for pod in (0, 1):
+        pods.delete(pod)
+    pods.start(1)
+    assert 2 == till.sell()
+    assert before == liferaft.status(pods.client).addresses
+
+
+def test_new_disks_never_form_a_majority_without_the_data(pods: StatefulSet, till: Till) -> None:
+    pods.delete(0)
+    for pod in (1, 2):
+        pods.lose_disk(pod)
+        pods.start(pod)
+    for pod in (1, 2):
+        assert wait_until(lambda: "started at" in pods.log(pod).rpartition("leader of")[2])  # noqa: B023
+    pods.start(0)
+    for pod in (1, 2):
+        # The pod has learnt that its name is taken. Kubernetes restarts it.
+        assert 2 == pods.pods[pod].wait(DEADLINE)
+        pods.start(pod)
+
+    for pod in (1, 2):
+        assert wait_until(lambda: "cannot join yet" in pods.log(pod))  # noqa: B023
+    assert [True] * 3 == [pods.probe(pod, "liveness") for pod in range(3)]
+    assert [False] * 3 == [pods.probe(pod, "readiness") for pod in range(3)]
+    with pytest.raises((liferaft.NoLeader, liferaft.DeadlineExceeded)), liferaft.deadline(1):
+        till.sell()

@@ -1,0 +1,52 @@
+"""A snapshot as plain data."""
+
+import datetime as dt
+import json
+import math
+from dataclasses import dataclass
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from liferaft.cli import main
+from liferaft.raft.types import Configuration
+from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
+
+
+@dataclass(frozen=True)
+class Point:
+    x: int
+
+
+class Mixed:
+    def __init__(self) -> None:
+        self.long: list[int] = list(range(5000))
+        self.wide: dict[int, None] = dict.fromkeys(range(5000))
+        self.keys: dict[tuple[int, bytes], bytes] = {(1, b"a"): b"\xff"}
+        self.records: dict[Point, int] = {Point(1): 2}
+        self.when: dt.datetime = dt.datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Paris"))
+        self.limit = math.inf
+
+    def touch(self) -> None: ...
+
+
+def test_every_value_becomes_json_and_a_damaged_file_is_refused(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path, machine = tmp_path / "backup", ReplicatedMachine({"Mixed": Mixed()})
+    head = SnapshotHead("shop", 7, 2, Configuration(voters=("n1",)))
+    write_snapshot(SystemDisk(), str(path), head, machine.snapshot())
+
+    assert 0 == main.run(["snapshot", "dump", str(path)])
+    dumped = json.loads(capsys.readouterr().out)
+    state = dumped["objects"]["Mixed"]
+    assert ("shop", 7, []) == (dumped["cluster"], dumped["index"], dumped["timers"])
+    assert (list(range(5000)), 5000) == (state["long"], len(state["wide"]))
+    assert ({'[1,"a"]': "base64:/w=="}, "inf") == (state["keys"], state["limit"])
+    assert "Europe/Paris" in state["when"]
+    assert state["records"]
+    path.write_bytes(path.read_bytes()[:-1])
+    assert 6 == main.run(["snapshot", "dump", str(path)])
