@@ -219,3 +219,23 @@ def test_new_disks_never_form_a_majority_without_the_data(pods: StatefulSet, til
     assert [False] * 3 == [pods.probe(pod, "readiness") for pod in range(3)]
     with pytest.raises((liferaft.NoLeader, liferaft.DeadlineExceeded)), liferaft.deadline(1):
         till.sell()
+
+
+def test_with_join_the_pods_do_not_found_a_second_cluster(
+    pods: StatefulSet, till: Till, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("LIFERAFT_JOIN", "true")
+    pods.delete(0)
+    pods.lose_disk(1)
+    pods.start(0)
+    pods.start(1)
+    pods.wait_ready(0, 1)
+    for pod in range(3):
+        pods.lose_disk(pod)
+    earlier = [len(pods.log(pod)) for pod in range(3)]
+    for pod in range(3):
+        pods.start(pod)
+
+    for pod in range(3):
+        assert wait_until(lambda: "cannot join yet" in pods.log(pod)[earlier[pod] :])  # noqa: B023
+    assert [False] * 3 == [pods.probe(pod, "readiness") for pod in range(3)]

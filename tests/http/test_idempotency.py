@@ -59,3 +59,25 @@ async def test_an_object_without_a_cluster_refuses_the_key_and_executes_nothing(
 
     assert all("only for the objects of a cluster" in each["detail"] for each in refusals)
     assert [] == todo.items()
+
+
+class Clock:
+    @liferaft.query
+    def time(self) -> int:
+        return 12
+
+    @liferaft.oneway
+    def wind(self) -> None: ...
+
+
+async def test_a_query_ignores_the_key_and_a_one_way_method_refuses_it() -> None:
+    gateway = Gateway()
+    gateway.host(Clock(), Clock)
+    async with client_of(gateway) as client:
+        headers = {"Idempotency-Key": "a"}
+        read = await client.post("/Clock/time", json={}, headers=headers)
+        sent = await client.post("/Clock/wind", json={}, headers=headers)
+    gateway.close()
+
+    assert 12 == read.json()
+    assert "one-way methods" in sent.json()["detail"]

@@ -2,11 +2,13 @@
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import liferaft
 from liferaft.cli import main
+from liferaft.ops.backups import BackupPolicy, Backups
 from liferaft.recipes.todo import TodoList
 from tests.docs.pages import wait_until
 
@@ -18,24 +20,26 @@ def test_a_node_keeps_its_newest_backups_and_reports_a_failure_until_it_ends(
 ) -> None:
     directory = tmp_path / "backups"
     directory.mkdir()
-    old = [directory / f"liferaft-n1-2020010{day}T000000Z.backup" for day in (1, 2)]
-    foreign = [directory / "liferaft-n1-x-20200101T000000Z.backup", directory / "notes"]
-    for each in (*old, *foreign):
-        each.touch()
 
     def own() -> list[Path]:
-        return sorted(directory.glob("liferaft-n1-2*.backup"))
+        return sorted(set(directory.glob(f"{prefix}*.backup")) - set(foreign))
 
     with liferaft.Node(
         TodoList, data=tmp_path / "n1", backup_directory=directory, backup_interval=1, backup_keep=2
     ) as node:
+        prefix = f"liferaft-{liferaft.status(node.address).nodes['n1'].cluster[:6]}-n1-"
+        old = [directory / f"{prefix}2020010{day}T000000Z.backup" for day in (1, 2)]
+        foreign = [directory / f"{prefix}{day}T000000Z.backup" for day in (20201399, 29990101)]
+        foreign += [directory / "liferaft-former-n1-20200101T000000Z.backup", directory / "notes"]
+        for each in (*old, *foreign):
+            each.touch()
         node.stub(TodoList, timeout=60).add("milk")
         assert wait_until(lambda: len(own()) == 2 and not set(old) & set(own()))
 
         # A directory in the place of the temporary file makes each attempt fail.
         def block() -> bool:
             try:
-                (directory / ".liferaft-n1-new").mkdir()
+                (directory / f".{prefix}new").mkdir()
             except FileExistsError:
                 return False  # A backup is being written.
             return True
@@ -45,7 +49,7 @@ def test_a_node_keeps_its_newest_backups_and_reports_a_failure_until_it_ends(
             lambda: "backup has failed" in "".join(liferaft.status(node.address).problems)
         )
         assert 2 == len(own())
-        (directory / ".liferaft-n1-new").rmdir()
+        (directory / f".{prefix}new").rmdir()
         assert wait_until(lambda: liferaft.status(node.address).health == "healthy")
 
     assert all(each.exists() for each in foreign)
@@ -65,3 +69,32 @@ def test_a_restart_writes_no_backup_before_the_next_one_is_due(tmp_path: Path) -
             assert wait_until(lambda: newest(node) is not None)
 
     assert 1 == len(list((tmp_path / "b").iterdir()))
+
+
+@pytest.mark.parametrize(
+    ("leader", "halt", "is_initial", "is_due"),
+    [
+        ("n1", None, False, True),
+        (None, None, False, False),
+        ("n1", "halted", False, False),
+        ("n1", None, True, False),
+    ],
+)
+def test_only_a_node_with_a_current_state_writes_backups(
+    tmp_path: Path, leader: str | None, halt: str | None, is_initial: bool, is_due: bool
+) -> None:
+    node = Mock(driver=Mock(core=Mock(leader=leader), halt=halt))
+    node.machine.is_initial = is_initial
+
+    assert is_due == Backups(node, "n1", BackupPolicy(str(tmp_path), 1, 1))._is_due()
+
+
+def test_a_damaged_copy_replaces_no_backup(tmp_path: Path) -> None:
+    aside, old = tmp_path / "aside", tmp_path / "n1-20200101T000000Z.backup"
+    aside.write_bytes(b"damaged")
+    old.touch()
+    backups = Backups(Mock(), "n1", BackupPolicy(str(tmp_path), 1, 1))
+
+    with pytest.raises(liferaft.DamagedSnapshot):
+        backups._publish(aside, tmp_path / "n1-20200102T000000Z.backup", "n1-")
+    assert [aside, old] == sorted(tmp_path.iterdir())

@@ -1,5 +1,6 @@
 """A snapshot as plain data."""
 
+import base64
 import datetime as dt
 import json
 import math
@@ -7,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
 from liferaft.cli import main
@@ -26,7 +28,7 @@ class Mixed:
         self.long: list[int] = list(range(5000))
         self.wide: dict[int, None] = dict.fromkeys(range(5000))
         self.keys: dict[tuple[int, bytes], bytes] = {(1, b"a"): b"\xff"}
-        self.records: dict[Point, int] = {Point(1): 2}
+        self.records: dict[Point, int] = {Point(x): 2 for x in range(5000)}
         self.when: dt.datetime = dt.datetime(2026, 1, 2, tzinfo=ZoneInfo("Europe/Paris"))
         self.limit = math.inf
 
@@ -47,6 +49,7 @@ def test_every_value_becomes_json_and_a_damaged_file_is_refused(
     assert (list(range(5000)), 5000) == (state["long"], len(state["wide"]))
     assert ({'[1,"a"]': "base64:/w=="}, "inf") == (state["keys"], state["limit"])
     assert "Europe/Paris" in state["when"]
-    assert state["records"]
+    pieces = [base64.b64decode(each) for each in state["records"]["msgpack"]]
+    assert 5000 == sum(len(msgspec.msgpack.decode(each, type=dict[Point, int])) for each in pieces)
     path.write_bytes(path.read_bytes()[:-1])
     assert 6 == main.run(["snapshot", "dump", str(path)])

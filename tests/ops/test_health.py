@@ -41,8 +41,8 @@ def test_a_leader_of_an_earlier_term_is_not_reported() -> None:
 @pytest.mark.parametrize(
     ("cause", "section", "command"),
     [
-        ("connection refused", "a-node-is-down", "liferaft node"),
-        (f"n3:7400 {SILENT}", "a-node-is-paused-or-stuck", "journalctl"),
+        ("cannot connect to token-service-0:7400: refused", "a-node-is-down", "liferaft node"),
+        (f"n3:7400 {SILENT}", "a-node-is-paused-or-stuck", "ps "),
         ("the server's certificate is not valid", "a-certificate-is-wrong", "n3 --host n3 "),
         ("the server requires a token", "a-token-is-wrong", "journalctl"),
     ],
@@ -62,6 +62,13 @@ def test_the_advice_for_an_unreachable_node_follows_the_cause_that_any_side_know
 
         assert ("degraded", section) == (found.health, advice.section)
         assert command in advice.command
+
+
+def test_a_wrong_certificate_is_a_problem_while_the_old_connections_still_work() -> None:
+    assert "healthy" == judged(report_of(), n3="connection refused").health
+    found = judged(report_of(), n3="the server's certificate is not valid")
+
+    assert ("degraded", ["n3: new connections fail"]) == (found.health, found.problems)
 
 
 def test_a_full_disk_is_named_also_when_the_node_is_far_behind() -> None:

@@ -131,7 +131,7 @@ def restore(
         content,
         f"{data} is now the data directory of node {id} of cluster {cluster}, with the state of"
         f" cluster {content.head.cluster_id} up to entry {content.head.index}. Start the"
-        f" node with the same --id, --peers, --data and --cluster {cluster}",
+        f" node with the same name, peers and directory, and with --cluster {cluster}",
     )
     print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK

@@ -35,6 +35,7 @@ def describe(found: ClusterStatus) -> str:
     lines = [f"health: {found.health}"]
     for advice in found.advice:
         parts = {"cause": advice.cause, "advice": advice.action, "command": advice.command}
+        parts["guide"] = f"docs/guides/troubleshooting.md#{advice.section}"
         lines += [f"problem: {printable(advice.problem)}"]
         lines += [f"  {name}: {printable(text)}" for name, text in parts.items() if text]
     if found.membership is None or found.versions is None:

@@ -23,7 +23,8 @@ class OriginGuard:
     """ASGI middleware that answers 403 to requests with a foreign `Host` or `Origin`.
 
     IP addresses and localhost are always allowed as `Host`; `hosts` adds names, and "*" allows all.
-    `origins` lists other sites whose pages may send requests, such as "https://shop.example".
+    `origins` lists other sites whose pages may send requests, such as "https://shop.example",
+    and "*" allows all.
     """
 
     def __init__(
@@ -50,7 +51,8 @@ class OriginGuard:
                 f"the host {host!a} is not allowed, and nothing was executed: use an IP address or"
                 " localhost, or allow the name (hosts=, --allow-host)"
             )
-        if origin not in (None, f"http://{host}", f"https://{host}", *self._origins):
+        own = (None, f"http://{host}", f"https://{host}")
+        if origin not in own and not self._origins & {origin, "*"}:
             return f"pages of {origin!a} may not use this server, and nothing was executed"
         return ""
 

@@ -1,4 +1,4 @@
-"""`Idempotency-Key`: a cluster executes a repeated POST once, through any gateway.
+"""`Idempotency-Key`: a cluster executes a repeated POST once, through any gateway with its path.
 
 A cluster stores the reply to each command under the client's session and the number of the call. So
 a request with a key becomes call 1 of a session whose id is a digest of the request. The gateway

@@ -121,6 +121,7 @@ class Admin:
                 await asyncio.to_thread(sync_all, target.fileno())
             content = await asyncio.to_thread(verify_snapshot, disk, str(aside))
             aside.replace(path)
+            await asyncio.to_thread(disk.sync_directory, str(path.parent))
         finally:
             aside.unlink(missing_ok=True)
         return content

@@ -68,6 +68,7 @@ class AutoJoin:
         directory = await open_directory(disk, config.data, identity, disk_id=secrets.token_hex(16))
         try:
             if directory.founding is not None or directory.origin:
+                # The directory belongs to a cluster or holds a restored backup: it keeps its name.
                 is_founder = directory.founding is None or name in directory.founding.disks
                 return config if is_founder else self._as_joiner(name)
             cluster = await self._ask_contacts()
@@ -76,6 +77,8 @@ class AutoJoin:
                 # error, and gets a new name at its next start.
                 return config if name == config.node_id else self._as_joiner(name)
             assert cluster.founding is not None
+            # A member without a recorded disk was added, but has never answered. Any empty disk can
+            # take that place.
             known_disk = cluster.members.get(name) or directory.disk_id
             if name in cluster.retired or known_disk != directory.disk_id:
                 name = f"{config.node_id}.{secrets.token_hex(2)}"
@@ -145,7 +148,9 @@ class AutoJoin:
                 await leader.remove(each.node_id, is_forced=True)
         voters = [each.node_id for each in earlier if each.kind == "voter"]
         voters += [each.node_id for each in listed if each.node_id == self._replaces]
-        await leader.add(own, self._address, is_learner=False, replaces=next(iter(voters), ""))
+        was_learner = not voters and any(each.kind == "learner" for each in earlier)
+        replaces = next(iter(voters), "")
+        await leader.add(own, self._address, is_learner=was_learner, replaces=replaces)
 
     async def _ask_contacts(self) -> IdentityReport | None:
         """Return the answer of a node that belongs to the cluster, or None."""

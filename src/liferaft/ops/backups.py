@@ -7,8 +7,10 @@ The time in the name of the newest file determines the next backup, so a restart
 import asyncio
 import datetime as dt
 import logging
+import math
 import re
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -39,33 +41,46 @@ class BackupPolicy(msgspec.Struct, frozen=True):
 
 
 class Backups:
-    """Writes the backups of one node, and deletes its oldest ones."""
+    """Writes the backups of one node, and deletes its oldest ones.
 
-    def __init__(self, node: ClusterNode, policy: BackupPolicy) -> None:
+    `name` is the node's configured name, which stays the same when `--auto-join` renames the node.
+    """
+
+    def __init__(self, node: ClusterNode, name: str, policy: BackupPolicy) -> None:
         self._node = node
         self._policy = policy
         self._directory = Path(policy.directory).absolute()
-        self._prefix = re.sub(r"[^\w.-]", "_", f"{node.config.cluster_id}-{node.config.node_id}-")
+        self._name = name
         self._newest_wall: float | None = None
         self._problem = ""
 
-    @property
     def figures(self) -> BackupFigures:
-        """The time of the newest backup, and the last failure."""
+        """Return the time of the newest backup, and the last failure."""
         return BackupFigures(str(self._directory), self._newest_wall, self._problem)
+
+    @property
+    def _prefix(self) -> str:
+        # A cluster that is founded again after a disaster has the same name, but another id. It
+        # must not delete the backups of its predecessor.
+        status = self._node.status()
+        return re.sub(r"[^\w.-]", "_", f"{status.cluster_id}-{status.cluster[:6]}-{self._name}-")
 
     async def run(self) -> None:
         """Write a backup whenever one is due, until this is cancelled."""
         while True:
             pause = CHECK_INTERVAL
             try:
-                if self._newest_wall is None:
-                    self._newest_wall = max(await asyncio.to_thread(self._existing), default=None)
+                if self._newest_wall is None and self._is_due():
+                    existing = await asyncio.to_thread(self._existing, self._prefix)
+                    self._newest_wall = max(existing, default=None)
                 if self._is_due():
                     await self._back_up()
                     self._problem = ""
-            except ChangeRefused:
-                pause = CHECK_INTERVAL  # The state must not be stored now, as during an upgrade.
+            except ChangeRefused as error:
+                # The state must not be stored now, as during an upgrade. That is a problem only
+                # when a whole backup is missed.
+                if time.time() > (self._newest_wall or math.inf) + 2 * self._policy.interval:
+                    self._problem = str(error)
             except (LiferaftError, OSError) as error:
                 self._problem, pause = str(error), min(RETRY_AFTER, self._policy.interval)
                 self._node.event_log.line(
@@ -96,7 +111,7 @@ class Backups:
                     offset += await asyncio.to_thread(file.write, piece)
                 await asyncio.to_thread(file.flush)
                 await asyncio.to_thread(sync_all, file.fileno())
-            await asyncio.to_thread(self._publish, aside, path)
+            await asyncio.to_thread(self._publish, aside, path, self._prefix)
         finally:
             await asyncio.to_thread(aside.unlink, missing_ok=True)
         self._newest_wall = now
@@ -108,22 +123,26 @@ class Backups:
         self._directory.mkdir(parents=True, exist_ok=True)
         return create_private(path)
 
-    def _publish(self, aside: Path, path: Path) -> None:
+    def _publish(self, aside: Path, path: Path, prefix: str) -> None:
         """Give a verified file its name. Delete old backups when the new one is durable."""
         disk = SystemDisk(is_read_only=True)
         verify_snapshot(disk, str(aside))
         aside.replace(path)
         disk.sync_directory(str(self._directory))
-        older = [each for _, each in sorted(self._existing().items()) if each != path]
+        older = [each for _, each in sorted(self._existing(prefix).items()) if each != path]
         for each in older[: max(0, len(older) + 1 - self._policy.keep)]:
             each.unlink()
 
-    def _existing(self) -> dict[float, Path]:
-        """Return this node's backups by their time. Other files are never touched."""
+    def _existing(self, prefix: str) -> dict[float, Path]:
+        """Return this node's backups by their time. Other files are never touched.
+
+        Files from the future were written with a wrong clock, and would displace real backups.
+        """
         self._directory.mkdir(parents=True, exist_ok=True)
-        pattern = re.compile(re.escape(self._prefix) + r"(\d{8}T\d{6}Z)\.backup")
-        return {
-            dt.datetime.fromisoformat(match[1]).timestamp(): path
-            for path in self._directory.iterdir()
-            if (match := pattern.fullmatch(path.name))
-        }
+        pattern = re.compile(re.escape(prefix) + r"(\d{8}T\d{6}Z)\.backup")
+        found = {}
+        for path in self._directory.iterdir():
+            if match := pattern.fullmatch(path.name):
+                with suppress(ValueError):  # The digits are no time.
+                    found[dt.datetime.fromisoformat(match[1]).timestamp()] = path
+        return {when: path for when, path in found.items() if when <= time.time()}

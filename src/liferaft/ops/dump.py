@@ -22,9 +22,9 @@ def dump_snapshot(path: str) -> dict[str, Any]:
     disk = SystemDisk(is_read_only=True)
     head = verify_snapshot(disk, path).head
     found: dict[str, Any] = {"cluster": head.cluster_id, "index": head.index, "term": head.term}
-    objects: dict[str, dict[str, Any]] = {}
+    objects: dict[str, dict[str, list[bytes]]] = {}
     timers: list[dict[str, Any]] = []
-    attributes: dict[str, Any] = {}
+    attributes: dict[str, list[bytes]] = {}
     names: Iterator[str] = iter(())
     sessions = 0
     for kind, body in read_sections(read_state(disk, path)):
@@ -41,28 +41,32 @@ def dump_snapshot(path: str) -> dict[str, Any]:
         else:
             # A large list or dict has several pieces with the same name.
             value, _ = msgspec.msgpack.decode(body, type=tuple[msgspec.Raw, msgspec.Raw])
-            name, piece = next(names), _decoded(bytes(value))
-            if name not in attributes:
-                attributes[name] = piece
-            elif isinstance(piece, list):
-                attributes[name] += piece
-            else:
-                attributes[name] |= piece
-    return found | {"sessions": sessions, "timers": timers, "objects": objects}
+            attributes.setdefault(next(names), []).append(bytes(value))
+    states = {
+        name: {attribute: _decoded(pieces) for attribute, pieces in each.items()}
+        for name, each in objects.items()
+    }
+    return found | {"sessions": sessions, "timers": timers, "objects": states}
 
 
 def _timer(timer: StoredTimer) -> dict[str, Any]:
     due, (name, method, arguments), _ = timer
-    call = {"object": name, "method": method, "arguments": _decoded(arguments)}
+    call = {"object": name, "method": method, "arguments": _decoded([arguments])}
     return {"log_time": due / MICROSECONDS, **call}
 
 
-def _decoded(body: bytes) -> Any:
+def _decoded(pieces: list[bytes]) -> Any:
     try:
-        return _plain(msgspec.msgpack.decode(body))
+        value, *others = (_plain(msgspec.msgpack.decode(each)) for each in pieces)
     except (msgspec.DecodeError, TypeError):
         # Only the class can decode a dict whose keys are records. Keep it as MessagePack.
-        return {"msgpack": base64.b64encode(body).decode()}
+        return {"msgpack": [base64.b64encode(each).decode() for each in pieces]}
+    for piece in others:
+        if isinstance(value, list):
+            value += piece
+        else:
+            value |= piece
+    return value
 
 
 def _plain(value: Any) -> Any:

@@ -157,14 +157,17 @@ def _without_leader(found: ClusterStatus, main: NodeReport | None) -> Iterator[A
         return
     # The first sentence says how many nodes answer. The others get their own advice below.
     summary, _, details = main.status.reach.partition(". ")
-    yield Advice(
-        f"the cluster has no leader: {summary or f'{main.status.leader} has stopped answering'}",
-        "" if found.unreachable else details,
+    problem = f"the cluster has no leader: {summary}"
+    action = (
         "commands fail until a majority of the voters run and reach each other. If their disks are"
-        " lost for good, recover the cluster from a remaining node",
-        "",
-        "no-leader",
+        " lost for good, recover the cluster from a remaining node"
     )
+    if not summary:
+        problem = f"no leader answers: the other nodes last followed {main.status.leader}"
+        action = "if it has failed, a majority elects another leader within seconds"
+    elif not main.status.cluster:
+        action = "start all first nodes. If they run, their logs say why they found no cluster"
+    yield Advice(problem, "" if found.unreachable else details, action, "", "no-leader")
     for node, cause in found.unreachable.items():
         yield _unreachable(node, f"{node}: unreachable", cause, found.addresses.get(node, node))
     for node, status in found.nodes.items():
@@ -197,10 +200,12 @@ def _unreachable(node: str, problem: str, cause: str, address: str) -> Advice:
     if SILENT in cause:
         action = f"on the machine of {node}, read the log, and continue or restart the process"
         cause = "" if SILENT in problem else cause
-        return Advice(problem, cause, action, _LOGS, "a-node-is-paused-or-stuck")
-    if "certificate" in cause or "TLS" in cause:
+        command = "ps -eo pid,stat,args | grep 'liferaft node'"
+        return Advice(problem, cause, action, command, "a-node-is-paused-or-stuck")
+    words = {word.strip(":;,.()") for word in cause.split()}  # not parts of a name or an address
+    if words & {"certificate", "TLS"}:
         return _certificate_advice(node, problem, cause, address)
-    if "token" in cause or "role" in cause:
+    if words & {"token", "role"}:
         action = "correct token_file or tokens in the configuration of the nodes"
         return Advice(problem, cause, action, _LOGS, "a-token-is-wrong")
     action = (
@@ -211,8 +216,9 @@ def _unreachable(node: str, problem: str, cause: str, address: str) -> Advice:
 
 def _certificate_advice(node: str, problem: str, cause: str, address: str) -> Advice:
     host = address.rpartition(":")[0].strip("[]")
-    command = f"liferaft certs issue authority {node} --host {host} --force"
-    action = f"issue a certificate with the cluster's authority, and copy it and its key to {node}"
+    command = f"liferaft certs issue authority {node} --host {host} --days 1825 --force"
+    action = "issue a certificate in the folder that `liferaft init` has created, and copy it and"
+    action += f" its key to {node}"
     return Advice(problem, cause, action, command, "a-certificate-is-wrong")
 
 
@@ -257,6 +263,12 @@ def _other_problems(found: ClusterStatus) -> Iterator[Advice]:
         action = "the nodes copy one state, but the class must be corrected"
         action += " (docs/guides/replicated.md, Deterministic commands)"
         yield Advice(difference, "", action, "liferaft sim module:Class", "the-replicas-differ")
+    for member in found.membership.members if found.membership else ():
+        # Raft's connections are older than a wrong certificate, and still work. New ones fail.
+        node, cause = member.node_id, _cause(member.node_id, found, found.leader)
+        advice = _unreachable(node, f"{node}: new connections fail", cause, member.address)
+        if member.state == "up to date" and advice.section == "a-certificate-is-wrong":
+            yield advice
     for node, figures in found.figures.items():
         if (backups := figures.backups) is not None and backups.problem:
             yield Advice(

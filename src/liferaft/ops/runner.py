@@ -135,8 +135,9 @@ async def serve_node(
         stack.push_async_callback(node.stop)
 
         links = Links(node, peer_creator(config, network, NodeAdmin, ADMIN_OBJECT))
-        backups = None if options.backups is None else Backups(node, options.backups)
-        service = StatusService(node, disk, recorder, links, backups)
+        name, policy = options.config.node_id, options.backups
+        backups = None if policy is None else Backups(node, name, policy)
+        service = StatusService(node, disk, recorder, links, backups.figures if backups else None)
         service.serve(system.server_credentials)
         if endpoints is not None:
             endpoints.service = service

@@ -4,6 +4,7 @@ Both ask every node directly, so they also work without a leader. They need no r
 """
 
 import asyncio
+from collections import Counter
 from contextlib import closing
 from typing import Final, Self
 
@@ -62,6 +63,7 @@ class Monitor:
         self._client = Client(cluster) if isinstance(cluster, str) else cluster
         self._creator = self._client.stub_creator(StatusSource, STATUS_OBJECT)
         self._given = [str(each) for each in parse_addresses(self._client.address)]
+        self._cluster = ""
         self._connections: dict[str, NodeConnection[StatusSource]] = {}
         # The members by name: the address that the cluster knows, and the one that has answered.
         self._members: dict[str, str] = {}
@@ -147,6 +149,14 @@ class Monitor:
     def _learn(self, answers: dict[str, NodeReport | LiferaftError]) -> dict[str, NodeReport]:
         """Update the members, and return the reports of this cluster's nodes by name."""
         answered = {at: each for at, each in answers.items() if isinstance(each, NodeReport)}
+        # A node of another cluster may have got the address of a member. The given addresses decide
+        # which cluster is meant.
+        given = (each.status.cluster for at, each in answered.items() if at in self._given)
+        if clusters := Counter(filter(None, given)).most_common(1):
+            self._cluster = clusters[0][0]
+        answered = {
+            at: each for at, each in answered.items() if each.status.cluster in ("", self._cluster)
+        }
         main = most_current(list(answered.values()))
         if main is None:
             return {}
@@ -157,7 +167,7 @@ class Monitor:
         reports: dict[str, NodeReport] = {}
         for address, report in answered.items():
             name = report.status.node_id
-            if report.status.cluster in ("", main.status.cluster) and name not in reports:
+            if name not in reports:
                 reports[name] = report
                 # A given address may work where the member's own does not, as through a tunnel.
                 if address in self._given:

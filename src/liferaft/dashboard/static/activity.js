@@ -124,7 +124,7 @@ function reigns(samples, share) {
     const style = { left: percent(left), width: percent(right - left) };
     return html`<span class=${
       first.leader ? `term-${first.term % 2}` : "none"
-    } style=${style}>${text}</span>`;
+    } style=${style} title=${text}>${right - left > 0.06 ? text : ""}</span>`;
   });
 }
 

@@ -44,7 +44,7 @@ export function Nodes({ moment: { nodes, status, sample } }) {
     const differs = isCompared && leader && node.status && value !== valueOf(leader, member);
     return html`
       <td class=${node.problem ? "silent" : ""}>
-        ${differs ? html`<mark title="Differs from the leader">≠ ${value}</mark>` : value}
+        ${differs ? html`<mark title="Differs from the leader">${value}</mark>` : value}
       </td>
     `;
   };

@@ -7,6 +7,7 @@ responses contain no data of the hosted objects, so they need no token and accep
 
 import asyncio
 import concurrent.futures
+import errno
 import logging
 import socket
 import socketserver
@@ -67,6 +68,8 @@ class Endpoints(socketserver.ThreadingTCPServer):
             super().__init__((at.host, at.port), _Handler)
         except OSError as error:
             reason = reason_of(error)
+            if error.errno == errno.EADDRINUSE:
+                reason += ". Check whether this node already runs"
             raise AddressError(f"--http-listen cannot use {address}: {reason}") from error
         self.service: StatusService | None = None
         """None until the node has read its data directory."""

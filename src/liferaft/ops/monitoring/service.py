@@ -4,6 +4,7 @@ import asyncio
 import importlib.util
 import logging
 import time
+from collections.abc import Callable
 from contextlib import closing
 from importlib.metadata import version
 from pathlib import Path
@@ -13,12 +14,12 @@ from liferaft.cluster.admin.service import UP_TO_DATE_ENTRIES, Admin
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import resident_bytes
-from liferaft.ops.backups import Backups
 from liferaft.ops.monitoring.links import Links
 from liferaft.ops.monitoring.logs import RefusalLog
 from liferaft.ops.monitoring.recorder import Recorder, TimedDisk
 from liferaft.ops.monitoring.report import (
     STATUS_OBJECT,
+    BackupFigures,
     Histogram,
     MethodFigures,
     NodeFigures,
@@ -54,7 +55,7 @@ class StatusService:
         disk: Disk,
         recorder: Recorder,
         links: Links,
-        backups: Backups | None,
+        backups: Callable[[], BackupFigures] | None,
     ) -> None:
         assert isinstance(node.machine, ReplicatedMachine)
         self.is_stopping = False
@@ -155,7 +156,7 @@ class StatusService:
             snapshot_bytes=0 if snapshot is None else snapshot.size_bytes,
             comparison_age=now - self._compared_at if self._compared_index else None,
             certificate_expiry_wall=self._expiry_wall,
-            backups=None if self._backups is None else self._backups.figures,
+            backups=None if self._backups is None else self._backups(),
         )
 
     async def run(self) -> None:

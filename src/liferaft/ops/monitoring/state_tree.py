@@ -96,6 +96,8 @@ def _text(value: object) -> str:
     """Describe a value in a time that does not depend on its size."""
     if isinstance(value, str | bytes | bytearray):
         return repr(value[:TEXT_CHARACTERS_MAX]) + "..." * (len(value) > TEXT_CHARACTERS_MAX)
+    if isinstance(value, int) and value.bit_length() > 3 * TEXT_CHARACTERS_MAX:
+        return f"int of {value.bit_length():,} bits"
     if type(value) is tuple and len(value) <= 4 and not any(map(_size, value)):
         return f"({', '.join(map(_text, value))})"  # a typical key
     if isinstance(value, Collection) and not field_names(type(value)):

@@ -78,8 +78,8 @@ class AsyncHelper(Generic[ObjectT]):
             return await self._client.aconnect(self._interface, self._interface.__name__)
         except liferaft.Unreachable as error:
             raise liferaft.Unreachable(
-                f"{error}. Start a cluster with `liferaft up`, or check the address in"
-                " LIFERAFT_ADDRESS or liferaft.toml"
+                f"{str(error).rstrip('.')}. Start a cluster with `liferaft up`, or check the"
+                " address in LIFERAFT_ADDRESS or liferaft.toml"
             ) from error
         except liferaft.NoSuchObject as error:
             raise liferaft.NoSuchObject(f"{error}. Start the nodes with --recipes") from error

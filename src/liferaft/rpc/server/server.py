@@ -94,7 +94,7 @@ class Limits(msgspec.Struct, frozen=True):
     the size of one call or result, up to 2 GiB. Clients learn it when they connect.
     """
 
-    connections_max: int = 1_000
+    connections_max: int = 10_000
     in_flight_max: int = 4_096
     handshake_timeout: float = 5.0
     silence_max: float = 60.0
