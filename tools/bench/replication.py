@@ -54,6 +54,18 @@ async def reads(options: Options) -> AsyncIterator[Sample]:
         yield sample
 
 
+async def etcd_api(options: Options) -> AsyncIterator[Sample]:
+    """Measure Put and Range through etcd's protocol, with the same client for both systems."""
+    stores = [etcd.EtcdApi(), *_etcd(options)] if etcd.is_installed() else []
+    for method, kind in {"Put": "", "Range": "linearizable"}.items():
+        loads = {
+            f"{method}, {each} in flight": Load(each, options.size_bytes, reads=kind)
+            for each in options.in_flight or (1, 64)
+        }
+        async for sample in _compare(stores, loads, options):
+            yield sample
+
+
 async def consistency(options: Options) -> AsyncIterator[Sample]:
     """Measure each kind of read that liferaft has."""
     store = Liferaft(options.builds[0], "--lease-clock-error=0.1")

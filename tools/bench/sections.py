@@ -161,6 +161,15 @@ SECTIONS: Final = {
         (Table("rate", "Handovers per second"), Table("p99", "99th percentile of the wait, ms")),
         "Each client has its own session on three nodes, and releases the lock at once.",
     ),
+    "etcd-api": Section(
+        "The etcd API",
+        replication.etcd_api,
+        (Table("rate", "Calls per second", "etcd"), Table("p99", "99th percentile, ms")),
+        """
+        h2load sends the same gRPC request on one connection to the leader of each system. For
+        liferaft, that is the process of the [etcd API](../guides/etcd.md) beside the leader.
+        """,
+    ),
     "monitoring": Section(
         "Cost of monitoring",
         monitoring.monitoring,

@@ -5,7 +5,7 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from itertools import cycle
@@ -24,6 +24,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.operating_system import check_can_run_node
 from liferaft.ops.child import ChildProcess
 from liferaft.ops.client import local_client
+from liferaft.ops.etcd_process import check_extra
 from liferaft.ops.loader import load_objects
 from liferaft.ops.local_cluster import STOP_TIMEOUT
 from liferaft.ops.settings import (
@@ -42,6 +43,8 @@ RESTART_PAUSE: Final = 5.0
 
 START_TIMEOUT: Final = 600.0
 
+ETCD_DEFAULT: Final = "127.0.0.1:2379"
+
 _COLORS: Final = ("cyan", "magenta", "green", "blue", "bright_cyan")
 _LEVEL_STYLES: Final = {"WARNING": "yellow", "ERROR": "red", "CRITICAL": "red"}
 _LOG_LINE: Final = re.compile(r"\S+ (?P<time>[\d:]+),\d+ (?P<level>[A-Z]+) \S+: (?P<text>.*)")
@@ -55,6 +58,8 @@ def up(
     address: str = "",
     config: str = "",
     dashboard: bool = False,
+    etcd: bool = False,
+    etcd_listen: str = "",
     json: Json = False,
 ) -> int:
     """Run a cluster on this machine until Ctrl-C, for development.
@@ -77,9 +82,14 @@ def up(
         Addresses of the nodes, by default 127.0.0.1:7401 to 7403. Further nodes take the following
         ports.
     config
-        Configuration file, of which only address, peers, object and recipes are used.
+        Configuration file, of which only address, peers, object, recipes and etcd_listen are used.
     dashboard
         Open the cluster's dashboard in the browser, with its data and with changes allowed.
+    etcd
+        Serve the etcd v3 API too, for etcdctl and other programs. See docs/guides/etcd.md.
+    etcd_listen
+        Addresses of the etcd API, which implies --etcd; by default 127.0.0.1:2379. Further nodes
+        take the following ports.
     """
     check_can_run_node()
     file = find_config(config)
@@ -87,7 +97,8 @@ def up(
     addresses = _addresses(address or configured, nodes)
     hosted = read_settings(file)
     classes = classes or tuple(hosted.get("object") or ())
-    has_recipes = recipes or hosted.get("recipes", False) or not classes
+    etcd_listen = etcd_listen or hosted.get("etcd_listen") or (ETCD_DEFAULT if etcd else "")
+    has_recipes = recipes or bool(etcd_listen) or hosted.get("recipes", False) or not classes
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     names = list(load_objects(classes, CLASSES if has_recipes else {}))
     existing = sorted(each.parent.name for each in data.glob("*/identity"))
@@ -96,7 +107,13 @@ def up(
             f"{data} has the data of {len(existing)} nodes: pass --nodes {len(existing)}, or start"
             " a new cluster with another --data"
         )
-    options = [f"--object={each}" for each in classes] + ["--recipes"] * has_recipes
+    shared = [f"--object={each}" for each in classes] + ["--recipes"] * has_recipes
+    endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
+    if endpoints:
+        check_extra()
+    options = {node: list(shared) for node in addresses}
+    for node, endpoint in endpoints.items():
+        options[node].append(f"--etcd-listen={endpoint}")
     cluster = _Cluster(addresses, data, options, Console(stderr=True, soft_wrap=True))
     is_found = addresses["n1"] in configured.split(",")
 
@@ -109,6 +126,10 @@ def up(
         steps += ["liferaft lock deploy -- sleep 5", "liferaft kv put color blue"] * has_recipes
         steps += [f"liferaft describe {names[0]}"] * bool(classes)
         lines = [f"The cluster is ready at {contacts}", f"It hosts {', '.join(names)}."]
+        if endpoints:
+            facts["etcd"] = ",".join(endpoints.values())
+            lines += [f"The etcd API is at {facts['etcd']}"]
+            steps += [f"etcdctl --endpoints {endpoints['n1']} get color"]
         if url:
             facts["dashboard"] = url
             lines += [f"The dashboard is at {url}"]
@@ -148,7 +169,7 @@ class _Cluster:
     """The processes of the nodes, and their log on the terminal."""
 
     def __init__(
-        self, addresses: dict[str, str], data: Path, options: Sequence[str], console: Console
+        self, addresses: dict[str, str], data: Path, options: dict[str, list[str]], console: Console
     ) -> None:
         self._addresses = addresses
         self._data = data
@@ -191,7 +212,8 @@ class _Cluster:
 
     async def _run_node(self, node: str, listening: asyncio.Event) -> None:
         peers = ",".join(map("=".join, self._addresses.items()))
-        command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin", *self._options]
+        command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
+        command += self._options[node]
         command += [f"--id={node}", f"--peers={peers}", f"--data={self._data / node}"]
         try:
             while not self._stop.is_set():

@@ -5,7 +5,7 @@
 
 import contextlib
 import functools
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import msgspec
@@ -83,7 +83,8 @@ class Route:
         )
         with contextlib.ExitStack() as stack:
             stack.callback(thread.close)
-            result = await awaited(await thread.run(call) if self._is_blocking else call())
+            blocking = functools.partial(_call_on_thread, call)
+            result = await awaited(await thread.run(blocking) if self._is_blocking else call())
             if self.is_streaming and not hasattr(result, "__aiter__"):
                 result = ThreadIterator(await thread.run(functools.partial(iter, result)), thread)
                 stack.pop_all()
@@ -133,3 +134,11 @@ def _body_type(object_name: str, method: MethodSignature) -> Any:
     return msgspec.defstruct(
         f"{object_name}.{method.name}", fields, kw_only=True, forbid_unknown_fields=True
     )
+
+
+def _call_on_thread(call: Callable[[], object]) -> object:
+    try:
+        return call()
+    except GeneratorExit as error:
+        # From a future, this exception would close each coroutine of the request's task.
+        raise RuntimeError("the method raised GeneratorExit") from error

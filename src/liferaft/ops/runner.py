@@ -30,6 +30,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.operating_system import new_event_loop
 from liferaft.ops.auto_join import AutoJoin
 from liferaft.ops.backups import BackupPolicy, Backups
+from liferaft.ops.etcd_process import EtcdProcess
 from liferaft.ops.monitoring.endpoints import Endpoints
 from liferaft.ops.monitoring.links import Links
 from liferaft.ops.monitoring.logs import ElectionLog
@@ -68,6 +69,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
     backups: BackupPolicy | None = None
     auto_join: bool = False
     replaces: str = ""
+    etcd_listen: str = ""
+    log_format: str = "text"
 
     @classmethod
     def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
@@ -85,6 +88,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
             backups if backups.directory else None,
             settings.auto_join,
             settings.replaces,
+            settings.etcd_listen,
+            settings.log_format,
         )
 
 
@@ -119,6 +124,10 @@ async def serve_node(
         endpoints = Endpoints(options.http_listen, recorder) if options.http_listen else None
         if endpoints is not None:
             stack.push_async_callback(endpoints.stop)
+        etcd = None
+        if options.etcd_listen:
+            etcd = EtcdProcess(options.etcd_listen, config, options.objects)
+            stack.callback(etcd.close)
 
         def turn_ended(driver: Driver, events: Sequence[Event], effects: Sequence[Effect]) -> None:
             recorder.turn_ended(driver, effects)
@@ -145,6 +154,9 @@ async def serve_node(
         _run_aside(stack, links.run())
         if backups is not None:
             _run_aside(stack, backups.run())
+        if etcd is not None:
+            service.etcd_url = etcd.url
+            _run_aside(stack, etcd.run(options.log_format))
         if joining is not None:
             _run_aside(stack, joining.join(node))
         on_listening(

@@ -205,12 +205,16 @@ class Lease(Struct, frozen=True):
 
 
 class Status(Struct, frozen=True):
-    """The present revision, the oldest that can be read, and the numbers of keys and leases."""
+    """The present revision, the oldest that can be read, and the numbers of keys and leases.
+
+    `size_bytes` is the sum of the present keys and values.
+    """
 
     revision: int
     oldest: int
     keys: int
     leases: int
+    size_bytes: int
 
 
 class _Lease(Struct):
@@ -249,6 +253,7 @@ class KeyValue:
     def __init__(self) -> None:
         self._revision: int = 1
         self._entries: table.Table[Entry] = []
+        self._size_bytes: int = 0
         self._leases: table.Table[_Lease] = []
         self._lease_count: int = 0
         self._last_lease: int = 0
@@ -321,7 +326,9 @@ class KeyValue:
     def status(self) -> Status:
         """Return the revisions and the sizes of the store."""
         keys = table.count(self._entries, b"")
-        return Status(self._revision, self._oldest_readable, keys, self._lease_count)
+        return Status(
+            self._revision, self._oldest_readable, keys, self._lease_count, self._size_bytes
+        )
 
     # The history.
 
@@ -334,11 +341,12 @@ class KeyValue:
         revision: int,
         position: int = 0,
         with_previous: bool = False,
+        may_wait: bool = True,
     ) -> Changes:
         """Wait for changes of a range from `revision` on, and return a page of them in order.
 
         `position` skips that many changes of `revision`. The page may be empty if only other keys
-        have changed.
+        have changed, or if `may_wait` is false.
         """
         check_range("position", position, 0, _DROPPED_MAX)
         if revision < self._oldest_watchable:
@@ -356,7 +364,7 @@ class KeyValue:
                 events.append(Event(entry, previous if previous.version else None))
                 size_bytes += 2 * len(entry.key) + len(entry.value) + len(previous.value)
             place += 1
-        if not events and place - first < _PROGRESS_CHANGES:
+        if may_wait and not events and place - first < _PROGRESS_CHANGES:
             raise NotYet
         if place == len(log):
             return Changes(events, self._revision + 1, 0)
@@ -615,11 +623,13 @@ class KeyValue:
             self._commit(revision)
 
     def _record(self, old: Entry, new: Entry) -> None:
-        """Update the history and the leases after `new` has replaced `old`."""
+        """Update the history, the size and the leases after `new` has replaced `old`."""
         key = new.key
         self._changes.append(new)
         self._replaced.append(old)
         self._replaced_bytes += len(old.value)
+        added_keys = bool(new.version) - bool(old.version)
+        self._size_bytes += added_keys * len(key) + len(new.value) - len(old.value)
         if old.lease:
             self._lease(old.lease).keys.remove(key)
         if new.lease:

@@ -9,6 +9,7 @@ import http.client
 import json
 import re
 import shutil
+import sys
 from contextlib import closing
 from typing import Any, Final
 
@@ -32,8 +33,8 @@ def is_installed() -> bool:
 class Etcd(Store):
     """Three etcd processes with default settings, and a quota that is enough for large values."""
 
-    def __init__(self) -> None:
-        super().__init__("etcd")
+    def __init__(self, name: str = "etcd") -> None:
+        super().__init__(name)
         self._nodes_by_id: dict[str, int] = {}
 
     @override
@@ -123,6 +124,22 @@ class Etcd(Store):
                 return json.load(response)
 
         return await asyncio.to_thread(post)
+
+
+class EtcdApi(Etcd):
+    """Three liferaft nodes with the etcd API, for the same clients."""
+
+    def __init__(self) -> None:
+        super().__init__("liferaft")
+
+    @override
+    def _command(self, node: int) -> list[str]:
+        peers = ",".join(f"n{each}={self._peer_addresses[each]}" for each in NODES)
+        return [
+            *(sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"),
+            *("--id", f"n{node}", "--peers", peers, "--data", f"{self._directory}/n{node}"),
+            *("--etcd-listen", self._addresses[node]),
+        ]
 
 
 def parse_log(text: str) -> Calls:

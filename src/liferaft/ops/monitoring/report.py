@@ -92,6 +92,7 @@ class NodeFigures(msgspec.Struct, frozen=True, kw_only=True):
     - `loop_delay`: how late a timer of the event loop fired.
     - `comparison_age`: seconds since the state was found equal to that of a majority.
     - `disk_free_bytes`, `log_bytes`: None until the first measurement.
+    - `etcd_url`: where the node serves etcd's API; empty if it does not.
     """
 
     liferaft: str
@@ -123,6 +124,7 @@ class NodeFigures(msgspec.Struct, frozen=True, kw_only=True):
     comparison_age: float | None
     certificate_expiry_wall: float | None
     backups: BackupFigures | None
+    etcd_url: str = ""
 
 
 class Event(msgspec.Struct, frozen=True):

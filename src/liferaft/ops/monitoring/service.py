@@ -59,6 +59,7 @@ class StatusService:
     ) -> None:
         assert isinstance(node.machine, ReplicatedMachine)
         self.is_stopping = False
+        self.etcd_url = ""
         self._node = node
         self._machine = node.machine
         self._disk = disk
@@ -157,6 +158,7 @@ class StatusService:
             comparison_age=now - self._compared_at if self._compared_index else None,
             certificate_expiry_wall=self._expiry_wall,
             backups=None if self._backups is None else self._backups(),
+            etcd_url=self.etcd_url,
         )
 
     async def run(self) -> None:

@@ -1,0 +1,135 @@
+"""`Backend`: a front's stubs of `KeyValue`, and what the front last learnt about the store."""
+
+import asyncio
+import hashlib
+import logging
+from typing import Final
+
+import liferaft
+from liferaft import acall
+from liferaft.etcd.errors import NO_LEADER, NO_SPACE, OUTAGE, EtcdError
+from liferaft.etcd.messages import Message, pb
+from liferaft.recipes.kv import Entry, KeyValue, Status
+
+REQUEST_BYTES_MAX: Final = 1536 * 1024
+"""The size of a request that changes keys, as in etcd."""
+
+MESSAGE_BYTES_MAX: Final = REQUEST_BYTES_MAX + 512 * 1024
+"""The size of any request, as in etcd. A larger one is not even read."""
+
+QUOTA_BYTES: Final = 1024**3
+
+ENTRY_BYTES: Final = 400
+"""About the memory that a key needs on a node besides its bytes and those of its value."""
+
+CHECK_INTERVAL: Final = 1.0
+LEADER_TIMEOUT: Final = 4.0
+"""Seconds without an answer after which the cluster counts as without a leader. An ordinary
+election takes less, also with the profile wan."""
+
+RETRY_AFTER: Final = 0.2
+
+TERM: Final = 1
+"""The term in each header. Patroni leaves a server whose term is lower than the last one that it
+has seen, and fronts would learn a new term at different times. Status has the real term."""
+
+log: Final = logging.getLogger("liferaft.etcd")
+
+
+def id_of(name: str) -> int:
+    """Return the number by which etcd's clients know a member or a cluster."""
+    return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=8).digest()) >> 1
+
+
+def end_of(range_end: bytes) -> bytes | None:
+    """Convert the end of a range from etcd's notation to that of `KeyValue`."""
+    return b"" if range_end == b"\0" else range_end or None
+
+
+def key_value(entry: Entry, *, has_value: bool = True) -> Message:
+    """Return an entry as a message."""
+    return pb.KeyValue(
+        key=entry.key,
+        create_revision=entry.create_revision,
+        mod_revision=entry.mod_revision,
+        version=entry.version,
+        value=entry.value if has_value else b"",
+        lease=entry.lease,
+    )
+
+
+class Backend:
+    """The connections of the front of `node`. It also works while no node can be reached."""
+
+    def __init__(self, client: liferaft.Client, cluster: str, node: str, quota_bytes: int) -> None:
+        def connect(creator: liferaft.CallerStubCreator[KeyValue]) -> KeyValue:
+            return creator.connect_in_background(client.address, is_async=True)
+
+        self.store: Final = connect(client.stub_creator(KeyValue, "KeyValue"))
+        self.stale_store: Final = connect(client.stub_creator(KeyValue, "KeyValue", reads="stale"))
+        self.revision = 0
+        """The highest revision that this front has seen."""
+        self.size_bytes = 0
+        """The size of the store at the last check, plus what this front has written since."""
+        self.leader_lost: Final = asyncio.Event()
+        """Set for as long as the checks get no answer from a leader."""
+        self._cluster_id, self._member_id = id_of(cluster), id_of(node)
+        self._quota_bytes = quota_bytes
+
+    async def close(self) -> None:
+        """Close the stubs."""
+        await liferaft.aclose(self.store)
+        await liferaft.aclose(self.stale_store)
+
+    def header(self, revision: int | None = None) -> Message:
+        """Return the header of a response at `revision`; by default at the highest one seen."""
+        if revision is None:
+            revision = self.revision
+        self.revision = max(self.revision, revision)
+        return pb.Header(
+            cluster_id=self._cluster_id,
+            member_id=self._member_id,
+            revision=revision,
+            raft_term=TERM,
+        )
+
+    def require_leader(self) -> None:
+        """Raise `EtcdError` if the last check has found no leader."""
+        if self.leader_lost.is_set():
+            raise EtcdError(*NO_LEADER)
+
+    def reserve(self, size_bytes: int) -> None:
+        """Raise `EtcdError` if the quota has no room for a put."""
+        if self.size_bytes + size_bytes + ENTRY_BYTES > self._quota_bytes:
+            raise EtcdError(*NO_SPACE)
+        self.size_bytes += size_bytes + ENTRY_BYTES
+
+    async def status(self) -> Status:
+        """Read the present status of the store from the leader."""
+        status = await acall(self.store.status)
+        self.revision = max(self.revision, status.revision)
+        self.size_bytes = status.size_bytes + ENTRY_BYTES * status.keys
+        self.leader_lost.clear()
+        return status
+
+    async def wait_status(self) -> Status:
+        """Read the status, and wait for the end of an outage."""
+        while True:
+            try:
+                return await self.status()
+            except OUTAGE:
+                await asyncio.sleep(RETRY_AFTER)
+
+    async def run(self) -> None:
+        """Check the store and its leader again and again, until this is cancelled."""
+        while True:
+            try:
+                with liferaft.deadline(LEADER_TIMEOUT):
+                    await self.status()
+            except liferaft.Overloaded as error:
+                log.debug("the leader is busy: %s", error)
+            except liferaft.LiferaftError as error:
+                if not self.leader_lost.is_set():
+                    log.warning("the etcd API gets no answer from the cluster: %s", error)
+                self.leader_lost.set()
+            await asyncio.sleep(RETRY_AFTER if self.leader_lost.is_set() else CHECK_INTERVAL)

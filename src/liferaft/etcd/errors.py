@@ -1,0 +1,79 @@
+"""The errors of etcd's API. Clients compare the texts that begin with "etcdserver:" exactly."""
+
+from typing import Final, TypeAlias
+
+from grpclib.const import Status
+
+import liferaft
+from liferaft import recipes
+
+Problem: TypeAlias = tuple[Status, str]
+
+EMPTY_KEY: Final = Status.INVALID_ARGUMENT, "etcdserver: key is not provided"
+KEY_NOT_FOUND: Final = Status.INVALID_ARGUMENT, "etcdserver: key not found"
+VALUE_PROVIDED: Final = Status.INVALID_ARGUMENT, "etcdserver: value is provided"
+LEASE_PROVIDED: Final = Status.INVALID_ARGUMENT, "etcdserver: lease is provided"
+TOO_MANY_OPERATIONS: Final = (
+    Status.INVALID_ARGUMENT,
+    "etcdserver: too many operations in txn request",
+)
+DUPLICATE_KEY: Final = Status.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
+INVALID_SORT: Final = Status.INVALID_ARGUMENT, "etcdserver: invalid sort option"
+TOO_LARGE: Final = Status.INVALID_ARGUMENT, "etcdserver: request is too large"
+COMPACTED: Final = Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+FUTURE_REVISION: Final = (
+    Status.OUT_OF_RANGE,
+    "etcdserver: mvcc: required revision is a future revision",
+)
+NO_SPACE: Final = Status.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
+TOO_MANY_REQUESTS: Final = Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
+LEASE_NOT_FOUND: Final = Status.NOT_FOUND, "etcdserver: requested lease not found"
+LEASE_EXISTS: Final = Status.FAILED_PRECONDITION, "etcdserver: lease already exists"
+TTL_TOO_LARGE: Final = Status.OUT_OF_RANGE, "etcdserver: too large lease TTL"
+NO_AUTHENTICATION: Final = Status.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
+NO_LEADER: Final = Status.UNAVAILABLE, "etcdserver: no leader"
+TIMED_OUT: Final = Status.UNAVAILABLE, "etcdserver: request timed out"
+
+OUTAGE: Final = (
+    liferaft.ConnectionLost,
+    liferaft.DeadlineExceeded,
+    liferaft.NoLeader,
+    liferaft.OutcomeUnknown,
+    liferaft.Overloaded,
+)
+"""The exceptions of a stub after which the same call may succeed later."""
+
+# The first matching row applies. An empty text means the message of the exception.
+_TRANSLATIONS: Final[dict[type[Exception] | tuple[type[Exception], ...], Problem]] = {
+    recipes.Compacted: COMPACTED,
+    recipes.FutureRevision: FUTURE_REVISION,
+    recipes.NoSuchLease: LEASE_NOT_FOUND,
+    recipes.NoSuchKey: KEY_NOT_FOUND,
+    (recipes.BadInput, liferaft.InvalidArgument): (Status.INVALID_ARGUMENT, ""),
+    recipes.LimitReached: (Status.RESOURCE_EXHAUSTED, ""),
+    liferaft.Overloaded: TOO_MANY_REQUESTS,
+    (liferaft.NoLeader, liferaft.Unreachable): NO_LEADER,
+    OUTAGE: TIMED_OUT,  # The request may have been executed.
+    liferaft.LiferaftError: (Status.UNAVAILABLE, ""),
+}
+
+
+class EtcdError(liferaft.LiferaftError):
+    """A request has failed with a status code of gRPC."""
+
+    def __init__(self, status: Status, text: str) -> None:
+        super().__init__(text)
+        self.status: Final = status
+
+
+def invalid(reason: str) -> EtcdError:
+    """Return the error for a malformed request."""
+    return EtcdError(Status.INVALID_ARGUMENT, f"liferaft: {reason}. Nothing was changed")
+
+
+def problem_of(error: liferaft.LiferaftError) -> Problem:
+    """Return the status code and the text that the client gets for an exception."""
+    if isinstance(error, EtcdError):
+        return error.status, str(error)
+    status, text = next(each for kind, each in _TRANSLATIONS.items() if isinstance(error, kind))
+    return status, text or f"liferaft: {error}"

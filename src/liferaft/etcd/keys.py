@@ -1,0 +1,340 @@
+"""The service KV: Range, Put, DeleteRange, Txn and Compact.
+
+A request is checked as etcd checks it, then converted to operations of `KeyValue`. That class
+returns and deletes at most a page of keys per call, so this module repeats the calls.
+"""
+
+from collections.abc import Iterable, Iterator
+from operator import attrgetter
+from typing import Any, Final
+
+import liferaft
+from liferaft import acall
+from liferaft.etcd import errors
+from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
+from liferaft.etcd.errors import EtcdError, invalid
+from liferaft.etcd.messages import Message, pb
+from liferaft.recipes import BadInput, Compacted
+from liferaft.recipes.kv import (
+    KEYS_MAX,
+    OPERATIONS_MAX,
+    Changed,
+    Compare,
+    Delete,
+    Entry,
+    KeyValue,
+    Operation,
+    Outcome,
+    Page,
+    Put,
+    Range,
+    Transaction,
+)
+
+SERIALIZABLE_TIMEOUT: Final = 1.0
+"""Seconds after which a serializable read stops waiting for the leader, and asks any node."""
+
+# The values of etcd's enums are the positions in these tuples.
+_SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
+_COMPARED_FIELDS: Final[Any] = ("version", "create_revision", "mod_revision", "value", "lease")
+_RELATIONS: Final[Any] = ("==", ">", "<", "!=")
+_UNSORTED, _ASCEND, _DESCEND = range(3)
+
+
+class Keys:
+    """The methods of the service KV. Each one raises `LiferaftError`; see `errors.problem_of`."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._store = backend.store
+
+    async def range(self, request: Message) -> Message:
+        """Read a range at one revision."""
+        if not request.serializable:
+            return await self._read(self._store, request)
+        # A follower would often miss the client's own last write, which etcd's rarely do.
+        if not self._backend.leader_lost.is_set():
+            try:
+                with liferaft.deadline(SERIALIZABLE_TIMEOUT):
+                    return await self._read(self._store, request)
+            except errors.OUTAGE:
+                return await self._read(self._backend.stale_store, request)
+        return await self._read(self._backend.stale_store, request)
+
+    async def put(self, request: Message) -> Message:
+        """Set a key."""
+        put = _put(request)
+        _check_size(request)
+        self._reserve([put])
+        if put.value is not None and put.lease is not None and not put.with_previous:
+            revision = await acall(self._store.put, put.key, put.value, put.lease)
+            return pb.PutResponse(header=self._backend.header(revision))
+        outcome = await acall(self._store.transact, Transaction([], [put]))
+        return _put_response(outcome.results[0], self._backend.header(outcome.revision))
+
+    async def delete_range(self, request: Message) -> Message:
+        """Delete a range. One that is too large for a transaction takes several revisions."""
+        whole = _delete(request)
+        _check_size(request)
+        response, parts = pb.DeleteRangeResponse(), [whole]
+        while parts:
+            part = parts.pop()
+            try:
+                outcome = await acall(self._store.transact, Transaction([], [part]))
+            except BadInput:
+                parts += reversed(await self._split(part))
+            else:
+                header = self._backend.header(outcome.revision)
+                deleted = _delete_response(outcome.results[0], header)
+                deleted.deleted += response.deleted
+                response.MergeFrom(deleted)
+        return response
+
+    async def txn(self, request: Message) -> Message:
+        """Execute a transaction."""
+        transaction = _transaction(request, OPERATIONS_MAX)
+        _check_size(request)
+        for branch in (transaction.success, transaction.failure):
+            self._reserve(_writes(branch)[0])
+        outcome = await acall(self._store.transact, transaction)
+        response = pb.TxnResponse()
+        steps = list(_steps(request, outcome, response))
+        # The header of a step has the new revision only from the first change on.
+        revision = outcome.revision - any(_has_changed(step, result) for step, result, _ in steps)
+        for step, result, target in steps:
+            revision = outcome.revision if _has_changed(step, result) else revision
+            header = pb.Header(revision=revision)
+            if isinstance(result, Page):
+                found = await self._complete(self._store, step.request_range, result)
+                found.header.CopyFrom(header)
+                target.response_range.CopyFrom(found)
+            elif step.HasField("request_put"):
+                target.response_put.CopyFrom(_put_response(result, header))
+            else:
+                target.response_delete_range.CopyFrom(_delete_response(result, header))
+        response.header.CopyFrom(self._backend.header(outcome.revision))
+        return response
+
+    async def compact(self, request: Message) -> Message:
+        """Drop the history before a revision."""
+        status = await self._backend.status()
+        if status.oldest and request.revision <= status.oldest:
+            raise EtcdError(*errors.COMPACTED)
+        await acall(self._store.compact, request.revision)
+        return pb.HeaderResponse(header=self._backend.header(status.revision))
+
+    def _reserve(self, puts: Iterable[Put]) -> None:
+        for put in puts:
+            self._backend.reserve(len(put.key) + len(put.value or b""))
+
+    async def _split(self, delete: Delete) -> list[Delete]:
+        """Divide a range, so that its first part is a little smaller than a page."""
+        entries = (await acall(self._store.range, delete.start, delete.end)).entries
+        if len(entries) < 2:
+            return [delete]  # Another client has deleted the keys meanwhile.
+        middle, with_previous = entries[len(entries) * 7 // 8].key, delete.with_previous
+        return [
+            Delete(delete.start, middle, with_previous),
+            Delete(middle, delete.end, with_previous),
+        ]
+
+    async def _read(self, store: KeyValue, request: Message) -> Message:
+        first = _range(request)
+        while True:
+            page = await acall(store.range, first.start, first.end, first.revision, first.limit)
+            try:
+                response = await self._complete(store, request, page)
+            except Compacted:
+                # A client that has asked for the present gets a later present instead of an error.
+                if first.revision:
+                    raise
+            else:
+                present = (await acall(store.status)).revision if first.revision else page.revision
+                response.header.CopyFrom(self._backend.header(present))
+                return response
+
+    async def _complete(self, store: KeyValue, request: Message, page: Page) -> Message:
+        """Read the rest of a range after its first page. Filter, sort and cut the entries."""
+        response, needed, entries = (
+            pb.RangeResponse(count=page.count),
+            _needed(request),
+            page.entries,
+        )
+        while page.next is not None and len(entries) < needed:
+            limit = min(KEYS_MAX, needed - len(entries))
+            page = await acall(
+                store.range, page.next, end_of(request.range_end), page.revision, limit
+            )
+            entries += page.entries
+        if _has_filter(request):
+            entries = [each for each in entries if _passes_filter(request, each)]
+        if request.sort_target or request.sort_order == _DESCEND:
+            field = attrgetter(_SORT_FIELDS[request.sort_target])
+            entries.sort(key=field, reverse=request.sort_order == _DESCEND)
+        if 0 < request.limit < len(entries):
+            entries, response.more = entries[: request.limit], True
+        has_value = not request.keys_only
+        response.kvs.extend(key_value(each, has_value=has_value) for each in entries)
+        return response
+
+
+# Requests as operations. These functions raise `EtcdError` for a request that etcd refuses.
+
+
+def _check_size(request: Message) -> None:
+    if request.ByteSize() > REQUEST_BYTES_MAX:
+        raise EtcdError(*errors.TOO_LARGE)
+
+
+def _key(request: Message) -> bytes:
+    key: bytes = request.key
+    if not key:
+        raise EtcdError(*errors.EMPTY_KEY)
+    return key
+
+
+def _range(request: Message) -> Range:
+    key = _key(request)
+    if not (0 <= request.sort_order <= _DESCEND and 0 <= request.sort_target < len(_SORT_FIELDS)):
+        raise EtcdError(*errors.INVALID_SORT)
+    limit = min(KEYS_MAX, _needed(request))
+    return Range(key, end_of(request.range_end), max(0, request.revision), limit)
+
+
+def _needed(request: Message) -> int:
+    """Return how many entries must be read: one more than the limit shows whether more exist."""
+    if request.count_only:
+        return 0
+    is_in_order = request.sort_order == _UNSORTED or (
+        request.sort_order == _ASCEND and not request.sort_target
+    )
+    limit: int = request.limit
+    return limit + 1 if limit > 0 and is_in_order and not _has_filter(request) else 2**63
+
+
+def _has_filter(request: Message) -> bool:
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
+
+
+def _passes_filter(request: Message, entry: Entry) -> bool:
+    bounds = (
+        (request.min_mod_revision, entry.mod_revision, request.max_mod_revision),
+        (request.min_create_revision, entry.create_revision, request.max_create_revision),
+    )
+    return all(least <= revision <= (most or revision) for least, revision, most in bounds)
+
+
+def _put(request: Message) -> Put:
+    key = _key(request)
+    if request.ignore_value and request.value:
+        raise EtcdError(*errors.VALUE_PROVIDED)
+    if request.ignore_lease and request.lease:
+        raise EtcdError(*errors.LEASE_PROVIDED)
+    value = None if request.ignore_value else request.value
+    return Put(key, value, None if request.ignore_lease else request.lease, request.prev_kv)
+
+
+def _delete(request: Message) -> Delete:
+    return Delete(_key(request), end_of(request.range_end), request.prev_kv)
+
+
+def _compare(compare: Message) -> Compare:
+    key = _key(compare)
+    if not (0 <= compare.result < len(_RELATIONS) and 0 <= compare.target < len(_COMPARED_FIELDS)):
+        raise invalid("a comparison has an unknown result or target")
+    field, relation = _COMPARED_FIELDS[compare.target], _RELATIONS[compare.result]
+    return Compare(key, field, relation, getattr(compare, field), end_of(compare.range_end))
+
+
+def _transaction(request: Message, operations_max: int) -> Transaction:
+    count = max(len(request.compare), len(request.success), len(request.failure))
+    if count > operations_max:
+        raise EtcdError(*errors.TOO_MANY_OPERATIONS)
+
+    def operation(step: Message) -> Operation:
+        match step.WhichOneof("choice"):
+            case "request_range":
+                return _range(step.request_range)
+            case "request_put":
+                return _put(step.request_put)
+            case "request_delete_range":
+                return _delete(step.request_delete_range)
+            case "request_txn":
+                return _transaction(step.request_txn, operations_max - count)
+        raise EtcdError(*errors.KEY_NOT_FOUND)  # etcd's error for an empty operation
+
+    return Transaction(
+        [_compare(each) for each in request.compare],
+        [operation(each) for each in request.success],
+        [operation(each) for each in request.failure],
+    )
+
+
+def _writes(branch: list[Operation]) -> tuple[list[Put], list[Delete]]:
+    """Return the changes that a branch may make. No key may be both put and changed again.
+
+    `KeyValue` checks only the branches that it executes, but etcd refuses the request in any case.
+    """
+    puts: dict[bytes, Put] = {}
+    deletes: list[Delete] = []
+    for operation in branch:
+        new_puts = [operation] if isinstance(operation, Put) else []
+        new_deletes = [operation] if isinstance(operation, Delete) else []
+        if isinstance(operation, Transaction):
+            # The two branches of a nested transaction exclude each other.
+            first, second = _writes(operation.success), _writes(operation.failure)
+            new_puts, new_deletes = first[0] + second[0], first[1] + second[1]
+        if any(put.key in puts or _is_deleted(put.key, deletes) for put in new_puts) or (
+            new_deletes and any(_is_deleted(key, new_deletes) for key in puts)
+        ):
+            raise EtcdError(*errors.DUPLICATE_KEY)
+        puts |= {put.key: put for put in new_puts}
+        deletes += new_deletes
+        if len(puts) + len(deletes) > KEYS_MAX:  # This bounds the time of the comparisons above.
+            raise EtcdError(*errors.TOO_MANY_OPERATIONS)
+    return list(puts.values()), deletes
+
+
+def _is_deleted(key: bytes, deletes: list[Delete]) -> bool:
+    return any(
+        key == each.start if each.end is None else each.start <= key < (each.end or key + b"\0")
+        for each in deletes
+    )
+
+
+# Results as responses.
+
+
+def _steps(
+    request: Message, outcome: Outcome, response: Message
+) -> Iterator[tuple[Message, Changed | Page, Message]]:
+    """Yield each executed step with its result and its place in `response`, also nested ones."""
+    response.succeeded = outcome.succeeded
+    response.header.SetInParent()
+    branch = request.success if outcome.succeeded else request.failure
+    for step, result in zip(branch, outcome.results, strict=True):
+        target = response.responses.add()
+        if isinstance(result, Outcome):
+            yield from _steps(step.request_txn, result, target.response_txn)
+        else:
+            yield step, result, target
+
+
+def _has_changed(step: Message, result: Changed | Page) -> bool:
+    return isinstance(result, Changed) and (result.count > 0 or step.HasField("request_put"))
+
+
+def _put_response(result: object, header: Message) -> Message:
+    assert isinstance(result, Changed)
+    return pb.PutResponse(header=header, prev_kv=next(map(key_value, result.previous), None))
+
+
+def _delete_response(result: object, header: Message) -> Message:
+    assert isinstance(result, Changed)
+    previous = map(key_value, result.previous)
+    return pb.DeleteRangeResponse(header=header, deleted=result.count, prev_kvs=previous)

@@ -1,0 +1,93 @@
+"""MemberList, Status and Alarm, from the public status of the cluster."""
+
+import asyncio
+from typing import Final
+
+from grpclib.const import Status
+
+import liferaft
+from liferaft.etcd import errors
+from liferaft.etcd.backend import Backend, id_of
+from liferaft.etcd.errors import EtcdError
+from liferaft.etcd.messages import Message, pb
+
+VERSION: Final = "3.5.21"
+"""The version of etcd that the API claims. Kubernetes sends progress requests only from 3.5.13."""
+
+NODE_TIMEOUT: Final = 1.0
+"""Seconds to wait for a node. A paused node must not make the client's request time out."""
+
+
+class Members:
+    """The methods that describe the cluster, for the front of `node`."""
+
+    def __init__(self, backend: Backend, monitor: liferaft.Monitor, node: str) -> None:
+        self._backend = backend
+        self._monitor = monitor
+        self._node = node
+        self._asking: asyncio.Task[liferaft.ClusterStatus] | None = None
+        # As in etcd, a member that is down keeps its URL.
+        self._urls: dict[str, str] = {}
+
+    async def close(self) -> None:
+        """Close the connections to the nodes."""
+        if self._asking is not None:
+            await asyncio.gather(self._asking, return_exceptions=True)
+        await self._monitor.close()
+
+    async def member_list(self, _: Message) -> Message:
+        """List the members. One that serves no etcd API has no client URL."""
+        found = await self._status()
+        members = [
+            pb.Member(
+                ID=id_of(name),
+                name=name,
+                peerURLs=[f"liferaft://{address}"],
+                clientURLs=filter(None, [self._urls.get(name)]),
+                isLearner=_is_learner(found, name),
+            )
+            for name, address in found.addresses.items()
+        ]
+        members.sort(key=lambda member: member.ID)
+        return pb.MemberListResponse(header=self._backend.header(0), members=members)
+
+    async def status(self, _: Message) -> Message:
+        """Describe this front's node."""
+        found, backend = await self._status(), self._backend
+        if (own := found.nodes.get(self._node)) is None:
+            raise EtcdError(Status.UNAVAILABLE, f"liferaft: the node {self._node} does not answer")
+        if found.leader is not None:
+            await backend.status()
+        return pb.StatusResponse(
+            header=backend.header(),
+            version=VERSION,
+            dbSize=max(1, backend.size_bytes),
+            dbSizeInUse=max(1, backend.size_bytes),
+            leader=id_of(found.leader) if found.leader else 0,
+            raftIndex=own.commit_index,
+            raftTerm=own.current_term,
+            raftAppliedIndex=own.applied_index,
+            errors=[] if found.leader else [errors.NO_LEADER[1]],
+            isLearner=_is_learner(found, self._node),
+        )
+
+    async def alarm(self, request: Message) -> Message:
+        """Return the empty list of alarms. A full store needs no alarm: it refuses each put."""
+        if request.action == 1:  # ACTIVATE
+            raise EtcdError(Status.UNIMPLEMENTED, "liferaft has no alarms: see `liferaft status`")
+        return pb.HeaderResponse(header=self._backend.header())
+
+    async def _status(self) -> liferaft.ClusterStatus:
+        # Concurrent requests share one round of questions to the nodes.
+        if self._asking is None or self._asking.done():
+            self._asking = asyncio.create_task(self._monitor.status(NODE_TIMEOUT))
+        found = await asyncio.shield(self._asking)
+        if not found.addresses:
+            raise EtcdError(*errors.NO_LEADER)
+        self._urls |= {name: each.etcd_url for name, each in found.figures.items()}
+        return found
+
+
+def _is_learner(found: liferaft.ClusterStatus, node: str) -> bool:
+    members = found.membership.members if found.membership else ()
+    return any(each.node_id == node and each.kind in ("learner", "joining") for each in members)

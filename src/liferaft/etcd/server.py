@@ -1,0 +1,157 @@
+"""`serve`: gRPC and JSON on one port, because all clients follow the same URLs of the members."""
+
+import asyncio
+import ipaddress
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from typing import Any, Final, cast
+
+import uvicorn
+from typing_extensions import override
+from uvicorn.server import ServerState
+
+import liferaft
+from liferaft.etcd.backend import QUOTA_BYTES, Backend
+from liferaft.etcd.gateway import gateway_app
+from liferaft.etcd.grpc import GrpcServer
+from liferaft.etcd.members import Members
+from liferaft.etcd.methods import methods_of
+from liferaft.http import OriginGuard
+
+CONNECTIONS_MAX: Final = 10_000
+FIRST_BYTES_TIMEOUT: Final = 30.0
+KEEP_ALIVE_TIMEOUT: Final = 3600
+"""Seconds after which an idle HTTP/1.1 connection is closed. Clients expect it to stay open."""
+
+_HTTP2: Final = b"PRI "
+
+_Accept = Callable[[asyncio.Transport], asyncio.Protocol]
+
+
+async def serve(
+    listener: socket.socket,
+    client: liferaft.Client,
+    *,
+    cluster: str,
+    node: str,
+    tls: Callable[[], ssl.SSLContext] | None = None,
+    quota_bytes: int = QUOTA_BYTES,
+) -> None:
+    """Serve etcd's API until this is cancelled. Each client of `listener` may use all keys.
+
+    Args:
+        listener: a bound TCP socket.
+        client: the access to a cluster that hosts `KeyValue`.
+        cluster: the name of the cluster, from which its id in the responses is computed.
+        node: the name of the member that this front represents.
+        tls: returns the server's context, always the same object. It is called for each connection,
+            so that it can load changed certificates.
+        quota_bytes: puts are refused if the keys and values need more memory than this.
+    """
+    async with AsyncExitStack() as stack:
+        backend = Backend(client, cluster, node, quota_bytes)
+        stack.push_async_callback(backend.close)
+        members = Members(backend, liferaft.Monitor(client), node)
+        stack.push_async_callback(members.close)
+        methods = methods_of(backend, members)
+
+        # A web page can reach a loopback port under a name of its own. On other addresses, clients
+        # use names that this process does not know.
+        is_local = tls is None and ipaddress.ip_address(listener.getsockname()[0]).is_loopback
+        app = OriginGuard(gateway_app(backend, methods), [] if is_local else ["*"])
+        accept_http, accept_grpc = _http_acceptor(app), GrpcServer(backend, methods).accept
+        connections: set[_Connection] = set()
+
+        def connect() -> _Connection:
+            if tls is not None:
+                tls()
+            return _Connection(connections, accept_http, accept_grpc)
+
+        context = None if tls is None else tls()
+        if context is not None:
+            # A client that offers both is no gRPC client, and must not get HTTP/2.
+            context.set_alpn_protocols(["http/1.1", "h2"])
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # Connections inherit it.
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(connect, sock=listener, ssl=context, backlog=1024)
+        try:
+            await backend.run()
+        finally:
+            server.close()
+            for connection in connections:
+                connection.abort()
+
+
+def _http_acceptor(app: Any) -> _Accept:
+    config = uvicorn.Config(
+        app,
+        interface="asgi3",
+        ws="none",
+        log_config=None,
+        access_log=False,
+        proxy_headers=False,
+        timeout_keep_alive=KEEP_ALIVE_TIMEOUT,
+    )
+    config.load()
+    state, make = ServerState(), cast("Any", config.http_protocol_class)
+
+    def accept(transport: asyncio.Transport) -> asyncio.Protocol:
+        protocol: asyncio.Protocol = make(config=config, server_state=state, app_state={})
+        protocol.connection_made(transport)
+        return protocol
+
+    return accept
+
+
+class _Connection(asyncio.Protocol):
+    """Chooses the protocol of a connection by its first bytes, and passes everything on to it."""
+
+    def __init__(self, connections: "set[_Connection]", http: _Accept, grpc: _Accept) -> None:
+        self._connections = connections
+        self._accept_http = http
+        self._accept_grpc = grpc
+        self._first = b""
+        self._chosen: asyncio.Protocol | None = None
+        self._transport: asyncio.Transport
+        self._timeout: asyncio.TimerHandle
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    @override
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._timeout = asyncio.get_running_loop().call_later(FIRST_BYTES_TIMEOUT, self.abort)
+        self._connections.add(self)
+        if len(self._connections) > CONNECTIONS_MAX:
+            self.abort()
+
+    @override
+    def data_received(self, data: bytes) -> None:
+        if self._chosen is None:
+            data = self._first = self._first + data
+            if len(data) < len(_HTTP2):
+                return
+            self._timeout.cancel()
+            accept = self._accept_grpc if data.startswith(_HTTP2) else self._accept_http
+            self._chosen, self._first = accept(self._transport), b""
+        self._chosen.data_received(data)
+
+    @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._timeout.cancel()
+        self._connections.discard(self)
+        if self._chosen is not None:
+            self._chosen.connection_lost(exc)
+
+    @override
+    def pause_writing(self) -> None:
+        assert self._chosen is not None
+        self._chosen.pause_writing()
+
+    @override
+    def resume_writing(self) -> None:
+        assert self._chosen is not None
+        self._chosen.resume_writing()
