@@ -28,6 +28,9 @@ async def test_a_malformed_or_foreign_request_changes_nothing(client: Client) ->
             ("kv/txn", '{"compare": [{"key": "YQ==", "result": "ABOVE"}]}'),
             ("kv/txn", '{"success": {"request_put": {"key": "YQ=="}}}'),
             ("kv/txn", nested),
+            ("kv/range", '{"key": "YQ==", "sort_order": 1e999}'),
+            ("kv/range", r'{"key": "YQ==", "sort_order": "\ud800"}'),
+            ("watch", "{}" * 100_000),
             ("watch", '{"create_request": {"key": "?"}}'),
         ]:
             response = await http.post(f"/v3/{path}", content=body)
@@ -37,7 +40,7 @@ async def test_a_malformed_or_foreign_request_changes_nothing(client: Client) ->
             response = await http.post("/v3/kv/put", json={"key": "YQ=="}, headers=headers)
 
             assert 403 == response.status_code
-        accepted = await http.post("/v3beta/kv/put", json={"key": "YQ==", "unknown": 1})
+        accepted = await http.post("/v3beta/kv/put", json={"key": "YQ==\n", "unknown": 1})
         missing = await http.post("/v3/cluster/member/add")
 
         assert "2" == accepted.json()["header"]["revision"]

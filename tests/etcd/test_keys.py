@@ -34,6 +34,9 @@ async def test_a_large_range_is_read_at_one_revision_and_deleted_in_pages(client
     last = await client.call("KV/Range", pb.RangeRequest(**ALL, sort_order=2, limit=1))
     nested = await client.call("KV/Txn", pb.TxnRequest(success=[{"request_range": ALL}]))
     refused = await client.answer("KV/Txn", pb.TxnRequest(success=[{"request_delete_range": ALL}]))
+    steps = [{"request_put": {"key": b"00000"}}, {"request_range": ALL}]
+    steps += [{"request_put": {"key": keys[-1]}}]
+    between = await client.answer("KV/Txn", pb.TxnRequest(success=steps))
     async with client.watching(ALL) as stream:
         await stream.recv_message()
         deleted = await client.call("KV/DeleteRange", pb.DeleteRangeRequest(**ALL, prev_kv=True))
@@ -44,6 +47,7 @@ async def test_a_large_range_is_read_at_one_revision_and_deleted_in_pages(client
     assert (keys[-1], True, 2560) == (last.kvs[0].key, last.more, last.count)
     assert keys == [each.key for each in nested.responses[0].response_range.kvs]
     assert "INVALID_ARGUMENT" == refused[0]
+    assert "the transaction was executed" in between[1]
     assert (2560, keys) == (deleted.deleted, [each.key for each in deleted.prev_kvs])
     assert keys == [each.kv.key for each in events]
 

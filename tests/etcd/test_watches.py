@@ -119,3 +119,14 @@ async def test_a_revision_that_spans_pages_arrives_whole_or_in_marked_fragments(
 
         assert 7 == len((await whole.recv_message()).events)
         assert [True] * 6 + [False] == [(await pieces.recv_message()).fragment for _ in range(7)]
+
+
+async def test_a_delete_of_more_than_the_history_holds_cancels_no_watcher(client: Client) -> None:
+    for number in range(70):
+        await client.put(b"big/%d" % number, bytes(2**20))
+    async with client.watching({"key": b"other"}) as stream:
+        await stream.recv_message()
+        await client.call("KV/DeleteRange", pb.DeleteRangeRequest(key=b"big/", range_end=b"big0"))
+        written = [await client.put(b"other") for _ in range(30)]
+
+        assert written == (await revisions(stream, written[-1]))[0]

@@ -91,6 +91,7 @@ def test_reads_and_events_agree_with_a_complete_history(lab: Lab, seed: int) -> 
             lab.stub.compact(max(states))
         lab.clock.advance(1)
         status = lab.stub.status()
+        assert sum(len(e.key + e.value) for e in state.values()) == status.size_bytes
         past = draw.randint(max(2, status.oldest), max(2, status.revision))
         if past in states:
             assert sorted(states[past].items()) == [(e.key, e) for e in lab.read(past, limit=2)]

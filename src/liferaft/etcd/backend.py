@@ -98,11 +98,12 @@ class Backend:
         if self.leader_lost.is_set():
             raise EtcdError(*NO_LEADER)
 
-    def reserve(self, size_bytes: int) -> None:
-        """Raise `EtcdError` if the quota has no room for a put."""
-        if self.size_bytes + size_bytes + ENTRY_BYTES > self._quota_bytes:
+    def reserve(self, size_bytes: int, *, keys: int) -> None:
+        """Raise `EtcdError` if the quota has no room for a request that puts keys."""
+        size_bytes += keys * ENTRY_BYTES
+        if self.size_bytes + size_bytes > self._quota_bytes:
             raise EtcdError(*NO_SPACE)
-        self.size_bytes += size_bytes + ENTRY_BYTES
+        self.size_bytes += size_bytes
 
     async def status(self) -> Status:
         """Read the present status of the store from the leader."""

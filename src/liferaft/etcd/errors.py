@@ -33,6 +33,10 @@ TTL_TOO_LARGE: Final = Status.OUT_OF_RANGE, "etcdserver: too large lease TTL"
 NO_AUTHENTICATION: Final = Status.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
 NO_LEADER: Final = Status.UNAVAILABLE, "etcdserver: no leader"
 TIMED_OUT: Final = Status.UNAVAILABLE, "etcdserver: request timed out"
+RESULT_LOST: Final = (
+    Status.UNAVAILABLE,
+    "liferaft: the transaction was executed, but its ranges are too large: read them separately",
+)
 
 OUTAGE: Final = (
     liferaft.ConnectionLost,

@@ -25,6 +25,7 @@ from liferaft.etcd.messages import Message, from_json, to_json
 from liferaft.etcd.methods import Streaming, Unary, run_stream, unimplemented
 
 BODY_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX  # base64 needs a third more
+REQUESTS_MAX: Final = 10_000
 
 _HTTP_STATUSES: Final = {
     Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
@@ -105,6 +106,8 @@ def _decoded(body: bytes) -> list[Any]:
             assert space is not None
             value, position = decoder.raw_decode(text, space.end())
             values.append(value)
+            if len(values) > REQUESTS_MAX:
+                raise invalid(f"the body has more than {REQUESTS_MAX:,} requests")
     except (ValueError, RecursionError) as error:
         raise invalid(f"the body is not JSON: {error}") from error
     return values

@@ -4,7 +4,7 @@ A request is checked as etcd checks it, then converted to operations of `KeyValu
 returns and deletes at most a page of keys per call, so this module repeats the calls.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any, Final
 
@@ -33,6 +33,9 @@ from liferaft.recipes.kv import (
 
 SERIALIZABLE_TIMEOUT: Final = 1.0
 """Seconds after which a serializable read stops waiting for the leader, and asks any node."""
+
+RESULT_BYTES_MAX: Final = 16 * 1024 * 1024
+"""When the ranges of a transaction have returned this much, no further one is completed."""
 
 # The values of etcd's enums are the positions in these tuples.
 _SORT_FIELDS: Final = ("key", "version", "create_revision", "mod_revision", "value")
@@ -65,7 +68,7 @@ class Keys:
         """Set a key."""
         put = _put(request)
         _check_size(request)
-        self._reserve([put])
+        self._backend.reserve(request.ByteSize(), keys=1)
         if put.value is not None and put.lease is not None and not put.with_previous:
             revision = await acall(self._store.put, put.key, put.value, put.lease)
             return pb.PutResponse(header=self._backend.header(revision))
@@ -94,18 +97,23 @@ class Keys:
         """Execute a transaction."""
         transaction = _transaction(request, OPERATIONS_MAX)
         _check_size(request)
-        for branch in (transaction.success, transaction.failure):
-            self._reserve(_writes(branch)[0])
+        puts = [_checked_writes(each)[0] for each in (transaction.success, transaction.failure)]
+        if any(puts):
+            self._backend.reserve(request.ByteSize(), keys=max(map(len, puts)))
         outcome = await acall(self._store.transact, transaction)
-        response = pb.TxnResponse()
+        response, size_bytes = pb.TxnResponse(), 0
         steps = list(_steps(request, outcome, response))
-        # The header of a step has the new revision only from the first change on.
-        revision = outcome.revision - any(_has_changed(step, result) for step, result, _ in steps)
-        for step, result, target in steps:
-            revision = outcome.revision if _has_changed(step, result) else revision
-            header = pb.Header(revision=revision)
+        changes = [at for at, (step, result, _) in enumerate(steps) if _has_changed(step, result)]
+        for position, (step, result, target) in enumerate(steps):
+            # The header of a step has the new revision only from the first change on.
+            is_before = bool(changes) and position < changes[0]
+            header = pb.Header(revision=outcome.revision - is_before)
             if isinstance(result, Page):
-                found = await self._complete(self._store, step.request_range, result)
+                # No revision shows the state between two changes, so it cannot be read again.
+                is_between = bool(changes) and changes[0] < position < changes[-1]
+                is_readable = not is_between and size_bytes < RESULT_BYTES_MAX
+                found = await self._rest(step.request_range, result, is_readable=is_readable)
+                size_bytes += found.ByteSize()
                 found.header.CopyFrom(header)
                 target.response_range.CopyFrom(found)
             elif step.HasField("request_put"):
@@ -123,9 +131,14 @@ class Keys:
         await acall(self._store.compact, request.revision)
         return pb.HeaderResponse(header=self._backend.header(status.revision))
 
-    def _reserve(self, puts: Iterable[Put]) -> None:
-        for put in puts:
-            self._backend.reserve(len(put.key) + len(put.value or b""))
+    async def _rest(self, request: Message, page: Page, *, is_readable: bool) -> Message:
+        """Complete a range of an executed transaction. No error may say that it was refused."""
+        if not is_readable and page.next is not None and len(page.entries) < _needed(request):
+            raise EtcdError(*errors.RESULT_LOST)
+        try:
+            return await self._complete(self._store, request, page)
+        except liferaft.LiferaftError as error:
+            raise EtcdError(*errors.RESULT_LOST) from error
 
     async def _split(self, delete: Delete) -> list[Delete]:
         """Divide a range, so that its first part is a little smaller than a page."""
@@ -275,7 +288,7 @@ def _transaction(request: Message, operations_max: int) -> Transaction:
     )
 
 
-def _writes(branch: list[Operation]) -> tuple[list[Put], list[Delete]]:
+def _checked_writes(branch: list[Operation]) -> tuple[list[Put], list[Delete]]:
     """Return the changes that a branch may make. No key may be both put and changed again.
 
     `KeyValue` checks only the branches that it executes, but etcd refuses the request in any case.
@@ -287,7 +300,7 @@ def _writes(branch: list[Operation]) -> tuple[list[Put], list[Delete]]:
         new_deletes = [operation] if isinstance(operation, Delete) else []
         if isinstance(operation, Transaction):
             # The two branches of a nested transaction exclude each other.
-            first, second = _writes(operation.success), _writes(operation.failure)
+            first, second = map(_checked_writes, (operation.success, operation.failure))
             new_puts, new_deletes = first[0] + second[0], first[1] + second[1]
         if any(put.key in puts or _is_deleted(put.key, deletes) for put in new_puts) or (
             new_deletes and any(_is_deleted(key, new_deletes) for key in puts)

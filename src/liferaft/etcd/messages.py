@@ -99,7 +99,10 @@ def _build() -> SimpleNamespace:
         message = file.message_type.add(name=name)
         if "?" in fields:
             message.oneof_decl.add(name="choice")
-        for number, label, kind, suffix in re.findall(r"(\d+) (\w+) (\w+)(\[\]|\?)?", fields):
+        for text in filter(None, fields.split(",")):
+            parts = re.fullmatch(r"(\d+) (\w+) (\w+)(\[\]|\?)?", text.strip())
+            assert parts is not None, text
+            number, label, kind, suffix = parts.groups()
             field = message.field.add(name=label, number=int(number))
             field.label = field.LABEL_REPEATED if suffix == "[]" else field.LABEL_OPTIONAL
             if suffix == "?":
@@ -132,8 +135,8 @@ def from_json(kind: Any, value: object) -> Message:
     """Convert decoded JSON to a message. Unknown fields are ignored. Raises `EtcdError`."""
     try:
         return json_format.ParseDict(_known(kind.DESCRIPTOR, value), kind())
-    except (json_format.ParseError, ValueError, TypeError, RecursionError) as error:
-        raise invalid(f"the request is no valid {kind.__name__}: {str(error)[:200]}") from error
+    except (json_format.ParseError, ValueError, TypeError, OverflowError, RecursionError) as error:
+        raise invalid(f"the request is no valid {kind.__name__}: {str(error)[:200]!a}") from error
 
 
 def _known(descriptor: Any, value: object) -> dict[str, Any]:
@@ -153,8 +156,12 @@ def _known(descriptor: Any, value: object) -> dict[str, Any]:
             given = [_known(field.message_type, each) for each in given]
         elif field.message_type:
             given = _known(field.message_type, given)
-        elif field.type == field.TYPE_BYTES and (len(given) % 4 or not _BASE64.fullmatch(given)):
-            raise ValueError(f"{field.name} is not base64")
+        elif field.type == field.TYPE_BYTES:
+            given = re.sub(r"[\r\n]", "", given)  # The command base64 breaks long lines.
+            if len(given) % 4 or not _BASE64.fullmatch(given):
+                raise ValueError(f"{field.name} is not base64")
+        elif not str(given).isascii():  # No request has a text field, and surrogates would fail.
+            raise ValueError(f"{field.name} is neither a number nor a name")
         known[field.name] = given
     return known
 

@@ -88,6 +88,7 @@ def _http_acceptor(app: Any) -> _Accept:
     config = uvicorn.Config(
         app,
         interface="asgi3",
+        http="h11",  # httptools does not limit the size of the headers.
         ws="none",
         log_config=None,
         access_log=False,

@@ -45,10 +45,13 @@ _NO_PUT, _NO_DELETE = range(2)
 class _Watcher:
     stream: "_Stream"
     id: int
-    request: Message
     start: bytes
     end: bytes | None
     revision: int
+    filters: frozenset[int]
+    with_previous: bool
+    takes_fragments: bool
+    wants_progress: bool
     is_idle: bool = True
     catching_up: asyncio.Task[None] | None = None
 
@@ -242,15 +245,17 @@ class _Stream:
         self._has_news.set()
 
     def send_events(self, watcher: _Watcher, events: list[Event], revision: int) -> None:
-        request, size_bytes = watcher.request, 0
+        size_bytes = 0
         messages: list[Message] = []
         for event in events:
-            if (_NO_DELETE if event.is_delete else _NO_PUT) in request.filters:
+            if (_NO_DELETE if event.is_delete else _NO_PUT) in watcher.filters:
                 continue
-            previous = key_value(event.previous) if event.previous and request.prev_kv else None
+            previous = (
+                key_value(event.previous) if event.previous and watcher.with_previous else None
+            )
             kv = key_value(event.entry)
             message = pb.Event(type=int(event.is_delete), kv=kv, prev_kv=previous)
-            if request.fragment:
+            if watcher.takes_fragments:
                 if messages and size_bytes + message.ByteSize() > REQUEST_BYTES_MAX:
                     self._send(watcher.id, revision, events=messages, fragment=True)
                     messages, size_bytes = [], 0
@@ -278,6 +283,7 @@ class _Stream:
 
     async def receive(self, requests: AsyncIterator[Message]) -> None:
         async for request in requests:
+            await asyncio.sleep(0)  # Requests that have already arrived must not block others.
             await self._wait_room()
             match request.WhichOneof("choice"):
                 case "create_request":
@@ -307,7 +313,17 @@ class _Stream:
             return
         number = request.watch_id or next(n for n in self._ids if n not in self._watchers)
         revision = request.start_revision or status.revision + 1
-        watcher = self._watchers[number] = _Watcher(self, number, request, start, end, revision)
+        watcher = self._watchers[number] = _Watcher(
+            self,
+            number,
+            start,
+            end,
+            revision,
+            filters=frozenset((_NO_PUT, _NO_DELETE)).intersection(request.filters),
+            with_previous=request.prev_kv,
+            takes_fragments=request.fragment,
+            wants_progress=request.progress_notify,
+        )
         self._send(number, status.revision, created=True)
         self._feed.ensure_reading(status.revision)
         if revision < status.oldest:
@@ -338,22 +354,21 @@ class _Stream:
         watcher.catching_up = self.start(self._catch_up(watcher))
 
     async def _catch_up(self, watcher: _Watcher) -> None:
-        # One watcher at a time reads, so a stream holds at most one page more than its limit.
-        async with self._catching_up:
-            pages = _complete_revisions(
-                self._backend, watcher.start, watcher.end, watcher.revision, may_wait=False
-            )
-            try:
-                async with aclosing(pages):
-                    while watcher.revision < self._feed.revision:
+        pages = _complete_revisions(
+            self._backend, watcher.start, watcher.end, watcher.revision, may_wait=False
+        )
+        try:
+            async with aclosing(pages):
+                while watcher.revision < self._feed.revision:
+                    # The watchers take turns, so a stream holds at most one page beyond its limit.
+                    async with self._catching_up:
                         await self._wait_room()
                         events, watcher.revision = await anext(pages)
                         self.send_events(watcher, events, watcher.revision - 1)
-            except Compacted as error:
-                self._cancel_compacted(watcher, error.oldest)
-                return
-            watcher.catching_up = None
-            self._feed.add(watcher)
+                watcher.catching_up = None
+                self._feed.add(watcher)
+        except Compacted as error:
+            self._cancel_compacted(watcher, error.oldest)
         self.answer_progress()
 
     # Progress: the client learns that it has all events up to a revision.
@@ -373,8 +388,9 @@ class _Stream:
     async def notify_idle_watchers(self) -> None:
         while True:
             await asyncio.sleep(PROGRESS_INTERVAL)
+            await self._wait_room()
             for watcher in self._watchers.values():
-                is_due = watcher.request.progress_notify and watcher.is_idle
+                is_due = watcher.wants_progress and watcher.is_idle
                 if is_due and self._has_progress(watcher) and not self.is_full:
                     self._send(watcher.id, self._feed.revision - 1)
                 watcher.is_idle = True

@@ -30,7 +30,7 @@ CALL_TIMEOUT: Final = 7.0
 
 CHECK_INTERVAL: Final = 0.5
 
-_PACKAGES: Final = ("grpclib", "google.protobuf", "starlette", "uvicorn")
+_PACKAGES: Final = ("grpclib", "google", "google.protobuf", "starlette", "uvicorn")
 
 _log: Final = logging.getLogger("liferaft.node")
 
@@ -68,8 +68,8 @@ class EtcdProcess:
             raise ConfigurationError("--etcd-listen needs the object KeyValue: add --recipes")
         if not (at.is_loopback or config.tls or config.is_insecure):
             raise ConfigurationError(
-                f"other machines could read and change all keys at {address}: use TLS"
-                " (--tls-certificate), listen on 127.0.0.1, or pass --insecure"
+                f"other machines could read and change all keys at {address}: use TLS with client"
+                " certificates (see `liferaft init`), listen on 127.0.0.1, or pass --insecure"
             )
         if config.tokens and not (config.is_insecure or (config.tls and config.tls.authority)):
             raise ConfigurationError(

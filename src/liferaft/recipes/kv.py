@@ -58,6 +58,9 @@ HISTORY_CHANGES: Final = 10_000
 HISTORY_CHANGES_MAX: Final = 50_000
 """A read at an old revision visits all changes since then."""
 HISTORY_BYTES: Final = 64 * 1024 * 1024
+REPLACED_BYTES_MAX: Final = HISTORY_BYTES // 4
+"""The values that a transaction replaces or deletes. More could push its own changes out of the
+history before the watchers have read them."""
 
 COMPACTION_DELAY: Final = 5.0
 """Seconds for which `changes` still returns compacted changes, so that a watcher that lags for a
@@ -235,6 +238,7 @@ class _Plan:
     keys: int = 0
     counted: int = 0
     undone: int = 0
+    replaced_bytes: int = 0
     previous_bytes: int = 0
     page_keys_left: int = KEYS_MAX
     page_bytes_left: int = PAGE_BYTES_MAX
@@ -506,12 +510,10 @@ class KeyValue:
                     self._check_effort(operation, plan)
                 case Put():
                     plan.puts.append(operation)
-                    if operation.with_previous:
-                        _reserve(plan, list(self._rows(operation.key, None)))
+                    _reserve(plan, operation, list(self._rows(operation.key, None)))
                 case Delete():
                     plan.deletes.append(operation)
-                    deleted = self._touched(operation.start, operation.end, plan)
-                    _reserve(plan, deleted if operation.with_previous else [])
+                    _reserve(plan, operation, self._touched(operation.start, operation.end, plan))
 
     def _check_effort(self, request: Range, plan: _Plan) -> None:
         """Refuse a transaction whose ranges together would take too long."""
@@ -680,7 +682,10 @@ def _check_sizes(key: bytes, value: bytes) -> None:
         check_range("the size of the value in bytes", len(value), 0, VALUE_BYTES_MAX)
 
 
-def _reserve(plan: _Plan, previous: Sequence[Entry]) -> None:
-    """Refuse a result that is too large now, because sending it would fail after the change."""
-    plan.previous_bytes += sum(len(each.key) + len(each.value) for each in previous)
+def _reserve(plan: _Plan, change: Put | Delete, previous: Sequence[Entry]) -> None:
+    """Refuse a change that is too large now, because sending it would fail after the change."""
+    size_bytes = sum(len(each.key) + len(each.value) for each in previous)
+    plan.replaced_bytes += size_bytes
+    plan.previous_bytes += size_bytes if change.with_previous else 0
     check_range("the size of the previous entries", plan.previous_bytes, 0, PAGE_BYTES_MAX)
+    check_range("the size of the replaced entries", plan.replaced_bytes, 0, REPLACED_BYTES_MAX)
