@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -22,6 +23,15 @@ def run(stack: ExitStack, name: str, *command: str) -> subprocess.Popen[bytes]:
     stack.enter_context(process)
     stack.callback(process.terminate)
     return process
+
+
+def wait(process: subprocess.Popen[bytes], name: str, is_ready: Callable[[], bool]) -> None:
+    """Wait until a process is ready. Exit with the end of its log if it fails."""
+    while not is_ready():
+        if process.poll() is not None:
+            last_lines = Path(f"{name}.log").read_text().splitlines()[-10:]
+            sys.exit("\n".join([f"{name} has ended. Its last lines:", *last_lines]))
+        time.sleep(0.5)
 
 
 def succeeds(*command: str) -> bool:
@@ -64,21 +74,15 @@ def main(endpoints: str) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt), ExitStack() as stack:
         os.chdir(stack.enter_context(tempfile.TemporaryDirectory(prefix="kubernetes-")))
-        started = {}
         if not endpoints:
-            endpoints = "127.0.0.1:23791,127.0.0.1:23792,127.0.0.1:23793"
-            options = [f"--etcd-listen={endpoints}", "--address=127.0.0.1:23781", "--nodes=3"]
-            up = [sys.executable, "-m", "liferaft", "up", *options]
-            started["liferaft"] = run(stack, "liferaft", *up)
+            endpoints = "127.0.0.1:23794,127.0.0.1:23795,127.0.0.1:23796"
+            options = [f"--etcd-listen={endpoints}", "--address=127.0.0.1:23784", "--nodes=3"]
+            cluster = run(stack, "liferaft", sys.executable, "-m", "liferaft", "up", *options)
+            wait(cluster, "liferaft", lambda: "is ready" in Path("liferaft.log").read_text())
         server = run(stack, "apiserver", "kube-apiserver", *server_options(endpoints))
         stack.callback(server.kill)  # It would wait a minute for its watches.
-        started["apiserver"] = server
         kubectl = ["kubectl", "--kubeconfig=kubeconfig", "--cache-dir=cache"]
-        while not succeeds(*kubectl, "get", "namespace", "default"):
-            for name, process in started.items():
-                if process.poll() is not None:
-                    sys.exit(Path(f"{name}.log").read_text()[-2000:])
-            time.sleep(0.5)
+        wait(server, "apiserver", lambda: succeeds(*kubectl, "get", "namespace", "default"))
         print(f"The API server is ready. Its log is in {Path.cwd()}. In another terminal, try:")
         print(f"  export KUBECONFIG={Path.cwd()}/kubeconfig")
         print("  kubectl create configmap color --from-literal=sky=blue")

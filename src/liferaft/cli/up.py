@@ -233,7 +233,8 @@ class _Cluster:
                 if status > 0:
                     raise ConfigurationError(
                         f"{node} ended with status {status}: see its last lines above. Stop a"
-                        " cluster that already runs, or use another --data for other classes"
+                        " cluster that already runs, or use other addresses and another --data."
+                        " Other classes need another --data too"
                     )
                 self._print(node, f"ended; it starts again in {RESTART_PAUSE:g} s", "WARNING")
                 with suppress(TimeoutError):

@@ -379,6 +379,10 @@ def _converted(name: str, value: object, source: str, types: Mapping[str, Any]) 
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
     elif name == "peers" and isinstance(value, Mapping):
+        if misplaced := [key for key in value if key.replace("-", "_") in _TYPES]:
+            raise ConfigurationError(
+                f"the setting {misplaced[0]} is inside the table [peers] in {source}: move it above"
+            )
         value = ",".join(f"{node}={address}" for node, address in value.items())
     elif name == "address" and isinstance(value, list):
         value = ",".join(map(str, value))
