@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from grpclib.config import Configuration
+from hyperframe.frame import GoAwayFrame
 
 import liferaft
 from liferaft.etcd import watches
@@ -130,3 +131,12 @@ async def test_a_delete_of_more_than_the_history_holds_cancels_no_watcher(client
         written = [await client.put(b"other") for _ in range(30)]
 
         assert written == (await revisions(stream, written[-1]))[0]
+
+
+async def test_a_stream_continues_after_the_goaway_of_its_client(client: Client) -> None:
+    async with connected(client.address) as other, other.watching({"key": b"a"}) as stream:
+        await stream.recv_message()
+        stream._stream._transport.write(GoAwayFrame().serialize())
+        await stream.send_message(pb.WatchRequest(progress_request={}))
+
+        assert -1 == (await stream.recv_message()).watch_id

@@ -1,7 +1,7 @@
 """The methods over gRPC. grpclib and h2 implement the protocol.
 
-This module uses private names of grpclib, because its public API can neither share a port,
-nor answer an unknown method, nor limit the size of a message. pyproject.toml pins its version.
+This module uses private names of both, because their public API can neither share a port, nor
+answer an unknown method, nor limit the size of a message. pyproject.toml pins their versions.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ from grpclib.const import Cardinality, Handler, Status
 from grpclib.encoding.base import CodecBase
 from grpclib.server import Server, Stream
 from h2.settings import SettingCodes
+from hyperframe.frame import GoAwayFrame
 from typing_extensions import override
 
 import liferaft
@@ -71,6 +72,9 @@ class GrpcServer:
         connection.update_settings(settings)
         # Apply the limit now. h2 would keep its own of 100 until the client has confirmed this one.
         connection.local_settings.acknowledge()
+        # A client may send GOAWAY and still finish its calls (RFC 9113, 6.8), as grpc-js does. h2
+        # would end them, so it must not see the frame. The client closes the connection later.
+        connection._frame_dispatch_table[GoAwayFrame] = lambda _: ([], [])  # noqa: SLF001
         protocol.connection.flush()
         return protocol
 
