@@ -176,4 +176,4 @@ def test_the_member_list_of_a_cluster_that_does_not_answer(tmp_path: Path) -> No
     answer = run("member", "list", address, "--timeout", "0.2")
 
     assert ExitStatus.UNREACHABLE == answer.returncode
-    assert f"no node answers at {address}" in answer.stderr
+    assert f"no node answers: cannot connect to {address}" in answer.stderr

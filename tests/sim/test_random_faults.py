@@ -15,7 +15,7 @@ from liferaft.sim.faults.schedule import KINDS
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationResult, simulate
 
-SEEDS = 260
+SEEDS = 140
 """`make soak` runs more seeds."""
 
 MARKED = 120

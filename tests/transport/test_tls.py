@@ -132,7 +132,7 @@ async def test_calls_and_streams_work_over_tls(files: Files) -> None:
 async def test_a_server_can_require_client_certificates(files: Files, strangers: Files) -> None:
     async with await serve(files.host(is_mutual=True)) as host:
         assert "hello" == await said_over(host, files.caller("caller"))
-        with pytest.raises(Unreachable, match="does not accept the client's certificate"):
+        with pytest.raises(Unreachable, match="requires a client certificate"):
             await said_over(host, files.caller())
         stranger = files.caller()
         wrong = Tls(
@@ -180,7 +180,7 @@ async def test_an_expired_certificate_is_refused(
 @pytest.mark.slow
 async def test_tls_on_one_side_only_is_reported(files: Files) -> None:
     async with await serve(files.host()) as host:
-        with pytest.raises(Unreachable, match="only one side uses TLS"):
+        with pytest.raises(Unreachable, match="probably requires TLS"):
             await said_over(host, None)
     async with await serve(None) as host:
         with pytest.raises(Unreachable, match=r"cannot connect to .* with TLS"):

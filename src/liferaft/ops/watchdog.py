@@ -1,16 +1,20 @@
 """Reports a node whose event loop is blocked, typically by a command that never ends.
 
-The loop runs in its own thread, which a signal cannot interrupt. So two other threads watch it:
+The loop runs in its own thread, which a signal cannot interrupt. So a second thread watches it. It
+writes the stacks of all threads to stderr, and logs the command and its log index, which the
+operator needs for `--skip-entry`.
 
-- The thread of `faulthandler` writes the stacks of all threads to stderr. It is written in C, and
-  runs even while a command holds the GIL, for example in a regular expression.
-- A Python thread logs the command and its log index, which the operator needs for `--skip-entry`.
+That thread cannot run while a command holds the GIL, for example in a regular expression. A timer
+of CPU time then makes `faulthandler` write the stacks. It reads them without the GIL, which can
+crash the process if Python code runs meanwhile. So the timer expires only while the GIL is held;
+`faulthandler.dump_traceback_later` would also expire after a pause of the process.
 """
 
 import asyncio
 import contextlib
 import faulthandler
 import logging
+import signal
 import sys
 import threading
 import traceback
@@ -47,19 +51,20 @@ class Watchdog:
             target=self._watch, args=[threading.get_ident()], name="liferaft-watchdog", daemon=True
         )
         self._turn()
+        faulthandler.register(signal.SIGVTALRM, file=_STDERR)
+        signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_AFTER)
         thread.start()
         try:
             yield
         finally:
             self._timer.cancel()
-            faulthandler.cancel_dump_traceback_later()
             self._is_over.set()
             thread.join()
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
 
     def _turn(self) -> None:
         self.is_stuck = False
         self._has_turned.set()
-        faulthandler.dump_traceback_later(STUCK_AFTER, file=_STDERR)
         self._timer = asyncio.get_running_loop().call_later(STUCK_AFTER / _CHECKS, self._turn)
 
     def _watch(self, thread_id: int) -> None:
@@ -67,10 +72,12 @@ class Watchdog:
         # paused.
         missed = 0
         while not self._is_over.wait(STUCK_AFTER / _CHECKS):
+            signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_AFTER)
             missed = 0 if self._has_turned.is_set() else missed + 1
             self._has_turned.clear()
             if missed == _CHECKS:
                 self.is_stuck = True
+                faulthandler.dump_traceback(file=_STDERR)
                 frame = sys._current_frames()[thread_id]  # noqa: SLF001 - a documented function
                 _log.critical(
                     "the node has been stuck for %g s %s. It answers no client and no other node"
