@@ -42,8 +42,9 @@ fix: setup ## Format the code, and correct what ruff can correct
 	@$(BIN)/ruff format .
 	@$(BIN)/deno fmt --quiet --line-width 100 $(JS)
 
-docs: setup ## Write docs/reference/cli.md from the docstrings of the commands
+docs: setup ## Write docs/reference/cli.md, and build the documentation site in build/site
 	@$(BIN)/python -m tools.cli_reference
+	@$(BIN)/python -m tools.site
 
 bench: setup ## Compare the speed with etcd and other libraries, and write the benchmark page
 	@$(BIN)/python -m tools.bench compare $(ARGS)
@@ -74,5 +75,5 @@ $(BIN)/pip:
 .venv/.dev: pyproject.toml constraints.txt | $(BIN)/pip
 	@echo 'Installing liferaft and the development tools into .venv'
 	@$(PIP) --upgrade 'pip>=25.1'
-	@$(PIP) -e '.[all]' --group dev --group bench --group fuzz
+	@$(PIP) -e '.[all]' --group dev --group bench --group docs --group fuzz
 	@touch $@ .venv/.cli .venv/.http

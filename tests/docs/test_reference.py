@@ -1,6 +1,5 @@
 """The pages in docs/reference agree with the code, and are complete."""
 
-import functools
 import inspect
 import io
 import json
@@ -44,23 +43,6 @@ def test_the_index_links_every_page() -> None:
     linked = {f"docs/{link}" for link in re.findall(r"\]\((\w.*?)\)", PAGES["docs/README.md"])}
 
     assert PAGES.keys() - {"README.md", "docs/README.md"} == linked
-
-
-def test_the_api_page_has_every_public_name() -> None:
-    documented = {re.split(r"[.(]", name)[0] for name in names("api")}
-
-    assert set(liferaft.__all__) - set(names("errors")) == documented
-
-
-def test_the_api_page_has_the_real_parameters() -> None:
-    for name in names("api"):
-        path, is_call, shown = name.partition("(")
-        value: Any = functools.reduce(getattr, path.split("."), liferaft)
-        if is_call:
-            parameters = inspect.signature(value).parameters.values()
-            real = [p.name for p in parameters if p.kind is not p.KEYWORD_ONLY and p.name != "self"]
-
-            assert real == re.findall(r"\w+", shown), name
 
 
 def test_the_errors_page_has_every_exception_with_its_bases_and_exit_status() -> None:

@@ -1,0 +1,85 @@
+"""`make docs` builds a complete site, which works in Chromium without another host."""
+
+import functools
+import importlib
+import re
+import shutil
+import threading
+from collections.abc import Iterator
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+from tests.cli.harness import DEADLINE
+from tools import api_reference, site
+
+PUBLIC_PACKAGES = ("", ".recipes", ".testing", ".interceptors", ".http", ".dashboard", ".etcd")
+
+
+def test_the_api_reference_has_every_public_name_once() -> None:
+    listed = [name for section in api_reference.sections() for name in section.names]
+    for package in (f"liferaft{each}" for each in PUBLIC_PACKAGES):
+        public = sorted(f"{package}.{name}" for name in importlib.import_module(package).__all__)
+
+        assert public == sorted(name for name in listed if name.rpartition(".")[0] == package)
+
+
+def test_a_missing_file_a_missing_anchor_and_a_foreign_resource_are_found(tmp_path: Path) -> None:
+    (tmp_path / "guide").mkdir()
+    (tmp_path / "index.html").write_text('<h1 id="top">')
+    (tmp_path / "guide" / "page.html").write_text(
+        '<a href="../#top"><a href="/index.html"><a href="https://example.com/paper">'
+        '<a href="../index.html#gone"><a href="../.."><img src="gone.png">'
+        '<script src="https://example.com/script.js"></script>'
+    )
+
+    assert ["../..", "../index.html#gone", "gone.png", "https://example.com/script.js"] == [
+        each.removeprefix("guide/page.html: ") for each in site.broken_links(tmp_path)
+    ]
+
+
+@pytest.fixture
+def address(tmp_path: Path) -> Iterator[str]:
+    """Build the site, and serve it below a path, as hosts of project pages do."""
+    site.build(tmp_path / "site")
+    handler = functools.partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield f"http://127.0.0.1:{server.server_port}/site/"
+        server.shutdown()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("chromium"), reason="apt install chromium")
+def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_host(
+    address: str,
+) -> None:
+    expect.set_options(timeout=1000 * DEADLINE)
+    requests: list[str] = []
+    faults: list[str] = []
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        page = browser.new_page()
+        page.set_default_timeout(1000 * DEADLINE)
+        page.context.on("request", lambda request: requests.append(request.url))
+        page.on("response", lambda answer: faults.append(answer.url) if not answer.ok else None)
+        page.on("pageerror", lambda error: faults.append(str(error)))
+
+        page.goto(address)
+        page.get_by_role("button", name="Search").first.click()
+        page.get_by_role("combobox").fill("AsyncCounters")
+        page.locator("a[href*='#liferaft.recipes.AsyncCounters']").first.click()
+        # The blocking form has no source code of its own: `tools.api_reference` adds it.
+        method = page.locator(".doc-function", has=page.locator("[id$='.Counters.add']"))
+        expect(method).to_contain_text(re.compile(r"amount: int = 1.*exactly once", re.DOTALL))
+
+        page.goto(f"{address}guides/rate-limits.html")
+        page.locator("article a[href*='examples/rate_limit']").click()
+        page.locator("article").get_by_role("link", name="limited_app.py").click()
+        expect(page.locator("article code")).to_contain_text("RateLimit(")
+        browser.close()
+
+    assert [] == faults
+    assert [] == [url for url in requests if not url.startswith(address)]
