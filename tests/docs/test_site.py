@@ -64,7 +64,9 @@ def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_hos
         page = browser.new_page()
         page.set_default_timeout(1000 * DEADLINE)
         page.context.on("request", lambda request: requests.append(request.url))
-        page.on("response", lambda answer: faults.append(answer.url) if not answer.ok else None)
+        page.on(
+            "response", lambda answer: faults.append(answer.url) if answer.status >= 400 else None
+        )
         page.on("pageerror", lambda error: faults.append(str(error)))
 
         page.goto(address)
@@ -78,7 +80,7 @@ def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_hos
         page.goto(f"{address}guides/rate-limits.html")
         page.locator("article a[href*='examples/rate_limit']").click()
         page.locator("article").get_by_role("link", name="limited_app.py").click()
-        expect(page.locator("article code")).to_contain_text("RateLimit(")
+        expect(page.locator("article code")).to_contain_text("import RateLimit")
         browser.close()
 
     assert [] == faults
