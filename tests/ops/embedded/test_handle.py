@@ -39,7 +39,7 @@ def test_a_cluster_of_one_runs_in_another_process_and_leaves_no_files(
 
         assert os.getpid() != node.pid == alarm.wait()
         assert "of a test module" == node.stub(Echo).echo("of a test module")
-        assert ("n1", True) == (node.wait_leader_blocking(), node.is_leader)
+        assert ("n1", True) == (node.wait_leader(), node.is_leader)
         with pytest.raises(liferaft.InterfaceMismatch):
             node.stub(Todo, name="Alarm").items()
         with pytest.raises(liferaft.UsageError, match="needs a running event loop"):
@@ -96,12 +96,12 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
         todo: Any = a.stub(Todo, timeout=60, is_async=True)
         adding = asyncio.create_task(todo.add("milk"))
         with pytest.raises(liferaft.NoLeader, match="a knows no leader"):
-            await a.wait_leader(0.01)
+            await a.await_leader(0.01)
         with pytest.raises(liferaft.Unauthenticated):
             await acall(a.stub(Todo, token="").items)
         assert not a.is_leader
         async with b, c:
-            assert await a.wait_leader() in peers
+            assert await a.await_leader() in peers
             assert 1 == (await adding).id
 
             os.kill(a.pid, signal.SIGKILL)
@@ -109,7 +109,7 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
             assert wait_until(lambda: "node a was killed by signal 9" in caplog.text)
             assert (False, False) == (a.is_running, a.is_leader)
             with pytest.raises(liferaft.NodeExited, match="signal 9"):
-                await a.wait_leader()
+                await a.await_leader()
             assert 2 == (await todo.add("bread")).id
 
             await a.astart()

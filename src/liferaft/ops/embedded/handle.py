@@ -257,20 +257,20 @@ class Node:
         self._stubs.add(stub)
         return stub
 
-    async def wait_leader(self, timeout: float | None = None) -> str:  # noqa: ASYNC109 - raises NoLeader
+    def wait_leader(self, timeout: float | None = None) -> str:
         """Wait until this node knows a leader, and return the leader's name.
 
         Raises `NoLeader` after `timeout` seconds, the exception in `self.failure` if the node has
         failed, and `StubClosed` if the node is stopped during the wait.
         """
         process = self._reporting()
+        return process.wait(lambda: process.leader, timeout) or self._raise_no_leader(process)
+
+    async def await_leader(self, timeout: float | None = None) -> str:  # noqa: ASYNC109 - raises NoLeader
+        """Wait for a leader without blocking the event loop; see `wait_leader`."""
+        process = self._reporting()
         leader = await process.wait_async(lambda: process.leader, timeout)
         return leader or self._raise_no_leader(process)
-
-    def wait_leader_blocking(self, timeout: float | None = None) -> str:
-        """Wait like `wait_leader`, in code that has no event loop."""
-        process = self._reporting()
-        return process.wait(lambda: process.leader, timeout) or self._raise_no_leader(process)
 
     def _raise_no_leader(self, process: NodeProcess) -> NoReturn:
         if process.has_ended:
