@@ -59,7 +59,7 @@ def test_a_follower_that_was_away_gets_large_values_without_an_election() -> Non
             before = cluster.world.cores()[leader].current_term
             cluster.world.network.set_conditions(SLOW)
             await cluster.restart(away)
-            await cluster.wait_equal(within=60)
+            await cluster.wait_equal(timeout=60)
             assert {before} == terms(cluster)
 
         cluster.run(scene)

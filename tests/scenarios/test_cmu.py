@@ -77,7 +77,7 @@ def test_re_election(seed: int) -> None:
             assert [second, None] == leaders
 
             lab.heal()
-            assert await lab.cluster.wait_leader(within=5 * ELECTION_SECONDS)
+            assert await lab.cluster.wait_leader(timeout=5 * ELECTION_SECONDS)
 
         lab.cluster.run(story)
 
@@ -111,7 +111,7 @@ def test_fail_agree(seed: int) -> None:
                 await clerk.put("k", text)
             lab.heal()
             await clerk.put("k", "106")
-            await lab.cluster.wait_equal(within=2 * ELECTION_SECONDS)
+            await lab.cluster.wait_equal(timeout=2 * ELECTION_SECONDS)
 
         lab.cluster.run(story)
 

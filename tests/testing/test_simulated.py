@@ -97,7 +97,7 @@ def test_there_is_no_leader_without_a_majority(simulated_cluster: SimulatedClust
     cluster.sleep(5.0)
 
     with pytest.raises(NoLeader, match="after 2 virtual seconds"):
-        cluster.run(cluster.wait_leader(within=2.0))
+        cluster.run(cluster.wait_leader(timeout=2.0))
     with pytest.raises(NoLeader):
         # A node delays the refusal for a second, because a leader may be elected meanwhile.
         cluster.run(cluster.stub(Bank, timeout=3.0).balances())

@@ -89,12 +89,12 @@ class RunningCluster:
         self._stubs.append(stub)
         return stub
 
-    def wait_leader(self, within: float = 30.0) -> NodeId:
+    def wait_leader(self, timeout: float = 30.0) -> NodeId:
         """Wait until a majority accepts a leader, and return its name.
 
-        Raises `NoLeader` after `within` seconds.
+        Raises `NoLeader` after `timeout` seconds.
         """
-        return self._run(self.local.wait_leader(within)).node_id
+        return self._run(self.local.wait_leader(timeout)).node_id
 
     def statuses(self) -> list[NodeStatus]:
         """Return the status of each node that answers."""

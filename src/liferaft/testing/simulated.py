@@ -195,26 +195,26 @@ class SimulatedCluster:
         nodes = sorted(self.world.nodes.items())
         return {node_id: node.digest().digest for node_id, node in nodes if node.is_running}
 
-    async def wait_leader(self, within: float = 30.0) -> NodeId:
-        """Wait for a leader and return its name; raises `NoLeader` after `within` seconds."""
-        deadline = self.now + within
+    async def wait_leader(self, timeout: float = 30.0) -> NodeId:  # noqa: ASYNC109 - its error
+        """Wait for a leader and return its name; raises `NoLeader` after `timeout` seconds."""
+        deadline = self.now + timeout
         while (leader := self.leader) is None:
             if self.now > deadline:
-                raise NoLeader(f"no node leads after {within:g} virtual seconds")
+                raise NoLeader(f"no node leads after {timeout:g} virtual seconds")
             await asyncio.sleep(POLL_INTERVAL)
         return leader
 
-    async def wait_equal(self, within: float = 30.0) -> str:
+    async def wait_equal(self, timeout: float = 30.0) -> str:  # noqa: ASYNC109 - its error
         """Wait until all running nodes have applied all commands, and return their state's digest.
 
-        Raises `InvariantViolated` if this takes more than `within` virtual seconds, or if their
+        Raises `InvariantViolated` if this takes more than `timeout` virtual seconds, or if their
         states differ.
         """
-        deadline = self.now + within
+        deadline = self.now + timeout
         while lagging := self._lagging():
             if self.now > deadline:
                 names = ", ".join(lagging)
-                raise InvariantViolated(f"progress: {names} did not catch up in {within:g} s")
+                raise InvariantViolated(f"progress: {names} did not catch up in {timeout:g} s")
             await asyncio.sleep(POLL_INTERVAL)
         digests = self.digests()
         if len(set(digests.values())) != 1:

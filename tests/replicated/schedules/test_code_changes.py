@@ -32,7 +32,7 @@ async def load(cluster: SimulatedCluster) -> AsyncIterator[list[int]]:
         await until(lambda: len(sums) > 3, within=30.0)
         yield sums
         done.set()
-    await cluster.wait_equal(within=60.0)
+    await cluster.wait_equal(timeout=60.0)
 
 
 def sales_without_fee(cluster: SimulatedCluster, sums: list[int]) -> int:

@@ -31,14 +31,14 @@ def test_an_idle_hour_counts_although_the_leader_dies(
     idle = 3600.0 if is_full_size(seed) else 60.0
     settings = replace(settings_of(seed, election_timeout=20.0), compare_interval=600.0)
     with SimulatedCluster(Leases, seed=seed, settings=settings) as cluster:
-        leader = cluster.run(cluster.wait_leader(within=300.0))
+        leader = cluster.run(cluster.wait_leader(timeout=300.0))
         called_at = cluster.now
         cluster.run(cluster.stub(Leases).acquire("a", 2 * idle))
         granted_at = cluster.now
         cluster.sleep(idle + cluster.world.random("schedule").uniform(0.0, 5.0))
         cluster.crash(leader)
         died_at = cluster.now
-        replica = cluster.replica(cluster.run(cluster.wait_leader(within=300.0)))
+        replica = cluster.replica(cluster.run(cluster.wait_leader(timeout=300.0)))
         election = cluster.now - died_at
 
         cluster.sleep(called_at + 2 * idle + election - 0.1 - cluster.now)

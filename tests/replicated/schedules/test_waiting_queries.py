@@ -25,7 +25,7 @@ def test_a_follower_answers_from_a_snapshot_that_it_installs(
     raft = replace(settings.raft, keep_entries=1, heartbeat_interval=0.5)
     with SimulatedCluster(Board, seed=seed, settings=replace(settings, raft=raft)) as cluster:
         draw = cluster.world.random("schedule")
-        leader = cluster.run(cluster.wait_leader(within=120.0))
+        leader = cluster.run(cluster.wait_leader(timeout=120.0))
         follower = draw.choice([node for node in cluster.nodes if node != leader])
         modes: list[Reads] = ["follower", "stale", liferaft.Within(1.0)]
         reader = cluster.stub(Board, reads=draw.choice(modes), nodes=[follower])
