@@ -31,8 +31,8 @@ _PERMANENT: Final = (ChangeRefused, NoSuchObject, PermissionDenied, ReadOnly, Un
 def retry(
     attempts: int = 3,
     *,
-    first_pause: float = 0.05,
-    pause_max: float = 2.0,
+    backoff: float = 0.05,
+    backoff_max: float = 2.0,
     random: Random | None = None,
 ) -> Interceptor:
     """Return an interceptor for clients that makes up to `attempts` attempts.
@@ -43,7 +43,7 @@ def retry(
     attempts together: if the next pause would exceed it, the last error is raised. Raises
     `ConfigurationError` for fewer than one attempt.
 
-    Pauses double from `first_pause` to `pause_max` seconds, and each is reduced by up to half at
+    Pauses double from `backoff` to `backoff_max` seconds, and each is reduced by up to half at
     random. If the server's `retry_after` is longer, the pause is 1 to 1.5 times `retry_after`.
     Without this jitter, clients that were refused at the same time would all retry at the same
     time.
@@ -53,7 +53,7 @@ def retry(
     source = random or random_module.Random()
 
     async def intercept(invocation: Invocation, proceed: Proceed) -> Any:
-        pause = first_pause
+        pause = backoff
         unknown: OutcomeUnknown | None = None
         for left in range(attempts - 1, -1, -1):
             try:
@@ -70,7 +70,7 @@ def retry(
                     # executed, but an earlier attempt may have been executed.
                     raise unknown from error
             await asyncio.sleep(wait)
-            pause = min(2 * pause, pause_max)
+            pause = min(2 * pause, backoff_max)
         raise AssertionError("the last attempt returned or raised")
 
     return intercept
