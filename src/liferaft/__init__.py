@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     )
     from liferaft.errors import (
         AddressError,
+        ChangeRefused,
         ClusterReplaced,
         ConfigurationError,
         ConnectionLost,
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
         ReadOnly,
         Refused,
         RemoteError,
+        Removed,
         SessionExpired,
         StorageError,
         StubClosed,
@@ -101,7 +103,7 @@ if TYPE_CHECKING:
     from liferaft.rpc.runtime.typed_calls import acall
     from liferaft.rpc.schema.description import Description
     from liferaft.rpc.schema.generation import interface_class, python_source
-    from liferaft.rpc.schema.interface import Interface, idempotent, oneway, raises, role
+    from liferaft.rpc.schema.interface import idempotent, oneway, raises, role
     from liferaft.rpc.server.access import Tokens, new_token
     from liferaft.rpc.server.callee_stub import CalleeStub
     from liferaft.rpc.server.server import Limits
@@ -116,6 +118,7 @@ __all__ = [
     "BackgroundLoop",
     "CalleeStub",
     "CallerStubCreator",
+    "ChangeRefused",
     "Client",
     "ClusterReplaced",
     "ClusterStatus",
@@ -128,7 +131,6 @@ __all__ = [
     "Description",
     "DiskFailed",
     "DiskFull",
-    "Interface",
     "InterfaceError",
     "InterfaceMismatch",
     "InvalidArgument",
@@ -153,6 +155,7 @@ __all__ = [
     "ReadOnly",
     "Refused",
     "RemoteError",
+    "Removed",
     "SessionExpired",
     "StorageError",
     "StubClosed",
@@ -205,9 +208,7 @@ _MODULES: Final = {
         ("aclose", "aconnect", "adescribe", "aserve", "close", "connect", "describe", "serve"),
         "liferaft.api",
     ),
-    **dict.fromkeys(
-        ("Interface", "idempotent", "oneway", "raises", "role"), "liferaft.rpc.schema.interface"
-    ),
+    **dict.fromkeys(("idempotent", "oneway", "raises", "role"), "liferaft.rpc.schema.interface"),
     **dict.fromkeys(
         ("after", "cancel_timer", "generation", "monotonic", "now", "random", "uuid4"),
         "liferaft.replicated.object_api",

@@ -14,6 +14,7 @@ import pytest
 import liferaft
 from liferaft.http.gateway import Gateway
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import decode_failure, decode_frame
 from liferaft.rpc.wire.frames import Call, Failure, Reply
 from liferaft.transport.frames import joined
@@ -112,7 +113,7 @@ async def test_a_client_without_the_classes_uses_the_description(network: Memory
     description = await liferaft.adescribe("memory:shop", network=network)
     cls = liferaft.interface_class(description)
     stub: Any = await liferaft.aconnect(cls, "memory:shop", network=network)
-    hint = liferaft.Interface.of(cls).methods["total"].signature.parameters["order"].annotation
+    hint = Interface.of(cls).methods["total"].signature.parameters["order"].annotation
 
     assert (3, 5) == (await stub.total(), await stub.total(hint(item="tea"), 5))
     assert "class Order(msgspec.Struct):" in liferaft.python_source(description)
@@ -141,7 +142,7 @@ def test_the_base_class_of_all_models_is_refused() -> None:
         def put(self, model: pydantic.BaseModel) -> None: ...
 
     with pytest.raises(liferaft.InterfaceError, match=r"Store.put\(model\): .*name the model"):
-        liferaft.Interface.of(Store)
+        Interface.of(Store)
 
 
 Row = tuple[Customer, Money, Account, int, float, dt.datetime]
@@ -187,7 +188,7 @@ def test_each_value_that_a_command_receives_can_be_restored_from_a_snapshot() ->
 
 def test_the_stored_reply_of_a_command_has_the_cause_but_no_traceback() -> None:
     failure: Failure = execute(ReplicatedMachine({"ledger": Ledger()}), "fail")
-    error = decode_failure(failure, liferaft.Interface.of(Ledger).methods["fail"].declared)
+    error = decode_failure(failure, Interface.of(Ledger).methods["fail"].declared)
 
     assert isinstance(error.__cause__, ValueError)
     assert b".py" not in msgspec.msgpack.encode(failure)

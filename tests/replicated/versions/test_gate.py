@@ -15,6 +15,7 @@ from liferaft.cluster.upgrades.active_code import ActiveCode, with_classes
 from liferaft.errors import CannotApply, ConfigurationError, InterfaceError
 from liferaft.replicated.command import CommandKind
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.rpc.schema.interface import Interface
 from tests.replicated.commands import ALICE, Log, result_of
 from tests.replicated.tills import Edited, Failing, Hasty, Second, Third, Till
 
@@ -93,7 +94,7 @@ def test_an_upgrade_method_that_could_not_run_is_refused() -> None:
 def test_the_upgrade_method_needs_no_annotations() -> None:
     plain = type("Plain", (Till,), {"liferaft_upgrade": lambda _self, _version: None})
 
-    assert "liferaft_upgrade" not in liferaft.Interface.of(plain).methods
+    assert "liferaft_upgrade" not in Interface.of(plain).methods
 
 
 def test_the_upgrade_method_runs_once_for_each_new_version() -> None:

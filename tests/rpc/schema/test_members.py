@@ -9,9 +9,9 @@ from typing import Any, Protocol
 import pytest
 
 import liferaft
-from liferaft import Interface, InterfaceError
+from liferaft import InterfaceError
 from liferaft.replicated.hosted_object import ReplicatedObject
-from liferaft.rpc.schema.interface import describe
+from liferaft.rpc.schema.interface import Interface, describe
 
 
 @liferaft.role("admin")

@@ -15,6 +15,7 @@ import pydantic_core
 import pytest
 
 import liferaft
+from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode, encode_raised
 from liferaft.rpc.wire.exceptions import NESTED_MAX, ExceptionCodec
 from liferaft.rpc.wire.frames import Failure
@@ -55,7 +56,7 @@ def transfer(error: BaseException, cls: type[BaseException] | None = None) -> An
         @liferaft.raises(cls or type(error))
         def ask(self) -> None: ...
 
-    declared = liferaft.Interface.of(Desk).methods["ask"].declared
+    declared = Interface.of(Desk).methods["ask"].declared
     failure = decode_frame(encode_raised(1, error, declared))
     assert isinstance(failure, Failure)
     return decode_failure(failure, declared)

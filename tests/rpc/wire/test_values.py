@@ -329,7 +329,7 @@ def test_a_basic_type_cannot_get_a_codec() -> None:
 def test_optional_libraries_are_not_imported() -> None:
     program = (
         "import sys, liferaft.api, liferaft.recipes.todo as todo; liferaft.codec;"
-        "liferaft.Interface.of(todo.Todo);"
+        "liferaft.CallerStubCreator(todo.Todo);"
         "assert not {'attr', 'numpy', 'pandas', 'pydantic'} & set(sys.modules)"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
