@@ -50,7 +50,7 @@ def test_no_process_remains_after_the_context_manager(local_cluster: LocalCluste
 async def test_an_async_test_uses_on_loop(local_cluster: LocalClusterFactory) -> None:
     async with local_cluster.on_loop({"Todo": TodoList}, size=1) as cluster:
         todo: Any = await liferaft.aconnect(Todo, cluster.address)
-        with pytest.raises(ConfigurationError, match="async with local_cluster"):
+        with pytest.raises(liferaft.UsageError, match="async with local_cluster"):
             local_cluster(Bank)
         await liferaft.aclose(todo)
 

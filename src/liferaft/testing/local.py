@@ -14,7 +14,7 @@ from typing_extensions import TypeForm
 
 from liferaft import api
 from liferaft.cluster.admin.interface import NodeStatus
-from liferaft.errors import ConfigurationError, InvariantViolated
+from liferaft.errors import ConfigurationError, InvariantViolated, UsageError
 from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
 from liferaft.replicated.serving.waiting import FORGOTTEN_CHANGED
@@ -147,7 +147,7 @@ class RunningCluster:
         except RuntimeError:
             return self._runner.run(work)
         work.close()
-        raise ConfigurationError(
+        raise UsageError(
             "this cluster has blocking methods: write the test as a plain def, or use "
             "`async with local_cluster.on_loop(...)` in an async test"
         )
