@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 
 import liferaft
-from liferaft.recipes.kv import KeyValue
+from liferaft.recipes import KeyValue
 
 
 def cluster_of(key: bytes, clusters: Iterable[str]) -> str:

@@ -58,12 +58,11 @@ def test_loading_the_plugin_loads_nothing_else_of_liferaft(tmp_path: Path) -> No
 def test_liferaft_testing_can_be_imported_without_pytest(tmp_path: Path) -> None:
     program = "import importlib.util as util; find = util.find_spec; "
     program += "util.find_spec = lambda name: None if name == 'pytest' else find(name); "
-    program += (
-        "import sys, liferaft.testing; print(liferaft.testing.__all__, 'pytest' in sys.modules)"
-    )
+    program += "import sys; from liferaft.testing import *; "
+    program += "print(ManualClock.__name__, 'local_cluster' in dir(), 'pytest' in sys.modules)"
     done = run(sys.executable, "-c", program, cwd=tmp_path)
 
-    assert "[] False\n" == done.stdout
+    assert "ManualClock False False\n" == done.stdout
 
 
 @pytest.mark.slow

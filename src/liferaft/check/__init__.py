@@ -1,8 +1,8 @@
 """A linearizability checker for any system. It does not depend on the rest of liferaft.
 
-To check a system, record what its clients do with `recorder.HistoryRecorder`, read the file with
-`reading.read_history`, and pass the operations and a model to `linearizability.check`. The command
-`liferaft check` does the last two steps.
+To check a system, record what its clients do with `HistoryRecorder`, read the file with
+`read_history`, and pass the operations and a `Model` to `check`. The command `liferaft check` does
+the last two steps. `MODELS` has its built-in models by name.
 
     history           Operation, UNKNOWN, HistoryError
     recorder          writes a history while it happens
@@ -16,3 +16,24 @@ To check a system, record what its clients do with `recorder.HistoryRecorder`, r
     explanation       describes a violation
     page              the result as an HTML page
 """
+
+from liferaft.check.history import UNKNOWN, HistoryError, Operation
+from liferaft.check.linearizability import Outcome, Verdict, check
+from liferaft.check.model import Model, ModelError
+from liferaft.check.models import MODELS
+from liferaft.check.reading import read_history
+from liferaft.check.recorder import HistoryRecorder
+
+__all__ = [
+    "MODELS",
+    "UNKNOWN",
+    "HistoryError",
+    "HistoryRecorder",
+    "Model",
+    "ModelError",
+    "Operation",
+    "Outcome",
+    "Verdict",
+    "check",
+    "read_history",
+]

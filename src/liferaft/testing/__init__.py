@@ -1,22 +1,47 @@
-"""pytest fixtures for distributed programs. pytest loads them automatically.
+"""Clusters and a clock for your tests, and their pytest fixtures, which pytest loads automatically.
 
-    simulated_cluster   a cluster in this process, on a virtual clock and network (`simulated`)
-    local_cluster       a cluster of real processes on loopback (`local`)
+    module      class              fixture             use
+    simulated   SimulatedCluster   simulated_cluster   a cluster on a virtual clock and network
+    local       RunningCluster     local_cluster       a cluster of real processes on loopback
+    clock       ManualClock                            a class with timers, without a cluster
 
-`simulated_cluster` checks Raft's safety properties while the test runs.
-`clock.ManualClock` runs a class with timers without a cluster.
+`SimulatedCluster` checks Raft's safety properties while the test runs. See docs/guides/testing.md.
 
-See docs/guides/testing.md.
-
-pytest imports this module in every run. So each fixture imports what it needs only when it is used.
-Without pytest this module is empty.
+pytest imports this module in every run. So each class is imported only when it is used. Without
+pytest this module has no fixtures.
 """
 
+import importlib
 from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any, Final
 
-__all__: list[str] = []
+if TYPE_CHECKING:
+    from liferaft.testing.clock import ManualClock
+    from liferaft.testing.local import LocalClusterFactory, RunningCluster
+    from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
+
+__all__ = [
+    "LocalClusterFactory",
+    "ManualClock",
+    "RunningCluster",
+    "SimulatedCluster",
+    "SimulatedClusterFactory",
+]
 
 if find_spec("pytest") is not None:
     from liferaft.testing.fixtures import local_cluster, simulated_cluster
 
     __all__ += ["local_cluster", "simulated_cluster"]
+
+_MODULES: Final = {
+    "ManualClock": "clock",
+    **dict.fromkeys(("LocalClusterFactory", "RunningCluster"), "local"),
+    **dict.fromkeys(("SimulatedCluster", "SimulatedClusterFactory"), "simulated"),
+}
+
+
+def __getattr__(name: str) -> Any:
+    # There is no `__dir__`, because pytest reads each name that a plugin lists.
+    if name not in _MODULES:
+        raise AttributeError(f"module 'liferaft.testing' has no attribute {name!r}")
+    return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
