@@ -58,7 +58,7 @@ def test_hosts_may_be_names_or_ipv6_addresses_and_may_have_ports() -> None:
     peers = {"a": "db.example:8000", "b": "[fd00::2]:7400", "c": "[::1]:7401"}
     assert peers == settings_of("a")["peers"] == settings_of("client")["peers"]
     assert ["0.0.0.0:8100", "[fd00::2]:7500"] == [settings_of(n)["http_listen"] for n in "ab"]
-    assert 0 == init("d=10.0.0.4 --replace b")
+    assert 0 == init("d=10.0.0.4 --replaces b")
     added = settings_of("d")
     assert (["shop:Till"], True, "b") == (added["object"], added["recipes"], added["replaces"])
     assert ["a", "c", "d"] == list(settings_of("client")["peers"])
@@ -76,10 +76,10 @@ def test_hosts_may_be_names_or_ipv6_addresses_and_may_have_ports() -> None:
         ("n4=h:65500", "cannot reach"),
         ("n1=10.0.0.9", "never used twice"),
         ("n4=10.0.0.1", "the same address"),
-        ("n4=h --replace n9", "--replace needs"),
-        ("n4=h n5=i --replace n1", "--replace needs"),
+        ("n4=h --replaces n9", "--replaces needs"),
+        ("n4=h n5=i --replaces n1", "--replaces needs"),
         ("n4=h --cluster other", "leave out"),
-        ("n4=h --replace n1 --directory other", "has no cluster"),
+        ("n4=h --replaces n1 --directory other", "has no cluster"),
         ("n4=h n5=h --directory other", "the same address"),
         ("n4=h --directory .", "is not empty"),
     ],

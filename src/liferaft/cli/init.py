@@ -15,7 +15,7 @@ from liferaft.errors import ConfigurationError
 def init(
     *nodes: str,
     directory: Path = Path("cluster"),
-    replace: str = "",
+    replaces: str = "",
     cluster: str = "",
     objects: Annotated[list[str] | None, Parameter(name="--object")] = None,
     recipes: bool = False,
@@ -34,7 +34,7 @@ def init(
         are served at the port plus 100.
     directory
         Directory for the folders. Keep it: it has the key for the certificates of later nodes.
-    replace
+    replaces
         Name of a node, running or not, that the new node replaces.
     cluster
         Name of a new cluster; by default liferaft.
@@ -54,12 +54,12 @@ def init(
                 f"{directory} has a cluster, whose name and classes new nodes take over: leave out"
                 " --cluster, --object and --recipes, or choose another --directory"
             )
-        provisioning.add_machines(directory, machines, replace)
+        provisioning.add_machines(directory, machines, replaces)
         rows += [(f"{directory / 'client'}", "has the new addresses; copy it to your applications")]
-        effect = f"replaces {replace}" if replace else "adds itself to the cluster"
+        effect = f"replaces {replaces}" if replaces else "adds itself to the cluster"
         steps = [start.format("the node's"), f"The node {effect} as soon as it has the log."]
     else:
-        if replace:
+        if replaces:
             raise ConfigurationError(f"{directory} has no cluster: pass its --directory")
         if not re.fullmatch(r"[A-Za-z0-9_.-]*", cluster):
             raise ConfigurationError("--cluster may have only letters, digits, dots, - and _")

@@ -143,7 +143,7 @@ def add_machines(directory: Path, machines: Mapping[str, Address], replaces: str
     }
     if replaces and (replaces not in peers or len(machines) > 1 or len(peers) == 1):
         raise ConfigurationError(
-            f"--replace needs one new node, and one of several nodes; there are {', '.join(peers)}"
+            f"--replaces needs one new node, and one of several nodes; there are {', '.join(peers)}"
         )
     for name in machines:
         if (directory / AUTHORITY / f"{name}.crt").exists() or (directory / name).exists():
@@ -164,7 +164,7 @@ def _check_distinct(peers: Mapping[str, str]) -> None:
     if len(set(peers.values())) < len(peers):
         raise ConfigurationError(
             "two nodes would have the same address: give each its own host or port, or use"
-            " --replace for a node that takes over an address"
+            " --replaces for a node that takes over an address"
         )
 
 
