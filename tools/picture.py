@@ -78,7 +78,7 @@ def draw(recording: Recording, summary: Summary, path: Path) -> None:
     writes.text(killed_at + 0.1, recording.writes[-1], kill, color=COLORS["killed"], va="top")
     result = "At the end, every node has every\nacknowledged write exactly once."
     writes.text(0.99, 0.06, result, transform=writes.transAxes, ha="right")
-    writes.set(xlabel="seconds", ylabel="acknowledged writes", xlim=(0, options.duration))
+    writes.set(xlabel="seconds", ylabel="acknowledged writes", xlim=(0, options.seconds))
     writes.spines[["top", "right"]].set_visible(False)
     with rc_context({"svg.hashsalt": "liferaft", "svg.fonttype": "none"}):
         figure.savefig(path, metadata={"Date": None})

@@ -66,7 +66,7 @@ def test_an_unexpected_exception_has_a_traceback(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.slow
 @pytest.mark.processes
 def test_a_command_exits_silently_when_its_output_is_closed() -> None:
-    command = (sys.executable, "-m", "liferaft", "demo", "--duration", "600")
+    command = (sys.executable, "-m", "liferaft", "demo", "--seconds", "600")
     with running(*command, stderr=subprocess.PIPE) as process:
         output_of(process).readline()
         output_of(process).close()

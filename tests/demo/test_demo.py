@@ -21,7 +21,7 @@ TIMEOUT = 200.0
 @pytest.mark.slow
 def test_the_demonstration_prints_its_events_and_succeeds() -> None:
     result = subprocess.run(
-        [*DEMO, "--duration", "6", "--seed", "7"],
+        [*DEMO, "--seconds", "6", "--seed", "7"],
         capture_output=True,
         text=True,
         timeout=TIMEOUT,
@@ -45,7 +45,7 @@ def test_the_demonstration_prints_its_events_and_succeeds() -> None:
 @pytest.mark.slow
 def test_json_prints_only_one_object() -> None:
     result = subprocess.run(
-        [*DEMO, "--duration", "5", "--nodes", "5", "--json"],
+        [*DEMO, "--seconds", "5", "--nodes", "5", "--json"],
         capture_output=True,
         text=True,
         timeout=TIMEOUT,
@@ -64,7 +64,7 @@ def test_json_prints_only_one_object() -> None:
 def test_ctrl_c_stops_all_processes_and_removes_the_data(
     tmp_path: Path, number: signal.Signals
 ) -> None:
-    command = (*DEMO, "--duration", "600")
+    command = (*DEMO, "--seconds", "600")
     environment = os.environ | {"TMPDIR": str(tmp_path)}
     with running(*command, stderr=subprocess.PIPE, env=environment) as process:
         while "clients start" not in output_of(process).readline():
@@ -81,7 +81,7 @@ def test_ctrl_c_stops_all_processes_and_removes_the_data(
 
 @pytest.mark.slow
 def test_keep_leaves_the_cluster_running_until_ctrl_c() -> None:
-    command = (*DEMO, "--duration", "3", "--keep", "--json")
+    command = (*DEMO, "--seconds", "3", "--keep", "--json")
     with running(*command, stderr=subprocess.PIPE) as process:
         assert process.stderr is not None
         address = process.stderr.readline().split()[-1]

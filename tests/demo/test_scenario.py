@@ -39,12 +39,12 @@ def test_the_defaults_are_those_of_the_readme() -> None:
     [
         ({"nodes": 2}, "--nodes"),
         ({"nodes": 100}, "--nodes"),
-        ({"duration": 1.0}, "--duration"),
-        ({"duration": float("nan")}, "--duration"),
+        ({"seconds": 1.0}, "--seconds"),
+        ({"seconds": float("nan")}, "--seconds"),
         ({"loss": 1.0}, "--loss"),
         ({"loss": -0.1}, "--loss"),
-        ({"delay": -1.0}, "--delay"),
-        ({"delay": 100.0}, "--delay"),
+        ({"delay_max": -1.0}, "--delay-max"),
+        ({"delay_max": 100.0}, "--delay-max"),
     ],
 )
 def test_an_option_out_of_range_is_refused(changes: dict[str, float], option: str) -> None:

@@ -11,7 +11,7 @@ from tools.picture import draw, record
 @pytest.mark.slow
 @pytest.mark.processes
 async def test_the_picture_shows_the_kill_and_its_measured_pause(tmp_path: Path) -> None:
-    recording, summary = await record(DemoOptions(duration=6.0))
+    recording, summary = await record(DemoOptions(seconds=6.0))
 
     draw(recording, summary, tmp_path / "demo.svg")
 

@@ -22,8 +22,8 @@ def demo(
     *,
     nodes: int = _DEFAULTS.nodes,
     loss: float = _DEFAULTS.loss,
-    delay: float = _DEFAULTS.delay,
-    duration: float = _DEFAULTS.duration,
+    delay_max: float = _DEFAULTS.delay_max,
+    seconds: float = _DEFAULTS.seconds,
     seed: int = _DEFAULTS.seed,
     keep: bool = False,
     dashboard: bool = False,
@@ -39,9 +39,9 @@ def demo(
         Number of nodes, from 3 to 9. Each is a process.
     loss
         Probability that a frame is dropped, from 0 to 1.
-    delay
+    delay_max
         Maximum delay of a frame in seconds.
-    duration
+    seconds
         Number of seconds for which the clients write.
     seed
         Random seed. The same seed gives the same sequence of faults.
@@ -53,7 +53,7 @@ def demo(
         Print only the result, as a JSON object.
     """
     check_can_run_node()
-    options = DemoOptions(nodes=nodes, loss=loss, delay=delay, duration=duration, seed=seed)
+    options = DemoOptions(nodes=nodes, loss=loss, delay_max=delay_max, seconds=seconds, seed=seed)
     options.check()
     try:
         summary = asyncio.run(_run(options, is_kept=keep, is_json=json, is_shown=dashboard))

@@ -35,22 +35,22 @@ DURATION_MIN: Final = 2.0
 class DemoOptions(msgspec.Struct, frozen=True):
     """The settings of one run; times in seconds.
 
-    `loss`, `delay` (the maximum) and `duplicate` apply to each frame that a node or client sends.
-    `duration` is how long the clients write. It excludes the startup and the final comparison.
+    `loss`, `delay_max` and `duplicate` apply to each frame that a node or client sends.
+    `seconds` is how long the clients write. It excludes the startup and the final comparison.
     """
 
     nodes: int = 3
     clients: int = 4
     loss: float = 0.1
-    delay: float = 0.02
+    delay_max: float = 0.02
     duplicate: float = 0.02
-    duration: float = 15.0
+    seconds: float = 15.0
     seed: int = 1
 
     @property
     def leak(self) -> Leak:
         """The loss, delay and duplication that each process applies to its outgoing frames."""
-        return Leak(loss=self.loss, delay_max=self.delay, duplicate=self.duplicate)
+        return Leak(loss=self.loss, delay_max=self.delay_max, duplicate=self.duplicate)
 
     def check(self) -> None:
         """Raise `ConfigurationError` if a value is out of range."""
@@ -59,15 +59,15 @@ class DemoOptions(msgspec.Struct, frozen=True):
                 f"--nodes is {self.nodes}: it must be between 3 and {NODES_MAX}, because fewer"
                 " nodes do not survive a crash"
             )
-        if not DURATION_MIN <= self.duration <= 86_400:
+        if not DURATION_MIN <= self.seconds <= 86_400:
             raise ConfigurationError(
-                f"--duration is {self.duration:g}: it must be between 2 and 86400 seconds"
+                f"--seconds is {self.seconds:g}: it must be between 2 and 86400 seconds"
             )
         if not 0 <= self.loss < 1:
             raise ConfigurationError(f"--loss is {self.loss:g}: it must be at least 0 and below 1")
-        if not 0 <= self.delay <= 10:
+        if not 0 <= self.delay_max <= 10:
             raise ConfigurationError(
-                f"--delay is {self.delay:g}: it must be between 0 and 10 seconds"
+                f"--delay-max is {self.delay_max:g}: it must be between 0 and 10 seconds"
             )
 
 
@@ -169,7 +169,7 @@ class Demo:
         self._event(
             f"{options.nodes} nodes are running. Of the frames that each process sends,"
             f" {options.loss:.0%} are dropped and {options.duplicate:.0%} duplicated, and all are"
-            f" delayed by up to {options.delay:g} s (seed {options.seed})"
+            f" delayed by up to {options.delay_max:g} s (seed {options.seed})"
         )
         self._note_leader(await self._cluster.wait_leader())
         async with AsyncExitStack() as stack:
@@ -190,7 +190,7 @@ class Demo:
         return summary
 
     async def _inject_faults(self) -> None:
-        duration = self._options.duration
+        duration = self._options.seconds
         for fault, fraction in FAULT_TIMES.items():
             await asyncio.sleep(self._started_at + duration * fraction - self._now())
             self._fault_times[fault] = self._now()
@@ -231,7 +231,7 @@ class Demo:
             self._display.update(
                 State(
                     elapsed=self._elapsed(),
-                    duration=self._options.duration,
+                    duration=self._options.seconds,
                     nodes=self._statuses,
                     faults=self._faults,
                     clients=self._clients.record.call_counts,
