@@ -1,0 +1,32 @@
+"""`liferaft http` reports a bad `--listen`. docs/guides/http.md tests the gateway that it runs."""
+
+import subprocess
+import sys
+
+import pytest
+
+import liferaft
+from liferaft.cli import main
+from liferaft.cli.exits import ExitStatus
+from liferaft.recipes import Counter
+
+
+@pytest.mark.parametrize("listen", ["8080", "unix:/run/gateway.sock"])
+def test_the_gateway_needs_a_host_and_a_port(
+    listen: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert ExitStatus.USAGE == main.run(["http", "127.0.0.1:1", "--listen", listen])
+    assert listen in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_port_in_use_is_an_invalid_argument() -> None:
+    with liferaft.serve(Counter(), "127.0.0.1:0") as server:
+        command = (sys.executable, "-m", "liferaft", "http", server.address)
+        done = subprocess.run(
+            [*command, "--listen", server.address], capture_output=True, text=True, check=False
+        )
+
+    assert ExitStatus.USAGE == done.returncode
+    assert f"liferaft: the gateway cannot listen on {server.address}" in done.stderr
