@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from liferaft.recipes import Fence, Jobs, Session, StaleToken
+from liferaft.recipes import Fence, Jobs, Session, StaleToken, Store
 from tests.cli.harness import DEADLINE
 from tests.cli.recipes import LIFERAFT, Up, is_alive, line_of
 from tests.docs.pages import wait_until
@@ -160,6 +160,15 @@ def test_keys_are_listed_watched_and_deleted(up: Up) -> None:
 
         assert ["-1", None, None] == [json.loads(line_of(watch))["value"] for _ in range(3)]
     assert 1 == up.run("kv", "get", "k/1").returncode
+
+
+def test_a_refused_put_leaves_no_lease(up: Up) -> None:
+    with Store(up.address) as store:
+        before = store.status()
+        result = up.run("kv", "put", "", "value", "--ttl", "600")
+
+        assert (2, before) == (result.returncode, store.status())
+    assert "the size of the key" in result.stderr
 
 
 def test_a_stopped_worker_gives_its_job_back(up: Up) -> None:

@@ -180,6 +180,10 @@ class AsyncStore(AsyncHelper[KeyValue]):
         """Return the id of a lease that is not renewed: its keys expire after `ttl` seconds."""
         return await liferaft.acall((await self._connected()).grant, ttl)
 
+    async def revoke_lease(self, lease: int) -> None:
+        """End a lease now, and delete its keys. Raises `NoSuchLease` if it has ended before."""
+        await liferaft.acall((await self._connected()).revoke, lease)
+
     async def status(self) -> Status:
         """Return the present revision, the oldest one, and the numbers of keys and leases."""
         return await liferaft.acall((await self._connected()).status)
@@ -219,6 +223,7 @@ class Store(Blocking[AsyncStore]):
     transact = blocking(AsyncStore.transact)
     lease = blocking_context(AsyncStore.lease)
     create_lease = blocking(AsyncStore.create_lease)
+    revoke_lease = blocking(AsyncStore.revoke_lease)
     status = blocking(AsyncStore.status)
     compact = blocking(AsyncStore.compact)
 
