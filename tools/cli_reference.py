@@ -21,35 +21,41 @@ def page() -> str:
     parts = [PAGE.read_text(encoding="utf-8").partition(MARK)[0] + MARK.rstrip()]
     rows = [f"| [`{name}`](#liferaft-{name}) | {text} |" for name, (_, text) in COMMANDS.items()]
     parts += ["## Commands", "\n".join(["| Command | Purpose |", "|---|---|", *rows])]
-    shared = [each for each in _arguments(create_app("call")["call"]) if _is_shared(each)]
+    shared = [each for each in arguments_of(create_app("call")["call"]) if is_shared(each)]
     parts += ["## Connection options", _table(shared)]
     for name in COMMANDS:
         parts += _sections(f"liferaft {name}", create_app(name)[name], "##")
     return "\n\n".join(parts) + "\n"
 
 
+def subcommands(app: App) -> list[str]:
+    """Return the names of a command's subcommands."""
+    return [name for name in app if not name.startswith("-")]
+
+
 def _sections(command: str, app: App, heading: str) -> Iterator[str]:
     yield f"{heading} {command}"
-    if app.default_command is None:
+    if names := subcommands(app):
         yield app.help
-        for name in app:
-            if not name.startswith("-"):
-                yield from _sections(f"{command} {name}", app[name], f"{heading}#")
+        for name in names:
+            yield from _sections(f"{command} {name}", app[name], f"{heading}#")
         return
     yield (inspect.getdoc(app.default_command) or "").partition("\n\nParameters\n")[0]
-    arguments = _arguments(app)
-    own = [each for each in arguments if not _is_shared(each)]
+    arguments = arguments_of(app)
+    own = [each for each in arguments if not is_shared(each)]
     if own:
         yield _table(own)
     if len(own) < len(arguments):
         yield "The command also takes the [connection options](#connection-options)."
 
 
-def _arguments(app: App) -> list[Argument]:
+def arguments_of(app: App) -> list[Argument]:
+    """Return the arguments and options that the command's help shows."""
     return [each for each in app.assemble_argument_collection(parse_docstring=True) if each.show]
 
 
-def _is_shared(argument: Argument) -> bool:
+def is_shared(argument: Argument) -> bool:
+    """Return whether this is one of the connection options."""
     groups: Any = argument.parameter.group  # cyclopts has converted it to a tuple of groups
     return any(group.name == "Connection options" for group in groups)
 
