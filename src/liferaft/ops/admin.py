@@ -40,8 +40,8 @@ class Admin:
 
     `cluster` is a `Client`, or the addresses of some nodes; by default the configured ones. All
     methods raise `NoLeader` if the cluster has none within the client's timeout, and
-    `PermissionDenied` without the role admin. A change raises `ChangeRefused` if nothing was changed,
-    and `OutcomeUnknown` if the leader failed meanwhile. See docs/guides/membership.md.
+    `PermissionDenied` without the role admin. A change raises `ChangeRefused` if nothing was
+    changed, and `OutcomeUnknown` if the leader failed meanwhile. See docs/guides/membership.md.
     """
 
     def __init__(self, cluster: str | Client = "") -> None:
