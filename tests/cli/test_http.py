@@ -23,10 +23,9 @@ def test_the_gateway_needs_a_host_and_a_port(
 @pytest.mark.processes
 def test_a_port_in_use_is_an_invalid_argument() -> None:
     with liferaft.serve(Counter(), "127.0.0.1:0") as server:
-        command = (sys.executable, "-m", "liferaft", "http", server.address)
-        done = subprocess.run(
-            [*command, "--listen", server.address], capture_output=True, text=True, check=False
-        )
+        address = server.address
+        command = (sys.executable, "-m", "liferaft", "http", address, "--listen", address)
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert ExitStatus.USAGE == done.returncode
-    assert f"liferaft: the gateway cannot listen on {server.address}" in done.stderr
+    assert f"liferaft: the gateway cannot listen on {address}" in done.stderr
