@@ -1,0 +1,152 @@
+"""Writes tests/architecture/surface.txt, the list of what users depend on.
+
+The list has the public names with their parameters, the fields of results, and the commands with
+their options. It has no annotations, because each version of Python prints them differently.
+docs/reference/stability.md says which changes a release may make.
+"""
+
+import dataclasses
+import enum
+import importlib
+import inspect
+import typing
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+from cyclopts import App, Argument
+
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.main import COMMANDS, create_app
+from tools.cli_reference import arguments_of, is_shared, subcommands
+
+FILE: Final = Path(__file__).parents[1] / "tests" / "architecture" / "surface.txt"
+MODULES: Final = (
+    "liferaft",
+    "liferaft.recipes",
+    "liferaft.testing",
+    "liferaft.interceptors",
+    "liferaft.http",
+    "liferaft.dashboard",
+    "liferaft.check",
+)
+PROTOCOLS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__"}
+
+
+def exported() -> dict[str, Any]:
+    """Return the public objects by their full names."""
+    modules = map(importlib.import_module, MODULES)
+    return {
+        f"{module.__name__}.{name}": getattr(module, name)
+        for module in modules
+        for name in sorted(module.__all__)
+    }
+
+
+def members(cls: type) -> dict[str, Any]:
+    """Return the public methods and properties that liferaft defines for a class."""
+    own = [base for base in reversed(cls.__mro__) if base.__module__.startswith("liferaft.")]
+    return {
+        name: getattr(cls, name)
+        for name in sorted({name for base in own for name in vars(base)})
+        if (name in PROTOCOLS or not name.startswith("_"))
+        and (isinstance(found := getattr(cls, name), property) or inspect.isroutine(found))
+    }
+
+
+def listing() -> str:
+    """Return the content of `FILE` for the present code."""
+    public = exported()
+    lines = ["# Written by `python -m tools.surface`.", "", "# Python", ""]
+    for name, value in public.items():
+        lines += _definition(name, value)
+    lines += ["", "# Results whose classes are not exported", ""]
+    lines += sorted(
+        f"{record.__name__}: {', '.join(_fields(record))}"
+        for record in _other_records(list(public.values()))
+    )
+    lines += ["", "# Commands", "", "connection options"]
+    lines += [_option(each) for each in arguments_of(create_app("call")["call"]) if is_shared(each)]
+    for name in sorted(COMMANDS):
+        lines += _command(f"liferaft {name}", create_app(name)[name])
+    lines += ["", "# Exit statuses", ""]
+    lines += [f"{status.value} {name}" for name, status in ExitStatus.__members__.items()]
+    return "\n".join(lines) + "\n"
+
+
+def _definition(name: str, value: Any) -> Iterator[str]:
+    if not inspect.isclass(value):
+        yield _function(name, value) if inspect.isroutine(value) else name
+    elif issubclass(value, BaseException):
+        yield f"exception {name}({', '.join(base.__name__ for base in value.__bases__)})"
+    elif issubclass(value, enum.Enum):
+        yield f"enum {name}: {', '.join(value.__members__)}"
+    else:
+        yield f"class {_function(name, value)}"
+        for member, found in members(value).items():
+            is_plain = isinstance(found, property) or member in PROTOCOLS - {"__call__"}
+            yield f"    {member if is_plain else _function(member, found)}"
+
+
+def _function(name: str, function: Callable[..., object]) -> str:
+    parameters = [
+        each.replace(annotation=each.empty)
+        for each in inspect.signature(function).parameters.values()
+        if each.name != "self"
+    ]
+    return (
+        f"{'async ' * inspect.iscoroutinefunction(function)}{name}{inspect.Signature(parameters)}"
+    )
+
+
+def _fields(cls: type) -> dict[str, Any]:
+    """Return the types of the fields of a record by name; other classes have none."""
+    if issubclass(cls, msgspec.Struct):
+        return {each.name: each.type for each in msgspec.structs.fields(cls)}
+    if dataclasses.is_dataclass(cls):
+        return {each.name: each.type for each in dataclasses.fields(cls)}
+    return {}
+
+
+def _other_records(public: list[Any]) -> set[type]:
+    """Return the record classes that the public objects return or contain, and are not exported."""
+    methods = [each for cls in filter(inspect.isclass, public) for each in members(cls).values()]
+    pending, records = public + methods, set[type]()
+    while pending:
+        value = pending.pop()
+        if isinstance(value, property):
+            pending += [value.fget]
+        elif inspect.isroutine(value):
+            pending += [inspect.signature(value).return_annotation]
+        elif arguments := typing.get_args(value):
+            pending += arguments
+        elif inspect.isclass(value) and value not in records and (fields := _fields(value)):
+            records.add(value)
+            pending += fields.values()
+    return {record for record in records if record not in public}
+
+
+def _command(words: str, app: App) -> Iterator[str]:
+    if app.default_command is not None:
+        arguments = arguments_of(app)
+        yield words + " [connection options]" * any(map(is_shared, arguments))
+        yield from (_option(each) for each in arguments if not is_shared(each))
+    for name in sorted(subcommands(app)):
+        yield from _command(f"{words} {name}", app[name])
+
+
+def _option(argument: Argument) -> str:
+    words = [argument.name]
+    if argument.name.startswith("-") and not argument.is_flag():
+        words += ["|".join(argument.get_choices() or ["VALUE"])]
+    default = argument.field_info.default
+    if argument.required:
+        words += ["(required)"]
+    elif not argument.is_flag() and default not in (None, "", (), inspect.Parameter.empty):
+        words += [f"= {default}"]
+    return f"    {' '.join(words)}"
+
+
+if __name__ == "__main__":
+    FILE.write_text(listing(), encoding="utf-8")
