@@ -13,14 +13,12 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from tests.cli.harness import DEADLINE
-from tools import api_reference, site
-
-PUBLIC_PACKAGES = ("", ".recipes", ".testing", ".interceptors", ".http", ".dashboard", ".etcd")
+from tools import api_reference, site, surface
 
 
 def test_the_api_reference_has_every_public_name_once() -> None:
     listed = [name for section in api_reference.sections() for name in section.names]
-    for package in (f"liferaft{each}" for each in PUBLIC_PACKAGES):
+    for package in surface.MODULES:
         public = sorted(f"{package}.{name}" for name in importlib.import_module(package).__all__)
 
         assert public == sorted(name for name in listed if name.rpartition(".")[0] == package)
