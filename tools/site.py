@@ -65,7 +65,8 @@ def navigation() -> list[dict[str, object]]:
     for part in (DOCS / "README.md").read_text(encoding="utf-8").split("\n## ")[1:]:
         links = re.findall(r"^\| \[(.*?)\]\((.*?)\)", part, re.MULTILINE)
         pages = [{title: api if path == api_reference.INDEX else path} for title, path in links]
-        entries.append({part.partition("\n")[0]: pages if len(pages) > 1 else links[0][1]})
+        if links:
+            entries.append({part.partition("\n")[0]: pages if len(pages) > 1 else links[0][1]})
     return entries
 
 

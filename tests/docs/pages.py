@@ -88,7 +88,7 @@ class Shell:
             page = re.sub(rf"\b{port}\b", address.rpartition(":")[2], page)
         if "is ready at" in page:
             # Pages run at the same time, so each needs its own default address.
-            self._execute(f"export LIFERAFT_ADDRESS={re.findall('is ready at (.*)', page)[0]}")
+            self._execute(f"export LIFERAFT_ADDRESS={re.findall('is ready at (.*)', page)[-1]}")
         for endpoints in re.findall("The etcd API is at (.*)", page):
             self._execute(f"export LIFERAFT_ETCD_LISTEN={endpoints}")
         blocks = [block for block in blocks_of(page) if not block.is_checked_elsewhere]

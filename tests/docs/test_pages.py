@@ -98,7 +98,7 @@ def test_the_frames_of_the_wire_example_are_valid() -> None:
 
 def test_the_commands_of_the_chaos_tool_are_valid() -> None:
     """They run for up to an hour, and some need root. tests/tools/chaos runs shorter ones."""
-    (block,) = blocks_of(PAGES["docs/explanation/chaos.md"])
+    (block,) = blocks_of(PAGES["docs/development/chaos.md"])
     for line in block.text.splitlines():
         words = shlex.split(line.removeprefix("$ python -m tools.chaos"), comments=True)
         CHAOS.parse_args(words, exit_on_error=False)

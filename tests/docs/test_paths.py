@@ -23,7 +23,8 @@ def test_files_that_a_page_names_exist(page: Path) -> None:
 
 
 def test_names_that_the_architecture_places_in_a_file_are_there() -> None:
-    page = (ROOT / "ARCHITECTURE.md").read_text()
+    pages = ("ARCHITECTURE.md", "docs/development/code-paths.md")
+    page = "".join((ROOT / each).read_text() for each in pages)
     pointers = re.findall(r"`([\w.]+)`\s+(?:is\s+)?in\s+`([\w/]+\.py)`", page)
 
     assert len(pointers) > 10

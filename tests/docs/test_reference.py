@@ -40,9 +40,15 @@ def names(page: str, section: str = "") -> list[str]:
 
 
 def test_the_index_links_every_page() -> None:
-    linked = {f"docs/{link}" for link in re.findall(r"\]\((\w.*?)\)", PAGES["docs/README.md"])}
+    linked = [
+        f"{folder}/{link}"
+        for folder in ("docs", "docs/development")
+        for link in re.findall(
+            r"^\| \[.*?\]\((\w.*?)\)", PAGES[f"{folder}/README.md"], re.MULTILINE
+        )
+    ]
 
-    assert PAGES.keys() - {"README.md", "docs/README.md"} == linked
+    assert sorted(PAGES.keys() - {"README.md", "docs/README.md"}) == sorted(linked)
 
 
 def test_the_errors_page_has_every_exception_with_its_bases_and_exit_status() -> None:

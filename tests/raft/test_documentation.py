@@ -1,4 +1,4 @@
-"""docs/explanation/core.md: the example runs, and all events and effects are documented."""
+"""docs/development/core.md: the example runs, and all events and effects are documented."""
 
 import re
 import typing
@@ -7,7 +7,7 @@ from pathlib import Path
 from liferaft.raft.effects import Effect
 from liferaft.raft.events import Event
 
-MANUAL = (Path(__file__).parents[2] / "docs" / "explanation" / "core.md").read_text(
+MANUAL = (Path(__file__).parents[2] / "docs" / "development" / "core.md").read_text(
     encoding="utf-8"
 )
 
@@ -16,7 +16,7 @@ def test_the_example_driver_applies_a_proposal() -> None:
     listings = re.findall(r"```python\n(.*?)```", MANUAL, re.DOTALL)
     (listing,) = [text for text in listings if "import" in text]
     names: dict[str, typing.Any] = {}
-    exec(compile(listing, "docs/explanation/core.md", "exec"), names)  # noqa: S102 - the manual's own text
+    exec(compile(listing, "docs/development/core.md", "exec"), names)  # noqa: S102 - the manual's own text
 
     assert [b"hello"] == names["applied"]
 

@@ -29,7 +29,7 @@ nghttp2-client, and the slow disk needs strace.
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. A bold number is the ratio of two medians. Figures are
 comparable only within one table, and only for this setup: one machine, without network delay.
-[Cost of a write](write-cost.md) explains what limits the throughput."""
+[Cost of a write](../development/write-cost.md) explains what limits the throughput."""
 
 
 def describe_origin(command: str) -> str:

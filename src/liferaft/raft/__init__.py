@@ -39,6 +39,6 @@ Where to find the paper's rules:
 The paper does not number the Rules for Servers. Comments count them for each role from the top, as
 in "Leaders, rule 4", and quote their words.
 
-The interface for drivers is in `core`, `events`, `effects` and `config`. docs/explanation/core.md
+The interface for drivers is in `core`, `events`, `effects` and `config`. docs/development/core.md
 describes it with a complete small driver.
 """

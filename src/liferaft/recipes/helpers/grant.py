@@ -1,7 +1,7 @@
 """The client's side of a lease: its `Renewal`, and the `Grant` that the user's code gets.
 
-A grant is lost before the cluster gives the same thing to another client. ARCHITECTURE.md has the
-timeline.
+A grant is lost before the cluster gives the same thing to another client.
+docs/development/code-paths.md has the timeline.
 """
 
 import asyncio

@@ -42,7 +42,7 @@ def test_unsupported_faults_are_skipped_with_name_and_reason(
 
 def test_the_help_and_the_documentation_list_every_fault() -> None:
     told = set(re.findall(r"[a-z-]+", str(chaos.__doc__)))
-    page = (Path(__file__).parents[4] / "docs" / "explanation" / "chaos.md").read_text()
+    page = (Path(__file__).parents[4] / "docs" / "development" / "chaos.md").read_text()
 
     assert [] == [name for name in FAULTS if name not in told]
     assert [] == [name for name in FAULTS if f"\n| `{name}` | " not in page]
