@@ -5,6 +5,7 @@ That page only assigns the public names to tasks, in list items of the form "- `
 """
 
 import re
+from collections import Counter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -13,7 +14,7 @@ import griffe
 DOCS: Final = Path(__file__).parents[1] / "docs"
 INDEX: Final = "reference/api.md"
 ITEM: Final = re.compile(r"^- `([\w.]+)`: (.*(?:\n  .*)*)\n?", re.MULTILINE)
-NAME: Final = re.compile(r"`(\w+)`")
+NAME: Final = re.compile(r"`([\w.]+)`")
 
 
 class Section(NamedTuple):
@@ -66,32 +67,68 @@ class Docstrings(griffe.Extension):
 
     def __init__(self) -> None:
         names = [name for section in sections() for name in section.names]
-        self._classes = {
-            short: name for name in names if (short := name.rpartition(".")[2])[0].isupper()
-        }
+        classes = [name for name in names if _last(name)[0].isupper()]
+        counts = Counter(map(_last, classes))
+        self._targets = {name: name for name in names}
+        self._targets |= {_last(name): name for name in classes if counts[_last(name)] == 1}
 
     def on_instance(self, *, obj: griffe.Object, **_: Any) -> None:
-        """Turn the public classes and the pages that a docstring names into links."""
+        """Turn the public names and the pages that a docstring mentions into links."""
         if obj.docstring is not None:
-            text = NAME.sub(self._link_class, obj.docstring.value)
+            text = NAME.sub(self._link_name, obj.docstring.value)
             obj.docstring.value = re.sub(r"\bdocs/([\w/-]+\.md)", _link_page, text)
 
-    def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
-        """Show `add = blocking(AsyncCounters.add)` as the method that it is at run time."""
-        for name, member in list(cls.members.items()):
-            value = str(member.value) if isinstance(member, griffe.Attribute) else ""
-            if wrapped := re.fullmatch(r"blocking\w*\(([\w.]+)\)", value):
-                method = cls.module[wrapped[1]]
-                returns = re.sub(r"Async(?=Iterator|ContextManager)", "", str(method.returns))
-                function = griffe.Function(name, parameters=method.parameters, returns=returns)
-                function.docstring = method.docstring
-                function.lineno = member.lineno
-                cls.set_member(name, function)
+    def on_function_instance(self, *, func: griffe.Function, **_: Any) -> None:
+        """Show the result that the caller of a `@contextmanager` gets."""
+        if any(each.callable_path.endswith("contextmanager") for each in func.decorators):
+            func.returns = re.sub(
+                r"^(Async)?Iterator", r"Abstract\1ContextManager", str(func.returns)
+            )
 
-    def _link_class(self, span: re.Match[str]) -> str:
-        return f"[{span[0]}][{self._classes[span[1]]}]" if span[1] in self._classes else span[0]
+    def on_class_members(self, *, cls: griffe.Class, **_: Any) -> None:
+        """Add the methods that exist only at run time."""
+        attributes = [each for each in cls.members.values() if isinstance(each, griffe.Attribute)]
+        for each in attributes:
+            if wrapped := re.fullmatch(r"blocking\w*\(([\w.]+)\)", str(each.value)):
+                cls.set_member(each.name, _blocking_form(cls.module[wrapped[1]], each))
+        if any(_last(str(base)) in ("Struct", "NamedTuple") for base in cls.bases):
+            cls.set_member("__init__", _constructor(cls, attributes))
+
+    def _link_name(self, span: re.Match[str]) -> str:
+        return f"[{span[0]}][{self._targets[span[1]]}]" if span[1] in self._targets else span[0]
+
+
+def _blocking_form(method: griffe.Function, attribute: griffe.Attribute) -> griffe.Function:
+    """Return the method that `add = blocking(AsyncCounters.add)` defines."""
+    returns = re.sub(r"Async(?=Iterator|ContextManager)", "", str(method.returns))
+    function = griffe.Function(
+        attribute.name, parameters=method.parameters, returns=returns, lineno=attribute.lineno
+    )
+    function.docstring = method.docstring
+    return function
+
+
+def _constructor(record: griffe.Class, attributes: list[griffe.Attribute]) -> griffe.Function:
+    """Return the `__init__` of a record, whose signature shows all fields."""
+    kinds = griffe.ParameterKind
+    kind = kinds.keyword_only if "kw_only" in record.keywords else kinds.positional_or_keyword
+    fields = [
+        griffe.Parameter(each.name, annotation=each.annotation, kind=kind, default=each.value)
+        for each in attributes
+        if "instance-attribute" in each.labels
+    ]
+    itself = griffe.Parameter("self", kind=kinds.positional_or_keyword)
+    return griffe.Function("__init__", parameters=griffe.Parameters(itself, *fields))
+
+
+def _last(name: str) -> str:
+    return name.rpartition(".")[2]
 
 
 def _link_page(path: re.Match[str]) -> str:
-    title = (DOCS / path[1]).read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
-    return f"[{title}](../../{path[1]})"
+    return f"[{title_of(path[1])}](../../{path[1]})"
+
+
+def title_of(page: str) -> str:
+    """Return the first heading of a page, whose path is relative to docs."""
+    return (DOCS / page).read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")

@@ -1,6 +1,7 @@
 """Writes the commands in docs/reference/cli.md from their `--help`: `make docs`."""
 
 import inspect
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -9,6 +10,7 @@ from cyclopts import App, Argument
 
 from liferaft.cli.exits import one_line
 from liferaft.cli.main import COMMANDS, create_app
+from tools.api_reference import title_of
 
 PAGE: Final = Path(__file__).parents[1] / "docs" / "reference" / "cli.md"
 MARK: Final = (
@@ -25,7 +27,11 @@ def page() -> str:
     parts += ["## Connection options", _table(shared)]
     for name in COMMANDS:
         parts += _sections(f"liferaft {name}", create_app(name)[name], "##")
-    return "\n\n".join(parts) + "\n"
+    return re.sub(r"(?<=[Ss]ee\s)docs/([\w/-]+\.md)", _link, "\n\n".join(parts)) + "\n"
+
+
+def _link(path: re.Match[str]) -> str:
+    return f"[{title_of(path[1])}](../{path[1]})"
 
 
 def subcommands(app: App) -> list[str]:

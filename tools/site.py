@@ -33,7 +33,9 @@ SITE: Final = ROOT / "build" / "site"
 SETTINGS: Final = DOCS / "site.toml"
 
 # The first two alternatives skip code, in which `](` is not a link.
-LINK: Final = re.compile(r"```.*?```|`[^`]*`|\]\((?P<file>[^)#:\s]+)(?=[)#])", re.DOTALL)
+LINK: Final = re.compile(
+    r"^(```+).*?^\1$|`[^`]*`|\]\((?P<file>[^)#:\s]+)(?=[)#])", re.DOTALL | re.MULTILINE
+)
 UNSEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n\n"
 
 
@@ -61,7 +63,8 @@ def build(site: Path = SITE) -> None:
 def navigation() -> list[dict[str, object]]:
     """Return an entry for each section of the start page, with the links that begin its rows."""
     entries: list[dict[str, object]] = [{"Overview": "README.md"}]
-    api = [api_reference.INDEX, *({each.title: each.path} for each in api_reference.sections())]
+    api = [{"All names": api_reference.INDEX}]
+    api += [{each.title: each.path} for each in api_reference.sections()]
     for part in (DOCS / "README.md").read_text(encoding="utf-8").split("\n## ")[1:]:
         links = re.findall(r"^\| \[(.*?)\]\((.*?)\)", part, re.MULTILINE)
         pages = [{title: api if path == api_reference.INDEX else path} for title, path in links]
@@ -107,7 +110,8 @@ def _redirect_links(source: Path) -> tuple[str, set[Path]]:
 
     def redirect(link: re.Match[str]) -> str:
         if link["file"] is None:
-            return link[0]
+            # GitHub needs `\|` in the code of a table, but Python-Markdown would show both signs.
+            return link[0] if link[0].startswith("```") else link[0].replace("\\|", "|")
         file = Path(os.path.normpath((source if source.is_dir() else source.parent) / link["file"]))
         if file.name == "README.md" and file.parent != ROOT and not file.is_relative_to(DOCS):
             file = file.parent

@@ -74,6 +74,9 @@ def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_hos
         # The blocking form has no source code of its own: `tools.api_reference` adds it.
         method = page.locator(".doc-function", has=page.locator("[id$='.Counters.add']"))
         expect(method).to_contain_text(re.compile(r"amount: int = 1.*exactly once", re.DOTALL))
+        # Neither has the constructor of a Struct.
+        record = page.locator(".doc-class", has=page.locator("[id='liferaft.recipes.Entry']"))
+        expect(record).to_contain_text("mod_revision: int")
 
         page.goto(f"{address}guides/rate-limits.html")
         page.locator("article a[href*='examples/rate_limit']").click()
