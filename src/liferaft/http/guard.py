@@ -22,8 +22,8 @@ from liferaft.http.problems import problem, response_of
 class OriginGuard:
     """ASGI middleware that answers 403 to requests with a foreign `Host` or `Origin`.
 
-    IP addresses and localhost are always allowed as `Host`; `hosts` adds names, and `"*"` allows all.
-    `origins` lists other sites whose pages may send requests, such as "https://shop.example",
+    IP addresses and localhost are always allowed as `Host`; `hosts` adds names, and `"*"` allows
+    all. `origins` lists other sites whose pages may send requests, such as "https://shop.example",
     and `"*"` allows all.
     """
 
