@@ -150,6 +150,18 @@ def test_the_depth_of_a_row_adds_to_the_depth_of_its_contents() -> None:
     assert is_nested_too_deep(call(nested(5, bytes(innermost))))
 
 
+def test_the_limit_does_not_depend_on_the_stack_of_the_first_check() -> None:
+    def check_below(levels: int) -> bool:
+        # `any` is written in C, so each level also takes room on the C stack.
+        return any(map(check_below, [levels - 1])) if levels else is_nested_too_deep(deep)
+
+    deep = call(nested(601))
+    nesting._spare.cache_clear()
+
+    assert check_below(10)
+    assert check_below(0)
+
+
 def test_the_bytes_scanned_are_linear_in_the_frame_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

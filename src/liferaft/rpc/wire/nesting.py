@@ -109,7 +109,8 @@ def _spare() -> bytes:
             readable = levels
         except RecursionError:
             unreadable = levels
-    return b"\x91" * (readable - _READABLE_MAX)
+    # Later calls have another depth of the C stack than this one, so aim between the two limits.
+    return b"\x91" * (readable - (NESTING_MAX + _READABLE_MAX) // 2)
 
 
 def _is_deep_by_rows(data: bytes) -> bool:
