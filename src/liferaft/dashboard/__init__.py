@@ -9,6 +9,10 @@ The dashboard is a client, and uses only public names: `liferaft.Monitor` for th
     static/    the page. Browsers load these files as they are; `app.js` is the entry point
 """
 
-from liferaft.dashboard.app import Dashboard
+try:
+    from liferaft.dashboard.app import Dashboard
+except ModuleNotFoundError as error:
+    error.add_note("liferaft.dashboard needs an extra: pip install 'liferaft[http]'")
+    raise
 
 __all__ = ["Dashboard"]

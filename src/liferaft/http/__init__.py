@@ -10,7 +10,11 @@ The package needs `liferaft[http]`.
     openapi       the OpenAPI 3.1 document
 """
 
-from liferaft.http.gateway import Gateway
-from liferaft.http.guard import OriginGuard
+try:
+    from liferaft.http.gateway import Gateway
+    from liferaft.http.guard import OriginGuard
+except ModuleNotFoundError as error:
+    error.add_note("liferaft.http needs an extra: pip install 'liferaft[http]'")
+    raise
 
 __all__ = ["Gateway", "OriginGuard"]
