@@ -9,10 +9,10 @@ JS     := $(shell find clients src tests -name vendor -prune -o \( -name '*.js' 
 export PYTHONDONTWRITEBYTECODE :=
 export DENO_NO_UPDATE_CHECK := 1
 
-.PHONY: help demo test test-slow lint fix docs bench soak setup clean
+.PHONY: help demo test test-slow lint fix docs bench soak release-check setup clean
 
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-10s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-14s %s\n", $$1, $$2}' Makefile
 
 demo: .venv/.cli $(if $(DASHBOARD),.venv/.http) ## Run three nodes and four clients, kill the leader, and check the result
 	@$(BIN)/liferaft demo $(if $(DASHBOARD),--dashboard)
@@ -54,10 +54,13 @@ soak: SECONDS ?= 600
 soak: setup ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]
 	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(PART),--part $(PART))
 
+release-check: .venv/.release ## Build dist/, and try the wheel with each extra, each Python, and the lowest dependencies
+	@$(BIN)/python -m tools.release $(ARGS)
+
 setup: .venv/.dev ## Install liferaft with all extras and development tools
 
 clean: ## Delete .venv and the caches
-	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .fuzz
+	rm -rf .venv .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .fuzz dist
 
 $(BIN)/pip:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "liferaft needs Python 3.11 or newer: add PYTHON=python3.12 to this command" >&2; exit 1; }
@@ -70,6 +73,11 @@ $(BIN)/pip:
 
 .venv/.http: .venv/.cli
 	@$(PIP) -e '.[http]'
+	@touch $@
+
+.venv/.release: .venv/.cli
+	@$(PIP) --upgrade 'pip>=25.1'
+	@$(PIP) --group release
 	@touch $@
 
 .venv/.dev: pyproject.toml constraints.txt | $(BIN)/pip

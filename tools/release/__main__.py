@@ -1,0 +1,79 @@
+"""The command `python -m tools.release`."""
+
+import itertools
+import signal
+import subprocess
+import sys
+import time
+import tomllib
+from typing import Final
+
+from cyclopts import App, Parameter
+
+from liferaft.cli.exits import ExitStatus
+from liferaft.errors import ConfigurationError
+from tools.command_line import run_app
+from tools.release.archives import ROOT, build, problems_of_source, problems_of_wheel
+from tools.release.environments import NO_EXTRA, Environment, Versions, find_python, try_out
+
+APP: Final = App(
+    name="python -m tools.release", default_parameter=Parameter(negative=()), version_flags=()
+)
+
+_PROJECT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+PYTHONS: Final = tuple(
+    f"python{each.rpartition(' ')[2]}"
+    for each in _PROJECT["classifiers"]
+    if each.startswith("Programming Language :: Python :: 3.")
+)
+EXTRAS: Final = (NO_EXTRA, *_PROJECT["optional-dependencies"])
+
+
+@APP.default
+def check(
+    *,
+    python: tuple[str, ...] = PYTHONS,
+    extra: tuple[str, ...] = EXTRAS,
+    versions: tuple[Versions, ...] = ("newest", "lowest"),
+) -> int:
+    """Build the source distribution and the wheel into dist/, check them, and try the wheel out.
+
+    Each combination of the options gets an empty environment. Each option can be repeated.
+
+    Parameters
+    ----------
+    python
+        Name or path of an interpreter.
+    extra
+        The only extra to install, or none.
+    versions
+        Install the newest dependencies, or the lowest ones that pyproject.toml allows.
+    """
+    if unknown := sorted(set(extra) - set(EXTRAS)):
+        raise ConfigurationError(f"there is no extra {unknown[0]}: use {', '.join(EXTRAS)}")
+    interpreters = dict(map(find_python, python))
+    try:
+        source, wheel = build(ROOT / "dist")
+    except subprocess.CalledProcessError as error:
+        print(error, file=sys.stderr)
+        return ExitStatus.NEGATIVE
+    problems = [
+        *problems_of_source(source, ROOT),
+        *problems_of_wheel(wheel, ROOT / "src" / "liferaft"),
+    ]
+    for each in itertools.starmap(Environment, itertools.product(interpreters, extra, versions)):
+        title = f"Python {interpreters[each.python]}, extra {each.extra}, {each.versions} versions"
+        began = time.monotonic()
+        output = try_out(wheel, each)
+        result = "ok" if output is None else f"FAILED\n{output}"
+        print(f"{title} ({time.monotonic() - began:.0f} s): {result}", flush=True)
+        if output is not None:
+            problems.append(f"{title} failed")
+    print("\n".join(problems) or f"All checks passed. The files are in {wheel.parent}")
+    return ExitStatus.NEGATIVE if problems else ExitStatus.OK
+
+
+if __name__ == "__main__":
+    # Otherwise SIGTERM would leave the processes of an environment running.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    sys.exit(run_app(APP, sys.argv[1:]))
