@@ -51,7 +51,7 @@ def use_core() -> None:
         with contextlib.ExitStack() as stack:
             for node in nodes.values():
                 stack.enter_context(node)
-            leader = nodes["n1"].wait_leader_blocking()
+            leader = nodes["n1"].wait_leader()
             tally = liferaft.connect(Tally, ",".join(peers.values()))
             assert tally.add(1) == total + 1
             nodes[leader].stop()
@@ -159,7 +159,7 @@ def use_prometheus() -> None:
     assert REGISTRY.get_sample_value("liferaft_server_calls_total", labels) == 1
     (address,) = free_addresses(1)
     with liferaft.Node(Tally, http_listen=address) as node:
-        node.wait_leader_blocking()
+        node.wait_leader()
         assert "# TYPE liferaft_" in _fetch(f"http://{address}/metrics")
 
 

@@ -1,0 +1,131 @@
+"""Records the test data of this version: `python -m tests.releases.record`.
+
+Run it once for each release, and never change its directory afterwards. The directory has:
+
+    shop_VERSION.py    a copy of `shop.py`: the user's program that wrote and checks the data
+    backup             a backup after the first writes
+    killed/            a data directory after SIGKILL: a snapshot of those writes, then a log
+    stopped/           the same directory after a start and a graceful stop
+    session.txt        the frames with which a client of these directories repeats its last call
+    conversation.txt   the frames between a client and a server
+    nodes.json         the messages between nodes, and the fingerprint of the user's class
+"""
+
+import asyncio
+import contextlib
+import importlib
+import importlib.metadata
+import json
+import os
+import re
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+import liferaft
+from liferaft.cli import main as cli
+from liferaft.cluster.peers import RaftPeer
+from liferaft.ops.local_cluster import free_addresses
+from liferaft.replicated.versions.fingerprint import class_fingerprint
+from liferaft.rpc.schema.interface import Interface
+from tests.releases import conversation, envelopes
+from tests.releases.conversation import Frame
+
+HERE: Final = Path(__file__).parent
+
+
+@contextlib.contextmanager
+def program_of(release: Path) -> Iterator[Any]:
+    """Import the user's program of a release. During the block, nodes can import it too."""
+    (file,) = release.glob("shop_*.py")
+    sys.path.insert(0, str(release))
+    try:
+        yield importlib.import_module(file.stem)
+    finally:
+        sys.path.remove(str(release))
+
+
+def node_of(program: Any, data: Path, address: str = "", **settings: Any) -> liferaft.Node:
+    """Return the only node of a cluster, by default at a free address."""
+    peers = {"n1": address or free_addresses(1)[0]}
+    return liferaft.Node(
+        program.CLASSES, id="n1", peers=peers, data=data, segment_bytes=16 * 1024, **settings
+    )
+
+
+def signature_of_deliver() -> str:
+    """Return the signature of the method that carries all Raft messages."""
+    return Interface.of(RaftPeer).methods["deliver"].text
+
+
+def record(release: Path) -> None:
+    """Write the directory of a release. Raises `FileExistsError` if it exists."""
+    if release.exists():
+        raise FileExistsError(f"{release} exists, and the data of a release must never change")
+    with tempfile.TemporaryDirectory() as name:
+        draft = Path(name) / "draft"
+        draft.mkdir()
+        shutil.copy(HERE / "shop.py", draft / f"shop_{re.sub(r'[^0-9a-z]', '_', release.name)}.py")
+        with program_of(draft) as program:
+            _record_directories(program, draft)
+            conversation.save(draft / "conversation.txt", asyncio.run(_converse(program)))
+            facts = {
+                "fingerprint": class_fingerprint(program.Shop),
+                "deliver": signature_of_deliver(),
+                "messages": {name: data.hex() for name, data in envelopes.encode_all().items()},
+            }
+        (draft / "nodes.json").write_text(json.dumps(facts, indent=2) + "\n")
+        shutil.copytree(draft, release, ignore=shutil.ignore_patterns("__pycache__"))
+
+
+def _record_directories(program: Any, draft: Path) -> None:
+    with node_of(program, draft / "killed") as node:
+        node.stub(program.Shop).all_sales()  # This waits until the node serves clients.
+        conversation.save(draft / "session.txt", asyncio.run(_open_session(node.address)))
+        program.write(node, "first")
+        # The node takes a snapshot for the backup, so only the second writes are after it.
+        assert 0 == cli.run(["snapshot", "save", node.address, str(draft / "backup")])
+        program.write(node, "second")
+        os.kill(node.pid, signal.SIGKILL)
+    shutil.copytree(draft / "killed", draft / "stopped")
+    with node_of(program, draft / "stopped", node.address) as node:
+        assert [] == node.stub(program.Shop).expired_items(0), "a timer ran too early: try again"
+
+
+async def _open_session(address: str) -> list[Frame]:
+    """Call `Shop.visit` without acknowledging the reply. Return the frames that repeat the call."""
+
+    def frame(sender: str, *fields: object) -> Frame:
+        return Frame(sender, msgspec.msgpack.encode(fields))
+
+    def frames(*, is_resumed: bool) -> list[Frame]:
+        return [
+            frame("C", 1, "liferaft", 1, bytes(range(16)), ""),
+            frame("S", 2, 1),
+            frame("C", 3, "Shop", {}, is_resumed),
+            frame("S", 4, "Shop", "Shop", True),
+            frame("C", 6, 1, 1, "Shop", "visit", None, [], None),
+            frame("S", 7, 1, 1),
+        ]
+
+    async with conversation.connected(address) as connection:
+        await conversation.play(frames(is_resumed=False), "C", connection)
+    return frames(is_resumed=True)
+
+
+async def _converse(program: Any) -> list[Frame]:
+    async with contextlib.AsyncExitStack() as stack:
+        return await conversation.record(program.converse, await program.serve(stack))
+
+
+if __name__ == "__main__":
+    try:
+        record(HERE / importlib.metadata.version("liferaft"))
+    except FileExistsError as error:
+        sys.exit(str(error))

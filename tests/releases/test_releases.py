@@ -1,0 +1,146 @@
+"""This version reads the files and speaks the protocols of every release (see `record.py`)."""
+
+import asyncio
+import contextlib
+import importlib.metadata
+import json
+import shutil
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+import liferaft
+from liferaft.cli import main as cli
+from liferaft.cluster.members.envelope import decode_envelope
+from liferaft.cluster.upgrades.active_code import CodeReport
+from liferaft.ops.local_cluster import free_addresses
+from liferaft.replicated.versions.fingerprint import class_fingerprint
+from tests.releases import conversation, envelopes
+from tests.releases.record import HERE, node_of, program_of, record, signature_of_deliver
+
+RELEASES = sorted(HERE.glob("[0-9]*"))
+
+
+@pytest.fixture(params=RELEASES, ids=lambda release: release.name)
+def release(request: pytest.FixtureRequest) -> Path:
+    return Path(request.param)
+
+
+@pytest.fixture
+def program(release: Path) -> Iterator[Any]:
+    with program_of(release) as module:
+        yield module
+
+
+@pytest.fixture
+def facts(release: Path) -> Any:
+    return json.loads((release / "nodes.json").read_text())
+
+
+def test_a_released_version_has_data_that_cannot_be_recorded_again() -> None:
+    version = importlib.metadata.version("liferaft")
+
+    assert ".dev" in version or HERE / version in RELEASES, "run python -m tests.releases.record"
+    with pytest.raises(FileExistsError):
+        record(RELEASES[0])
+
+
+# Files.
+
+
+def check_node(node: liferaft.Node, release: Path, program: Any, names: list[str]) -> None:
+    async def repeat_call() -> None:
+        async with conversation.connected(node.address) as connection:
+            await conversation.play(conversation.load(release / "session.txt"), "C", connection)
+
+    program.check(node, names)
+    asyncio.run(repeat_call())
+    assert 2 == node.stub(program.Shop).visit(), "the repeated call was executed again"
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_node_starts_from_a_directory_that_was_stopped_gracefully(
+    release: Path, program: Any, tmp_path: Path
+) -> None:
+    """This is the usual upgrade. It needs no option, also with other recipes or another Python."""
+    with node_of(program, shutil.copytree(release / "stopped", tmp_path / "data")) as node:
+        check_node(node, release, program, ["first", "second"])
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_node_executes_the_log_of_a_killed_node(
+    release: Path, program: Any, tmp_path: Path
+) -> None:
+    """With other recipes or another Python, the operator must allow this, so the test does."""
+    data = shutil.copytree(release / "killed", tmp_path / "data")
+
+    with node_of(program, data, accept_changed_code=True) as node:
+        check_node(node, release, program, ["first", "second"])
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_backup_is_restored(release: Path, program: Any, tmp_path: Path) -> None:
+    (address,) = free_addresses(1)
+    options = ["--id=n1", f"--peers=n1={address}", f"--data={tmp_path / 'data'}", "--cluster=new"]
+
+    assert 0 == cli.run(["snapshot", "restore", str(release / "backup"), *options])
+    with node_of(program, tmp_path / "data", address, cluster="new") as node:
+        check_node(node, release, program, ["first"])
+
+
+def test_the_fingerprint_of_a_users_class_is_unchanged(program: Any, facts: Any) -> None:
+    """Otherwise an upgrade of liferaft would look like a change of every user's class."""
+    assert facts["fingerprint"] == class_fingerprint(program.Shop)
+
+
+# Clients and servers.
+
+
+async def test_a_server_answers_the_client_of_the_release(release: Path, program: Any) -> None:
+    async with contextlib.AsyncExitStack() as stack:
+        address = await program.serve(stack)
+        connection = await stack.enter_async_context(conversation.connected(address))
+
+        await conversation.play(conversation.load(release / "conversation.txt"), "C", connection)
+
+
+async def test_a_client_understands_the_server_of_the_release(release: Path, program: Any) -> None:
+    frames = conversation.load(release / "conversation.txt")
+
+    await conversation.with_client(program.converse, partial(conversation.play, frames, "S"))
+
+
+# Nodes.
+
+
+def test_a_node_reads_the_messages_of_the_release(facts: Any) -> None:
+    recorded = {name: bytes.fromhex(text) for name, text in facts["messages"].items()}
+
+    assert facts["deliver"] == signature_of_deliver()
+    assert envelopes.REPORT == msgspec.msgpack.decode(recorded.pop("CodeReport"), type=CodeReport)
+    for name, data in recorded.items():
+        assert envelopes.DELIVERIES[name] == decode_envelope(data)
+
+
+def test_the_release_could_read_the_messages_of_a_node(facts: Any) -> None:
+    current = envelopes.encode_all()
+    for name, text in facts["messages"].items():
+        old, new = map(msgspec.msgpack.decode, (bytes.fromhex(text), current[name]))
+
+        assert old == without_additions(new, old), name
+
+
+def without_additions(new: Any, old: Any) -> Any:
+    """Remove what an older reader ignores: fields at the end of an array, and keys of a map."""
+    if isinstance(new, list) and isinstance(old, list):
+        return list(map(without_additions, new, old))
+    if isinstance(new, dict) and isinstance(old, dict):
+        return {key: without_additions(new[key], old[key]) for key in new.keys() & old.keys()}
+    return new
