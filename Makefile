@@ -46,9 +46,9 @@ docs: setup ## Write docs/reference/cli.md, and build the documentation site in 
 	@$(BIN)/python -m tools.cli_reference
 	@$(BIN)/python -m tools.site
 
-bench: setup ## Compare the speed with etcd and other libraries, and write the benchmark page
+bench: setup ## Compare the speed with etcd and other libraries, and write the benchmark pages
 	@$(BIN)/python -m tools.bench compare $(ARGS)
-	@$(BIN)/python -m tools.bench page docs/explanation
+	@$(BIN)/python -m tools.bench page docs
 
 soak: SECONDS ?= 600
 soak: setup ## Run the long tests with new random seeds: make soak SECONDS=3600 [PART=schedules]

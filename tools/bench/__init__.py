@@ -9,7 +9,8 @@
 - `simulation` measures the speed of the simulator.
 - `samples` defines the options and the results of a section, and `builds` finds the builds of
   liferaft that are compared: the working tree and an earlier commit.
-- `sections` lists the sections with their texts. `page` and `plots` present the results.
+- `sections` lists the sections with their texts, and `summary` chooses the figures for users.
+  `page` and `plots` present the results.
 - `load` has the load generators, and `worker` runs them in other processes.
 
 `counts` counts the work per write, which the tests compare with budgets.json.

@@ -18,7 +18,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
-from tools.bench.page import describe_origin, format_tables, write_page
+from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, format_tables, write_pages
 from tools.bench.samples import Options, Results
 from tools.bench.sections import SECTIONS
 from tools.command_line import run_app
@@ -53,15 +53,15 @@ def compare(
 ) -> int:
     """Compare liferaft with the installed systems, print tables, and save the samples for `page`.
 
-    All sections together take about 15 minutes, and less with `--rounds 3 --seconds 0.7`. The
+    All sections together take about 25 minutes, and less with `--rounds 3 --seconds 0.7`. The
     clusters store their data below TMPDIR, which must be on a real disk.
 
     Parameters
     ----------
     sections
         Any of first-call, connections, writes, reads, consistency, sizes, clients, slow-follower,
-        memory, store-size, methods, locks, monitoring, failover, upgrade, rpc, idle and simulation.
-        The default is all of them.
+        memory, store-size, methods, locks, etcd-api, monitoring, failover, upgrade, rpc, idle and
+        simulation. The default is all of them.
     rounds
         Number of times that each system is measured.
     seconds
@@ -108,19 +108,19 @@ async def _measure_sections(names: Sequence[str], options: Options) -> None:
 
 @APP.command
 def page(directory: Path, /) -> int:
-    """Write benchmarks.md and its plots, from the latest run of each section of `compare`.
+    """Write both pages and their plots, from the latest run of each section of `compare`.
 
     Parameters
     ----------
     directory
-        The directory for the files.
+        The root of the documentation.
     """
     measured = {
         file.stem: msgspec.json.decode(file.read_bytes(), type=Results)
         for file in RESULTS.glob("*.json")
     }
-    write_page(directory, measured)
-    print(f"wrote {directory / 'benchmarks.md'}")
+    write_pages(directory, measured)
+    print(f"wrote {directory / SUMMARY} and {directory / MEASUREMENTS}")
     return ExitStatus.OK
 
 

@@ -1,4 +1,4 @@
-"""Presents the results of the benchmark as a Markdown page."""
+"""Presents the results of the benchmark as two Markdown pages: a summary, and all tables."""
 
 import importlib.metadata
 import inspect
@@ -7,29 +7,50 @@ import platform
 import shutil
 import subprocess
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
 from typing import Final
 
+from tools.bench.builds import WORKING_TREE
 from tools.bench.plots import write_plot
-from tools.bench.samples import Results
+from tools.bench.samples import Results, Sample
 from tools.bench.sections import SECTIONS, Section, Table
+from tools.bench.summary import TOPICS, Row, Topic
 
 PACKAGES: Final = ("liferaft", "msgspec", "uvloop", "pysyncobj", "Pyro5", "rpyc", "grpcio")
 
-_INTRODUCTION: Final = """\
+SUMMARY: Final = "explanation/benchmarks.md"
+MEASUREMENTS: Final = "development/measurements.md"
+
+SIMILAR_MAX: Final = 1.1
+"""Up to this ratio the summary calls two figures similar, because runs differ by that much."""
+
+_SUMMARY_INTRODUCTION: Final = f"""\
 # Benchmarks
 
-`make bench` repeats these measurements on Linux and writes this page. It leaves out the systems
-that are not installed. The comparison with etcd needs Debian's packages etcd-server and
-nghttp2-client, and the slow disk needs strace.
+These figures help you to decide whether liferaft is fast enough. All nodes and clients share
+[one machine](#machine-and-versions) and its disk, so expect other figures on yours. A real network
+adds its round trips to each call. A node executes all commands on one core: for more throughput,
+use [several clusters](../guides/throughput.md#several-clusters).
+
+A figure is the median of several rounds, except for the size of the store. The last column
+compares liferaft with the best other system in the row. [Measurements](../{MEASUREMENTS})
+has the spread, the exact setup, and more cases."""
+
+_MEASUREMENTS_INTRODUCTION: Final = f"""\
+# Measurements
+
+`make bench` repeats these measurements on Linux, and writes this page and
+[its summary](../{SUMMARY}). It leaves out the systems that are not installed.
+The comparison with etcd needs Debian's packages etcd-server and nghttp2-client, and the slow disk
+needs strace.
 
 The systems take turns for several rounds. A cell shows the median of the rounds, then the lowest
 and the highest value in parentheses. A bold number is the ratio of two medians. Figures are
 comparable only within one table, and only for this setup: one machine, without network delay.
-[Cost of a write](../development/write-cost.md) explains what limits the throughput."""
+[Cost of a write](write-cost.md) explains what limits the throughput."""
 
 
 def describe_origin(command: str) -> str:
@@ -49,35 +70,88 @@ def describe_origin(command: str) -> str:
     return f"`{command}` on {datetime.now(UTC):%Y-%m-%d}: {', '.join(facts)}."
 
 
-def write_page(directory: Path, measured: Mapping[str, Results]) -> None:
-    """Write `benchmarks.md` and its plots, from the results by section name."""
-    directory.mkdir(parents=True, exist_ok=True)
-    parts = [_INTRODUCTION]
+def write_pages(docs: Path, measured: Mapping[str, Results]) -> None:
+    """Write both pages and the plots below `docs`, from the results by section name."""
+    results = {name: measured.get(name, Results("", [])) for name in SECTIONS}
+    for page, parts in ((SUMMARY, _summary(results)), (MEASUREMENTS, _measurements(results))):
+        (docs / page).parent.mkdir(parents=True, exist_ok=True)
+        (docs / page).write_text("\n\n".join(parts) + "\n", encoding="utf-8")
+    for name, section in SECTIONS.items():
+        if section.plot is not None and results[name].samples:
+            write_plot(docs / _plot_of(name), section.plot, results[name])
+
+
+def _plot_of(section: str) -> str:
+    return f"explanation/benchmarks-{section}.svg"
+
+
+def _summary(results: Mapping[str, Results]) -> Iterator[str]:
+    yield _SUMMARY_INTRODUCTION
+    for topic in TOPICS:
+        yield from (f"## {topic.title}", inspect.cleandoc(topic.text))
+        head = ["", WORKING_TREE.name, *topic.others, *(["liferaft is"] if topic.others else [])]
+        yield _markdown([head, *(_summary_row(topic, row, results) for row in topic.rows)])
+        for name, case in dict.fromkeys((row.section, row.case) for row in topic.rows):
+            yield from _failed_calls(each for each in results[name].samples if each.case == case)
+    yield "## Machine and versions"
+    used = (results[row.section] for topic in TOPICS for row in topic.rows)
+    yield from dict.fromkeys(each.origin for each in used if each.samples)
+
+
+def _summary_row(topic: Topic, row: Row, results: Mapping[str, Results]) -> list[str]:
+    medians = {
+        system: median(cases[row.case])
+        for system, cases in results[row.section].rounds(row.figure).items()
+        if row.case in cases
+    }
+    best = max if row.figure == "rate" else min
+    ours = medians.get(WORKING_TREE.name)
+    others = [
+        best((medians[each] for each in systems if each in medians), default=None)
+        for systems in topic.others.values()
+    ]
+    cells = [row.label, "not measured" if ours is None else f"{ours:{_style(ours)}}"]
+    cells += ["" if each is None else f"{each:{_style(each)}}" for each in others]
+    if topic.others:
+        rival = best(filter(None, others), default=None)
+        cells.append(_verdict(ours, rival, best(ours, rival)) if ours and rival else "")
+    return cells
+
+
+def _verdict(ours: float, rival: float, best: float) -> str:
+    ratio = max(ours, rival) / min(ours, rival)
+    if ratio <= SIMILAR_MAX:
+        return "similar"
+    return f"{ratio:.1f} times better" if ours == best else f"**{ratio:.1f} times worse**"
+
+
+def _measurements(results: Mapping[str, Results]) -> Iterator[str]:
+    yield _MEASUREMENTS_INTRODUCTION
     origins: dict[str, list[str]] = {}
     for name, section in SECTIONS.items():
-        parts += [f"## {section.title}", inspect.cleandoc(section.text)]
-        results = measured.get(name, Results("", []))
-        if results.samples:
-            origins.setdefault(results.origin, []).append(name)
+        yield from (f"## {section.title}", inspect.cleandoc(section.text))
+        if results[name].samples:
+            origins.setdefault(results[name].origin, []).append(name)
             if section.plot is not None:
-                write_plot(directory / f"benchmarks-{name}.svg", section.plot, results)
-                parts.append(f"![{section.title}](benchmarks-{name}.svg)")
-        parts.append(format_tables(section, results))
-    parts.append("## Commands and versions")
-    parts += [f"{origin} Sections: {', '.join(names)}." for origin, names in origins.items()]
-    (directory / "benchmarks.md").write_text("\n\n".join(parts) + "\n", encoding="utf-8")
+                yield f"![{section.title}](../{_plot_of(name)})"
+        yield format_tables(section, results[name])
+    yield "## Commands and versions"
+    yield from (f"{origin} Sections: {', '.join(names)}." for origin, names in origins.items())
 
 
 def format_tables(section: Section, results: Results) -> str:
     """Return the tables of a section, and the numbers of failed calls."""
     if not results.samples:
         return "This section was not measured."
+    tables = [_format_table(table, results) for table in section.tables]
+    return "\n\n".join([*tables, *_failed_calls(results.samples)])
+
+
+def _failed_calls(samples: Iterable[Sample]) -> list[str]:
     errors: Counter[str] = Counter()
-    for sample in results.samples:
+    for sample in samples:
         errors[f"{sample.system}, {sample.case}"] += sample.errors
-    parts = [_format_table(table, results) for table in section.tables]
-    parts += [f"Failed calls of {name}: {count:,}." for name, count in errors.items() if count]
-    return "\n\n".join(parts)
+    return [f"Failed calls of {name}: {count:,}." for name, count in errors.items() if count]
 
 
 def _format_table(table: Table, results: Results) -> str:
@@ -90,16 +164,24 @@ def _format_table(table: Table, results: Results) -> str:
         rows.append([system, *(_cell(own.get(case), compared.get(case)) for case in cases)])
     if not table.has_system_rows:
         rows = [list(column) for column in zip(*rows, strict=True)]
-    rows.insert(1, ["---", *["---:"] * (len(rows[0]) - 1)])
     title = table.title + (f" (bold: ratio to {table.reference})" if reference else "")
-    return f"{title}:\n\n" + "\n".join(f"| {' | '.join(row)} |" for row in rows)
+    return f"{title}:\n\n{_markdown(rows)}"
+
+
+def _markdown(rows: list[list[str]]) -> str:
+    rule = ["---", *["---:"] * (len(rows[0]) - 1)]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (rows[0], rule, *rows[1:]))
+
+
+def _style(value: float) -> str:
+    return ",.0f" if value >= 100 else ".1f" if value >= 10 else ".2f"
 
 
 def _cell(values: list[float] | None, reference: list[float] | None) -> str:
     if not values:
         return ""
     middle = median(values)
-    style = ",.0f" if middle >= 100 else ".1f" if middle >= 10 else ".2f"
+    style = _style(middle)
     text = f"{middle:{style}}"
     if len(values) > 1:
         text += f" ({min(values):{style}}-{max(values):{style}})"

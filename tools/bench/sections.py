@@ -1,4 +1,4 @@
-"""The sections of the benchmark page: their measurements, texts, tables and plots."""
+"""The sections of the page of all measurements: their measurements, texts, tables and plots."""
 
 from collections.abc import AsyncIterator, Callable
 from typing import Final

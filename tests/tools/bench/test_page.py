@@ -1,15 +1,15 @@
-"""The benchmark page shows medians, spread, ratios, failed calls and two plots."""
+"""The benchmark pages show medians, spread, comparisons, failed calls and two plots."""
 
 from pathlib import Path
 
 import pytest
 
-from tools.bench.page import write_page
+from tools.bench.page import MEASUREMENTS, SUMMARY, write_pages
 from tools.bench.samples import Results, Sample
 
 
 @pytest.mark.slow
-def test_the_page_has_tables_and_two_plots(tmp_path: Path) -> None:
+def test_the_measurements_have_tables_and_two_plots(tmp_path: Path) -> None:
     writes = [
         Sample("64 in flight", system, {"rate": rate, "p50": 1.5}, errors=int(system == "etcd"))
         for system, rates in {"liferaft": (9000, 2000, 3000), "etcd": (900, 1000, 1700)}.items()
@@ -17,14 +17,36 @@ def test_the_page_has_tables_and_two_plots(tmp_path: Path) -> None:
     ]
     gaps = [Sample("kill -9", "liferaft", {"gap": 25})]
 
-    write_page(tmp_path, {"writes": Results("A.", writes), "failover": Results("B.", gaps)})
+    write_pages(tmp_path, {"writes": Results("A.", writes), "failover": Results("B.", gaps)})
 
-    page = (tmp_path / "benchmarks.md").read_text(encoding="utf-8")
+    page = (tmp_path / MEASUREMENTS).read_text(encoding="utf-8")
     assert "| 64 in flight | 3,000 (2,000-9,000) **3.00** | 1,000 (900-1,700) |" in page
     assert "Failed calls of etcd, 64 in flight: 3." in page
     assert "Failed calls of liferaft" not in page
     assert "This section was not measured." in page
     assert "B. Sections: failover." in page
-    for plot in ("benchmarks-writes.svg", "benchmarks-failover.svg"):
-        assert f"({plot})" in page
+    for plot in ("explanation/benchmarks-writes.svg", "explanation/benchmarks-failover.svg"):
+        assert f"(../{plot})" in page
         assert ">liferaft<" in (tmp_path / plot).read_text(encoding="utf-8")
+
+
+def test_the_summary_compares_liferaft_with_the_best_other_system(tmp_path: Path) -> None:
+    rates = {"liferaft": 1000, "grpcio": 500, "grpc.aio": 2500, "Pyro5": 200}
+    calls = [Sample("200 B, 1 in flight", system, {"rate": rate}) for system, rate in rates.items()]
+    writes = [
+        Sample("64 connections", "liferaft", {"rate": 1050, "p99": 10}, errors=2),
+        Sample("64 connections", "etcd", {"rate": 1000, "p99": 30}),
+    ]
+    reads = [Sample("64 in flight", "liferaft", {"rate": rate}) for rate in (100, 900, 200)]
+    measured = {"rpc": calls, "connections": writes, "reads": reads}
+
+    write_pages(tmp_path, {name: Results("A.", samples) for name, samples in measured.items()})
+
+    lines = (tmp_path / SUMMARY).read_text(encoding="utf-8").splitlines()
+    assert "| 200 bytes, one at a time | 1,000 | 2,500 | 200 |  | **2.5 times worse** |" in lines
+    assert "| Writes per second, 64 clients | 1,050 | 1,000 |  | similar |" in lines
+    assert "| 99th percentile of their latency, ms | 10.0 | 30.0 |  | 3.0 times better |" in lines
+    assert "| Linearizable reads per second, 64 in flight | 200 |  |  |  |" in lines
+    assert "| Handovers per second | not measured |" in lines
+    assert 1 == lines.count("Failed calls of liferaft, 64 connections: 2.") == lines.count("A.")
+    assert len(lines) <= 100

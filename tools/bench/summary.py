@@ -1,0 +1,99 @@
+"""The topics of the page for users, and the figures that they take from the sections.
+
+The texts describe only the conditions. Each comparison is computed, so a new run cannot make the
+page wrong.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+
+class Row(NamedTuple):
+    """The median of one figure of one case. A `rate` should be high, and all others low."""
+
+    label: str
+    section: str
+    case: str
+    figure: str = "rate"
+
+
+class Topic(NamedTuple):
+    """A table. `others` has the further columns; each shows the best of its systems."""
+
+    title: str
+    text: str
+    rows: tuple[Row, ...]
+    others: Mapping[str, tuple[str, ...]] = {}
+
+
+TOPICS: Final = (
+    Topic(
+        "Writes, reads and failover",
+        """
+        Three nodes store values of 256 bytes. liferaft and etcd sync each write on a majority
+        before they answer. PySyncObj does not sync, and has no linearizable reads. liferaft's
+        clients are Python stubs, and etcd's client is a C++ load generator. A call is *in flight*
+        until it is answered. The time after a kill depends mostly on the election timeout: each
+        system has its default, and liferaft's is the shortest.
+        """,
+        (
+            Row("Writes per second, one at a time", "writes", "1 in flight"),
+            Row("Median latency of these writes, ms", "writes", "1 in flight", "p50"),
+            Row("Writes per second, 64 clients", "connections", "64 connections"),
+            Row("99th percentile of their latency, ms", "connections", "64 connections", "p99"),
+            Row("Writes per second, one client with 256 in flight", "writes", "256 in flight"),
+            Row("Writes of 64 KiB per second, 64 in flight", "sizes", "64 KiB, 64 in flight"),
+            Row("CPU time per write of 64 KiB, µs", "sizes", "64 KiB, 64 in flight", "cpu"),
+            Row("Linearizable reads per second, 64 in flight", "reads", "64 in flight"),
+            Row("Time without writes after the leader is killed, ms", "failover", "kill -9", "gap"),
+        ),
+        {"etcd": ("etcd",), "PySyncObj": ("PySyncObj",)},
+    ),
+    Topic(
+        "Remote calls",
+        """
+        One Python process calls another; all figures are calls per second. The first two rows use
+        the README's `Counter` with blocking stubs. The others send and return data of the given
+        size. There liferaft uses asyncio, and gRPC and RPyC show the faster of two ways to call.
+        """,
+        (
+            Row("`Counter`, one thread", "first-call", "1 thread"),
+            Row("`Counter`, 8 threads", "first-call", "8 threads"),
+            Row("200 bytes, one at a time", "rpc", "200 B, 1 in flight"),
+            Row("200 bytes, 64 in flight", "rpc", "200 B, 64 in flight"),
+            Row("64 KiB, one at a time", "rpc", "64 KiB, 1 in flight"),
+        ),
+        {"gRPC": ("grpcio", "grpc.aio"), "Pyro5": ("Pyro5",), "RPyC": ("RPyC", "RPyC (tuples)")},
+    ),
+    Topic(
+        "Locks",
+        "16 clients compete for one lock on three nodes, and each releases it at once.",
+        (
+            Row("Handovers per second", "locks", "16 clients"),
+            Row("99th percentile of the wait, ms", "locks", "16 clients", "p99"),
+        ),
+    ),
+    Topic(
+        "Size of the key-value store",
+        "Each node holds the whole state in memory. Here a key has 16 bytes, and its value 256.",
+        (
+            Row("Memory of a node with 100,000 keys, MiB", "store-size", "100,000 keys", "memory"),
+            Row("Memory with 1,000,000 keys, MiB", "store-size", "1,000,000 keys", "memory"),
+            Row("Snapshot of 1,000,000 keys, s", "store-size", "1,000,000 keys", "snapshot"),
+            Row("Restart with 1,000,000 keys, s", "store-size", "1,000,000 keys", "restart"),
+        ),
+    ),
+    Topic(
+        "The etcd API",
+        """
+        The same gRPC client calls etcd and liferaft's [etcd API](../guides/etcd.md), which is
+        limited by HTTP/2 in Python. The first table shows the same store with liferaft's clients.
+        """,
+        (
+            Row("Put per second, one at a time", "etcd-api", "Put, 1 in flight"),
+            Row("Put per second, 64 in flight", "etcd-api", "Put, 64 in flight"),
+            Row("Range per second, 64 in flight", "etcd-api", "Range, 64 in flight"),
+        ),
+        {"etcd": ("etcd",)},
+    ),
+)
