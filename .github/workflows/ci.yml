@@ -1,0 +1,100 @@
+# This workflow has not run on GitHub yet, and nothing was ever run on macOS or Windows.
+# actionlint checks this file (tests/test_workflow.py).
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  all-tests:
+    name: Linux, all tests
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    # .ci/run installs Debian's packages, and its tests mount file systems and attach strace.
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - name: Let root use git in the checkout of another user
+        run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run
+
+  fast-tests:
+    name: Linux, Python ${{ matrix.python }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13"]
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test
+
+  packages:
+    name: Linux, source distribution and wheel
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: |
+            3.11
+            3.12
+            3.13
+      - run: make release-check
+
+  other-systems:
+    name: ${{ matrix.system }}
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-latest, windows-latest]
+    env:
+      PYTHONUTF8: "1" # Some tests read files without naming the encoding.
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - name: Install liferaft and the development tools
+        run: |
+          python -m pip install --upgrade 'pip>=25.1'
+          python -m pip install -c constraints.txt -e '.[all]' --group dev
+      # The other directories have tests that use /proc, signals, fork or Unix sockets.
+      - name: Test Raft, clients, servers and the simulator
+        run: >-
+          python -m pytest -q -m 'not slow and not processes'
+          tests/check tests/http tests/interceptors tests/raft tests/releases tests/sim tests/vectors
+          tests/rpc/context tests/rpc/protocol tests/rpc/schema
+      - run: liferaft sim --seeds 5
+      - name: Run nodes, which Windows cannot
+        if: runner.os == 'macOS'
+        run: |
+          python -m pytest -q -m processes tests/releases
+          make demo
+          make release-check ARGS='--python python3 --versions newest'
