@@ -57,6 +57,32 @@ def test_a_scenario_can_run_step_by_step(simulated_cluster: SimulatedClusterFact
     assert {"alice": 5} == cluster.run(bank.balances())
 
 
+def test_sleep_ends_at_the_first_moment_at_which_its_condition_holds() -> None:
+    with SimulatedCluster(Bank) as cluster:
+        cluster.sleep(60, until=lambda: cluster.leader is not None)
+        elected_at = cluster.now
+    with SimulatedCluster(Bank) as cluster:
+        cluster.sleep(elected_at - cluster.now - 1e-6)
+        assert cluster.leader is None
+        cluster.sleep(2e-6)
+        assert cluster.leader is not None
+
+
+@pytest.mark.parametrize("chosen", [0, 1])
+def test_the_node_that_times_out_first_is_elected(
+    simulated_cluster: SimulatedClusterFactory, chosen: int
+) -> None:
+    cluster = simulated_cluster(Bank)
+    cluster.sleep(2)
+    old = cluster.run(cluster.wait_leader)
+    node_id = [each for each in cluster.nodes if each != old][chosen]
+    cluster.kill(old)
+    cluster.sleep(0.3)  # Until the election timeout has passed, a follower refuses to vote.
+    cluster.time_out(node_id)
+
+    assert node_id == cluster.run(cluster.wait_leader)
+
+
 def test_time_passes_only_inside_of_run(simulated_cluster: SimulatedClusterFactory) -> None:
     cluster = simulated_cluster(Bank)
     before = cluster.now

@@ -36,7 +36,7 @@ from liferaft.errors import (
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Effect
-from liferaft.raft.events import Event
+from liferaft.raft.events import Event, TimePassed
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import ReplicatedMachine
@@ -164,6 +164,8 @@ class World:
         self.releases: Final = Releases(self.violate) if has_releases else None
         self.may_differ = False
         """Whether a fault has made a replica differ. Otherwise `check_equal` finds a violation."""
+        self.outlives_violations = False
+        """Whether a node continues after it has broken a safety rule, so that the damage shows."""
         self._objects = objects
         self._replicas = ReplicaChecker(self.violate) if compares_each_command else None
         self.instances: Final[dict[NodeId, Mapping[str, object]]] = {}
@@ -174,7 +176,8 @@ class World:
         self.former_names: Final[dict[str, str]] = {}
         """`NodeConfig.former_names` for the nodes that start from now on."""
         self.marks = Coverage()
-        self._observers = observers
+        self.observers: Final = list(observers)
+        """They see each start and each turn of a node."""
         self.programs: Final = Programs(self._hit)
         self._start_counts: Counter[NodeId] = Counter()
         self._supervisors: dict[NodeId, asyncio.Task[None]] = {}
@@ -278,7 +281,7 @@ class World:
         self.fault_log.end(node_id, "down")
         self._supervisors[node_id] = asyncio.create_task(self._supervise(node_id, node))
         if node.is_running:
-            for observer in self._observers:
+            for observer in self.observers:
                 observer.node_started(node_id, node.driver.core, lambda: running_loop().true_time)
         return True
 
@@ -393,6 +396,16 @@ class World:
         """Let a node's machine continue, if it is paused."""
         self.fault_log.end(node_id, "paused")
         running_loop().resume(self.machines[node_id])
+
+    def time_out(self, node_id: NodeId) -> None:
+        """Let the election timer of a running node expire now. A leader has no such timer."""
+        driver = self.nodes[node_id].driver
+
+        def expire() -> None:
+            driver.core.state.election_deadline = driver.core.state.now
+            driver.post(TimePassed())
+
+        running_loop().call_soon(expire, context=self.machines[node_id].context)
 
     async def stop(self) -> None:
         """Stop every node that runs."""
@@ -585,11 +598,12 @@ class World:
             self._drivers[node_id] = driver
             self.members.observe(node_id, core, effects)
             self.programs.check(core.state.configurations.latest)
-            for observer in self._observers:
-                observer.turn(node_id, loop.true_time, core, events, effects)
         except InvariantViolated as violation:
             self.violate(violation)
-            raise
+            if not self.outlives_violations:
+                raise
+        for observer in self.observers:
+            observer.turn(node_id, loop.true_time, core, events, effects)
         self.triggers.turn(node_id, events, effects)
 
     def _report_writes(self) -> None:

@@ -120,21 +120,34 @@ class SimulatedCluster:
         finally:
             self.check()
 
-    def sleep(self, seconds: float) -> None:
-        """Let virtual time pass. Inside `run`, use `asyncio.sleep` instead."""
-        self.run(asyncio.sleep(seconds))
+    def sleep(self, seconds: float, *, until: Callable[[], bool] | None = None) -> None:
+        """Let `seconds` of virtual time pass, or less if `until` returns True earlier.
+
+        `until` is asked after each moment in which something happened, so the test can inspect the
+        cluster or inject a fault at that exact moment. Inside `run`, use `asyncio.sleep` instead.
+        """
+        self._check_outside()
+        self.loop.run_until(self.now + seconds, until or (lambda: False))
+        self.check()
 
     @property
     def now(self) -> float:
         """The virtual time in seconds, from 0."""
-        return self._loop.true_time
+        return self.loop.true_time
+
+    @property
+    def loop(self) -> VirtualLoop:
+        """The event loop on which all nodes and clients run."""
+        loop = self._runner.get_loop()
+        assert isinstance(loop, VirtualLoop)
+        return loop
 
     def check(self) -> None:
         """Raise the first violated safety property or unhandled exception, if there is one."""
         self.world.check_equal()
         for violation in self.world.violations:
             raise violation
-        unhandled, self._loop.unhandled[:] = list(self._loop.unhandled), []
+        unhandled, self.loop.unhandled[:] = list(self.loop.unhandled), []
         for context in unhandled:
             error = context.get("exception")
             raise LiferaftError(f"unhandled exception: {context['message']}: {error!r}") from error
@@ -254,6 +267,11 @@ class SimulatedCluster:
         self._check_exists(node_id)
         self._on_loop(lambda: self.world.resume(node_id))
 
+    def time_out(self, node_id: NodeId) -> None:
+        """Let a node's election timer expire now. Nodes that hear from a leader refuse to vote."""
+        self._check_running(node_id)
+        self._on_loop(lambda: self.world.time_out(node_id))
+
     # The network.
 
     def partition(self, *groups: Iterable[NodeId]) -> None:
@@ -289,15 +307,9 @@ class SimulatedCluster:
 
     # Internals.
 
-    @property
-    def _loop(self) -> VirtualLoop:
-        loop = self._runner.get_loop()
-        assert isinstance(loop, VirtualLoop)
-        return loop
-
     def _on_loop(self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work` while the virtual event loop runs; inside `run` it is already running."""
-        if _running_loop() is self._loop:
+        if _running_loop() is self.loop:
             return work()
 
         async def call() -> ResultT:

@@ -199,8 +199,7 @@ class LeakyDirection:
         now = self._loop.time()
         passing: list[bytes] = []
         for frame in frames:
-            for _ in range(self._draw_copies(leak)):
-                due = self._draw_due(leak, now, len(frame))
+            for due in self.draw_arrivals(now, len(frame)):
                 if due <= now:
                     passing.append(frame)
                 else:
@@ -209,6 +208,10 @@ class LeakyDirection:
         if passing:
             self._delivered += len(passing)
             self._forward(passing)
+
+    def draw_arrivals(self, now: float, size_bytes: int) -> list[float]:
+        """Return when each copy of a frame passes: no time if it is lost, two if duplicated."""
+        return [self._draw_due(now, size_bytes) for _ in range(self._draw_copies(self._leak))]
 
     def drop(self) -> int:
         """Drop the delayed frames and return their number."""
@@ -230,9 +233,9 @@ class LeakyDirection:
             return 2
         return 1
 
-    def _draw_due(self, leak: Leak, now: float, size_bytes: int) -> float:
+    def _draw_due(self, now: float, size_bytes: int) -> float:
         """Return the time at which to forward a frame that arrives at `now`."""
-        due = now
+        leak, due = self._leak, now
         if leak.bytes_per_second:
             due = max(now, self._bandwidth_free_at) + size_bytes / leak.bytes_per_second
             self._bandwidth_free_at = due

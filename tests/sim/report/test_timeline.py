@@ -217,7 +217,8 @@ alert = () => { document.title = "raised alert" };
 </script><style>"""
 """A script that copies JavaScript errors and alerts into the page title."""
 
-VISIT = """<script>{
+VISIT = """{
+const canvas = byId("timeline"), tooltip = byId("tooltip");
 const seen = [];
 const look = () => seen.push([view.from, view.to]);
 const press = key => document.dispatchEvent(
@@ -239,13 +240,13 @@ look();
 document.querySelector("#filter button").click();
 const message = messages.find(each => each.kind === "Heartbeat" && each.received.length);
 show(message.sent - 0.002, message.sent + 0.008);
-const arrow = arrowsOf(message)[0];
+const arrow = timeline.arrowsOf(message)[0];
 point("pointermove", (arrow.x1 + arrow.x2) / 2, (arrow.y1 + arrow.y2) / 2);
 const told = tooltip.textContent;
 press("Escape");
 document.title = JSON.stringify({ seen, told, isHidden: tooltip.hidden, filtered: [...hidden] });
 }</script></body>"""
-"""A script that zooms, drags, jumps, filters and hovers, and records how the page reacts."""
+"""Code for the page's script that zooms, drags, jumps, filters and hovers, and reports."""
 
 
 def title_drawn(text: str, directory: Path) -> tuple[str, str]:
@@ -291,7 +292,7 @@ def test_a_browser_draws_the_page(which: str, failed: Recorded, tmp_path: Path) 
 @pytest.mark.processes
 @in_a_browser
 def test_the_page_supports_zoom_drag_jump_filter_and_hover(run: Recorded, tmp_path: Path) -> None:
-    title, _ = title_drawn(run.text.replace("</body>", VISIT), tmp_path)
+    title, _ = title_drawn(run.text.replace("</script>\n</body>", VISIT), tmp_path)
     visit = json.loads(title)
     whole, zoomed, dragged, stepped, clicked = visit["seen"]
     first, fourth = run.data["events"][0][0], run.data["events"][3][0]

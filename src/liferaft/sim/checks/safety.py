@@ -816,13 +816,13 @@ class SafetyChecker:
             )
         is_leader = type(state.role) is Leader and node.role is state.role
         if commit_index > known:
+            committed += [log.term_at(index) for index in range(known + 1, commit_index + 1)]
+            self._committed_in[state.current_term] = commit_index
             if is_leader and log.term_at(commit_index) != core.current_term:
                 raise InvariantViolated(
                     f"own term: {node_id} leads term {core.current_term} and commits entry "
                     f"{commit_index} of term {log.term_at(commit_index)} by counting replicas"
                 )
-            committed += [log.term_at(index) for index in range(known + 1, commit_index + 1)]
-            self._committed_in[state.current_term] = commit_index
         if is_leader and node.members is not None:
             check_counted(node_id, core, node, self._nodes)
 

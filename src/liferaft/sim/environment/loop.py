@@ -174,6 +174,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._timer_count = 0
         self._now_ready: list[_Handle] = []
         self._paused: list[SimulatedMachine] = []
+        self._is_done: Callable[[], bool] | None = None
         numbers = itertools.count()
         self.set_task_factory(
             lambda loop, coroutine, **options: _NumberedTask(
@@ -287,6 +288,32 @@ class VirtualLoop(asyncio.BaseEventLoop):
         heapq.heappush(self._timers, (true, self._timer_count, handle))
         return handle  # type: ignore[return-value] # it has the same methods
 
+    def run_until(self, when: float, is_due: Callable[[], bool] = lambda: False) -> None:
+        """Run the loop until `true_time` is `when`, or until `is_due` returns True.
+
+        The loop stops only after all callbacks of a moment have run, and this method adds no task
+        and no timer. So a run is the same in one call and in many.
+        """
+        timers = self._timers
+
+        def is_done() -> bool:
+            if timers and timers[0][0] <= self.true_time:
+                return False
+            if is_due():
+                return True
+            while timers and timers[0][2].callback is None:
+                heapq.heappop(timers)
+            if timers and timers[0][0] <= when:
+                return False
+            self.true_time = max(self.true_time, when)
+            return True
+
+        self._is_done = is_done
+        try:
+            self.run_forever()
+        finally:
+            self._is_done = None
+
     def pause(self, host: SimulatedMachine) -> None:
         """Stop running code of this machine until `resume`. Its clock continues."""
         if host not in self._paused:
@@ -313,6 +340,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         timers, paused = self._timers, self._paused
         while True:
             ready, self._now_ready = self._now_ready, []
+            if not ready and self._is_done is not None and self._is_done():
+                self.stop()
+                return
             while not ready and timers:
                 when, _, handle = heapq.heappop(timers)
                 if handle.callback is not None:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from contextvars import Context
 from functools import partial
 from math import inf
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
@@ -77,6 +77,19 @@ Undo = Callable[[], None]
 """A function that undoes a fault. Calling it again has no effect."""
 
 
+class Carrier(Protocol):
+    """Takes frames over from the network, to show them or to decide the fate of each one."""
+
+    def carry(
+        self, source: str, target: str, frame: bytes, after: float, deliver: Callable[[], object]
+    ) -> float | None:
+        """Take a frame and return its arrival time, or return None to leave it to the network.
+
+        The earlier frames of the connection arrive by the time `after`. Each call of `deliver`
+        passes a copy of the frame to the receiver, unless the direction is cut by then.
+        """
+
+
 class NetworkStatistics(msgspec.Struct):
     """The number of frames and connections that were affected by faults."""
 
@@ -105,6 +118,8 @@ class SimulatedNetwork:
         """How many faults have cut each direction (source, target). Counts of 0 are removed."""
         self._slow: dict[tuple[str, str], float] = {}
         self._healed = asyncio.Event()
+        self.carrier: Carrier | None = None
+        """If set, it gets each frame first, also in a direction that is cut."""
 
     def host(self, name: str, machine: SimulatedMachine | None = None) -> Network:
         """Return the network as seen by the host with this name, whose code runs on `machine`."""
@@ -409,6 +424,8 @@ class _SimulatedTransport:
             return
         network, conditions = self._network, self._network.conditions
         network.statistics.sent += len(frames)
+        if network.carrier is not None:
+            frames = [frame for frame in frames if not self._hand_over(network.carrier, frame)]
         if (self.local, self._peer) in network.cuts:
             network.statistics.cut_off += len(frames)
         elif conditions is not FAIR and not conditions.is_fair:
@@ -416,8 +433,16 @@ class _SimulatedTransport:
                 self._write_unreliably(frame)
         elif conditions.bytes_per_second < inf:
             self._write_slowly(frames, conditions.bytes_per_second)
-        else:
+        elif frames:
             self._arrive_in_order(network.delay(self.local, self._peer), frames)
+
+    def _hand_over(self, carrier: Carrier, frame: bytes) -> bool:
+        """Offer a frame to the carrier, and return whether the carrier took it."""
+        deliver = partial(self._arrive_after, 0.0, self.other.arrive, (frame,))
+        arrival = carrier.carry(self.local, self._peer, frame, self._last_arrival, deliver)
+        if arrival is not None:
+            self._last_arrival = max(self._last_arrival, arrival)
+        return arrival is not None
 
     def _write_slowly(self, frames: Iterable[bytes], bytes_per_second: float) -> None:
         """Send frames one after the other, each with a delay that corresponds to its length."""

@@ -57,7 +57,7 @@ class TurnObserver(Protocol):
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
-        """Observe one turn of a node; raise `InvariantViolated` to end the run.
+        """Observe one turn of a node, after the safety checks.
 
         `now` is the time in seconds on the event loop's clock, not on the node's clock.
         """

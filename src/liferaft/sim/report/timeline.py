@@ -1,7 +1,7 @@
 """The timeline of a run as an HTML page: a lane for each node, with its roles, messages and faults.
 
 The page is a single file that loads nothing: it contains its style, script and data. `timeline.js`
-describes the data and draws the timeline. This module collects the data from the state changes of
+draws the timeline, and `page.js` the rest. This module collects the data from the state changes of
 `events` and from the `FaultLog`, and escapes it for HTML.
 """
 
@@ -115,12 +115,13 @@ def render_page(summary: RunSummary, transitions: Sequence[Transition], fault_lo
     data = page_data(summary, transitions, fault_log)
     parts = {
         "title": html.escape(f"liferaft sim: seed {summary.seed}"),
-        "style": _part("timeline.css"),
-        "script": _part("timeline.js"),
+        "style": _part("colours.css") + _part("page.css"),
+        # A page that is opened as a file cannot import a module, so both become one.
+        "script": _part("timeline.js") + re.sub(r"(?m)^import .*", "", _part("page.js")),
         "data": embedded(msgspec.json.encode(data).decode()),
     }
     # All parts are inserted in one pass, so that placeholders inside of the data are not replaced.
-    return re.sub(r"\{\{(\w+)\}\}", lambda place: parts[place[1]], _part("timeline.html"))
+    return re.sub(r"\{\{(\w+)\}\}", lambda place: parts[place[1]], _part("page.html"))
 
 
 def embedded(json: str) -> str:
@@ -129,13 +130,18 @@ def embedded(json: str) -> str:
 
 
 def page_data(
-    summary: RunSummary, transitions: Sequence[Transition], fault_log: FaultLog
+    summary: RunSummary,
+    transitions: Sequence[Transition],
+    fault_log: FaultLog,
+    *,
+    end: float | None = None,
 ) -> PageData:
-    """Return the data of the page."""
+    """Return the data of the page. `end` is the present time of a run that has not ended."""
     nodes = _nodes_of(transitions)
     position = {node_id: at for at, node_id in enumerate(nodes)}
     last = transitions[-1].time if transitions else 0.0
-    end = fault_log.ended_at if fault_log.ended_at is not None else last
+    if end is None:
+        end = fault_log.ended_at if fault_log.ended_at is not None else last
     violated_at = fault_log.violated_at
     if violated_at is None and summary.violation:
         violated_at = end
