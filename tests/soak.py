@@ -7,10 +7,13 @@ status is 1 if a part has found a fault; its output shows how to repeat it.
 """
 
 import argparse
+import itertools
+import json
 import os
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 
 from tests.fuzz.targets import TARGETS
@@ -30,6 +33,14 @@ SHARES = {
 SECONDS_MIN = 60
 BATCH = 40
 """Seeds between two checks of the time limit."""
+JOBS = str(len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count())
+WORKLOADS = {
+    "to-do list and dictionary": "",
+    "recipes": "--recipe all",
+    "bank": "examples.bank.bank:Bank --workload examples.bank.bank:workload"
+    " --invariant examples.bank.bank:no_money_lost",
+}
+FIGURES = ("seeds", "virtual_hours", "events", "elections", "applied")
 ATTACKS = 9
 MACHINES = (
     "tests/transport/test_transport_machine.py",
@@ -54,15 +65,26 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _clusters(seconds: float) -> bool:
-    """Simulate new seeds until the time is up or one fails."""
+    """Simulate each workload and cluster size with new seeds, until the time is up or one fails."""
     first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
-    while time.monotonic() < end:
-        seeds = ("--first-seed", str(first), "--seeds", str(BATCH))
-        nodes = str((3, 5, 4, 7)[first // BATCH % 4])
-        if not _run("liferaft", "sim", *seeds, "--nodes", nodes, "--jobs", "2"):
-            return False
+    totals = {name: Counter[str]() for name in WORKLOADS}
+    batches = itertools.cycle(itertools.product(("3", "5", "4", "7"), WORKLOADS))
+    failures = []
+    while not failures and time.monotonic() < end:
+        nodes, name = next(batches)
+        words = ["liferaft", "sim", *WORKLOADS[name].split(), "--nodes", nodes]
+        words += ["--first-seed", str(first), "--seeds", str(BATCH), "--jobs", JOBS]
+        print("--", *words, flush=True)  # noqa: T201
+        command = [sys.executable, "-m", *words, "--json"]
+        result = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
+        totals[name].update({figure: result[figure] for figure in FIGURES})
+        failures = result["failures"]
         first += BATCH
-    return True
+    for name, total in totals.items():
+        print(name, {figure: round(total[figure], 1) for figure in FIGURES})  # noqa: T201
+    if failures:
+        print(json.dumps(failures, indent=2))  # noqa: T201
+    return not failures
 
 
 def _schedules(seconds: float) -> bool:
