@@ -3,7 +3,7 @@ PYTHON ?= python3
 BIN    := .venv/bin
 PIP    := $(BIN)/python -m pip install -q --no-compile -c constraints.txt
 PYTEST := $(BIN)/python -m pytest -q -n 2 --dist worksteal
-JS     := $(shell find clients src tests -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
+JS     := $(shell find clients src tests tools -name vendor -prune -o \( -name '*.js' -o -name '*.mjs' \) -print)
 
 # Unset it, or each of the many test processes would compile all modules again.
 export PYTHONDONTWRITEBYTECODE :=

@@ -1,30 +1,51 @@
-"""Takes the README's picture of the dashboard: three nodes under load, whose leader is killed.
+"""Takes pictures of the web pages. It needs Chromium.
 
-It also measures how soon the page shows the kill. It needs Chromium.
+    python -m tools.screenshot dashboard docs/dashboard.png
+    python -m tools.screenshot playground docs/playground.png
+    python -m tools.screenshot lessons DIRECTORY
 
-    python -m tools.screenshot docs/dashboard.png
+`dashboard` shows three nodes under load, whose leader is killed, and measures how soon the page
+shows the kill. `playground` shows one step of a lesson, and `lessons` writes a file for each step.
 """
 
 import argparse
 import asyncio
 import contextlib
 import itertools
+import logging
 import math
 import shutil
 import tempfile
 import time
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
-from playwright.async_api import async_playwright, expect
+from playwright.async_api import Page, async_playwright, expect
 
 import liferaft
 from liferaft.cli.dashboard import for_local_cluster
+from liferaft.cli.pages import serving
 from liferaft.ops.local_cluster import LocalCluster
+from liferaft.playground.app import playground_app
+from liferaft.playground.lessons import LESSONS
 from liferaft.recipes import KeyValue
+from liferaft.recipes.todo import TodoList
 
 KILLS: Final = 5
 PAUSE: Final = 40.0
+
+SHOWN: Final = (6, 3)
+"""The lesson and the step of the README's picture."""
+
+
+@contextlib.asynccontextmanager
+async def _browser(url: str, **options: Any) -> AsyncIterator[Page]:
+    async with async_playwright() as playwright:
+        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        page = await browser.new_page(viewport={"width": 1360, "height": 900}, **options)
+        await page.goto(url)
+        yield page
 
 
 async def _work(address: str) -> None:
@@ -36,15 +57,12 @@ async def _work(address: str) -> None:
         await asyncio.sleep(0.005 + 0.003 * math.sin(time.monotonic() / 4))
 
 
-async def _run(picture: Path) -> None:
+async def _dashboard(picture: Path) -> None:
     async with (
         LocalCluster(objects=["liferaft.recipes:KeyValue"], directory=Path("data")) as cluster,
         for_local_cluster(cluster.address) as url,
-        async_playwright() as playwright,
+        _browser(url) as page,
     ):
-        browser = await playwright.chromium.launch(executable_path=shutil.which("chromium"))
-        page = await browser.new_page(viewport={"width": 1360, "height": 900})
-        await page.goto(url)
         working = asyncio.create_task(_work(cluster.address))
         await asyncio.sleep(PAUSE)
         for number in range(KILLS):
@@ -63,9 +81,41 @@ async def _run(picture: Path) -> None:
         working.cancel()
 
 
+async def _steps(url: str, lesson: int) -> AsyncIterator[tuple[int, Page]]:
+    """Follow a lesson, and yield the page at each of its steps."""
+    async with _browser(f"{url}#lesson={lesson}", reduced_motion="reduce") as page:
+        banner = page.get_by_role("region", name="Lesson")
+        for step in itertools.count(1):
+            await expect(banner.locator("h2")).to_contain_text(f"step {step}")
+            yield step, page
+            label = await banner.locator(".primary").inner_text()
+            if label.startswith(("Next lesson", "Free play", "Repeat without")):
+                return
+            await banner.locator(".primary").click()
+
+
+async def _playground(picture: Path) -> None:
+    async with serving(playground_app(TodoList), "the playground", "127.0.0.1:0") as url:
+        async for step, page in _steps(url, SHOWN[0]):
+            if step == SHOWN[1]:
+                await page.screenshot(path=picture, full_page=True)
+
+
+async def _lessons(directory: Path) -> None:
+    async with serving(playground_app(TodoList), "the playground", "127.0.0.1:0") as url:
+        for lesson in range(1, len(LESSONS) + 1):
+            async for step, page in _steps(url, lesson):
+                await page.screenshot(path=directory / f"{lesson}-{step}.png", full_page=True)
+
+
+PICTURES: Final = {"dashboard": _dashboard, "playground": _playground, "lessons": _lessons}
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("picture", type=Path)
-    target = parser.parse_args().picture.absolute()
+    parser.add_argument("kind", choices=PICTURES)
+    parser.add_argument("target", type=Path)
+    options = parser.parse_args()
+    target = options.target.absolute()
+    logging.getLogger("liferaft").setLevel(logging.CRITICAL)  # The faults are deliberate.
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
-        asyncio.run(_run(target))
+        asyncio.run(PICTURES[options.kind](target))

@@ -6,6 +6,8 @@ directory, adds what only the site needs, and runs Zensical with the settings in
 - The navigation has the sections and links of the start page, docs/README.md.
 - `tools.api_reference` adds the pages of the Python API.
 - A file or directory outside of docs that a page links to becomes a page below `repository/`.
+- `tools.playground_site` adds the playground. The links to it have no target in the repository, so
+  they are comments there: the site shows the HTML in `<!-- site: HTML -->`.
 
 At the end, each link of the HTML is checked, because Zensical does not report all broken ones.
 """
@@ -25,7 +27,7 @@ from urllib.parse import unquote, urlsplit
 
 from pygments.lexers import find_lexer_class_for_filename
 
-from tools import api_reference
+from tools import api_reference, playground_site
 
 ROOT: Final = Path(__file__).parents[1]
 DOCS: Final = ROOT / "docs"
@@ -36,6 +38,7 @@ SETTINGS: Final = DOCS / "site.toml"
 LINK: Final = re.compile(
     r"^(```+).*?^\1$|`[^`]*`|\]\((?P<file>[^)#:\s]+)(?=[)#])", re.DOTALL | re.MULTILINE
 )
+SITE_ONLY: Final = re.compile(r"^<!-- site: (.*) -->$", re.MULTILINE)
 UNSEARCHED: Final = "---\nsearch:\n  exclude: true\n---\n\n"
 
 
@@ -56,6 +59,7 @@ def build(site: Path = SITE) -> None:
         if site.exists():
             shutil.rmtree(site)
         shutil.copytree(project / "site", site)
+    playground_site.build(site / "playground")
     if broken := broken_links(site):
         raise BrokenSite("\n".join(["these links are broken:", *broken]))
 
@@ -81,7 +85,7 @@ def _write_pages(target: Path) -> None:
     while pending:
         source = pending.pop()
         text, linked = _redirect_links(source)
-        _write(target / _page_of(source), text)
+        _write(target / _page_of(source), SITE_ONLY.sub(r"\1", text))
         outside = {each for each in linked if not each.is_relative_to(DOCS)}
         pending += sorted(outside - known)
         known |= outside

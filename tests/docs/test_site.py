@@ -12,7 +12,10 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
+from tests.browser import open_page
 from tests.cli.harness import DEADLINE
+from tests.playground.test_page import button, follow_all
+from tests.playground.test_simulation import random_run
 from tools import api_reference, site, surface
 
 
@@ -38,11 +41,12 @@ def test_a_missing_file_a_missing_anchor_and_a_foreign_resource_are_found(tmp_pa
     ]
 
 
-@pytest.fixture
-def address(tmp_path: Path) -> Iterator[str]:
+@pytest.fixture(scope="module")
+def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Build the site, and serve it below a path, as hosts of project pages do."""
-    site.build(tmp_path / "site")
-    handler = functools.partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    root = tmp_path_factory.mktemp("host")
+    site.build(root / "site")
+    handler = functools.partial(SimpleHTTPRequestHandler, directory=root)
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever).start()
         yield f"http://127.0.0.1:{server.server_port}/site/"
@@ -86,3 +90,17 @@ def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_hos
 
     assert [] == faults
     assert [] == [url for url in requests if not url.startswith(address)]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("chromium"), reason="apt install chromium")
+def test_the_playground_runs_in_the_browser_with_the_same_trace_as_natively(address: str) -> None:
+    link, picture = random_run(seed=0)
+    with open_page(reduced_motion="reduce") as page:
+        page.goto(address)
+        page.get_by_role("link", name="Open the playground").click()
+        follow_all(page)
+
+        page.goto(f"{address}playground/#run={link}")
+        button(page, "Share or export").click()
+        expect(page.get_by_role("dialog")).to_contain_text(f"Its trace is {picture.trace}.")

@@ -51,6 +51,7 @@ COMMANDS: Final = {
     "snapshot": (CLUSTERS, "Save, verify, print and restore backups of a cluster."),
     "wal": (DATA, "Inspect, verify and repair the log of a node."),
     "recover": (DATA, "Start a new cluster from a node whose cluster has lost its majority."),
+    "playground": (TESTS, "Watch and break Raft in the browser, with lessons."),
     "sim": (TESTS, "Simulate clusters with faults and check their safety properties."),
     "check": (TESTS, "Check whether a recorded history is linearizable."),
     "completion": (OTHER, "Print a script with which your shell completes these commands."),

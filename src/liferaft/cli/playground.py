@@ -1,0 +1,54 @@
+"""`liferaft playground`: simulated nodes in the browser, with lessons about Raft."""
+
+import asyncio
+import contextlib
+import logging
+
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
+from liferaft.cli.pages import open_page, serving
+from liferaft.errors import AddressError
+from liferaft.ops.loader import load_objects
+from liferaft.playground import Playground
+from liferaft.playground.app import playground_app
+from liferaft.transport.address import parse_address
+
+
+def playground(
+    cls: str = "liferaft.recipes.todo:TodoList",
+    /,
+    *,
+    listen: str = "127.0.0.1:7481",
+    json: Json = False,
+) -> int:
+    """Open a page on which you watch and break a simulated cluster, until Ctrl-C.
+
+    Nine lessons explain Raft. See docs/guides/playground.md.
+
+    Parameters
+    ----------
+    cls
+        Class to replicate, as module:Class. The lessons need the default, a to-do list.
+    listen
+        Address for the browser. It must be a loopback address, because the page has no login.
+    """
+    at = parse_address(listen)
+    if at.kind != "tcp" or not at.is_loopback:
+        raise AddressError(
+            f"--listen is {listen}: use a loopback address such as 127.0.0.1:7481, and reach it"
+            " from another machine with `ssh -L`"
+        )
+    # The nodes would log each fault, which the page shows already.
+    logging.getLogger("liferaft").setLevel(logging.CRITICAL)
+    [instance] = load_objects([cls]).values()
+    Playground(cls=type(instance)).close()  # This refuses a class that cannot be replicated.
+
+    async def serve() -> None:
+        async with serving(playground_app(type(instance)), "the playground", listen) as url:
+            report(json, {"url": url}, f"The playground is at {url}")
+            open_page(url)
+            await asyncio.Event().wait()
+
+    with contextlib.suppress(KeyboardInterrupt):
+        asyncio.run(serve())
+    return ExitStatus.OK

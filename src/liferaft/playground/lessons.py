@@ -1,0 +1,607 @@
+"""The lessons, and `Guide`, which leads through one of them.
+
+A lesson is a generator. It performs actions on a simulation, and yields what to wait for: a `Text`
+that the reader confirms, a condition, or a number of virtual seconds. It names events instead of
+times, so that a small change of the engine does not change the story.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final, Literal
+
+import msgspec
+
+from liferaft.errors import ConfigurationError
+from liferaft.playground.actions import (
+    Action,
+    Block,
+    Call,
+    ClientName,
+    Delay,
+    Drop,
+    Heal,
+    Kill,
+    Partition,
+    Restart,
+    Rule,
+    Run,
+    StopTimers,
+    TakeSnapshot,
+    TimeOut,
+)
+from liferaft.playground.simulation import Simulation
+from liferaft.playground.traffic import DELAY_MAX
+from liferaft.raft.state import Leader
+from liferaft.recipes.todo import TodoList
+
+
+class Text(msgspec.Struct, frozen=True):
+    """An explanation. `button` names what happens next, at `speed`; the last text has no button."""
+
+    text: str
+    button: str = ""
+    speed: float = 0.05
+
+
+Condition = Callable[[], object]
+Script = Iterator[Text | Condition | float]
+
+
+class Lesson(msgspec.Struct, frozen=True):
+    """A lesson on `size` nodes. The reader can repeat it without its `rule`, if it has one."""
+
+    title: str
+    script: Callable[[Simulation], Script]
+    size: Literal[1, 3, 5]
+    rule: Rule = ""
+    seed: int = 1
+
+
+class Page(msgspec.Struct, frozen=True):
+    """A lesson's present text, counted from 1. With `is_waiting`, time stands still."""
+
+    number: int
+    text: Text
+    is_waiting: bool
+    rule: Rule
+
+
+class Guide:
+    """Executes a lesson. `continued_at` has the times at which the reader has confirmed a text."""
+
+    def __init__(self, lesson: Lesson, simulation: Simulation) -> None:
+        self.continued_at: Final[list[float]] = []
+        self._lesson = lesson
+        self._simulation = simulation
+        self._script = lesson.script(simulation)
+        self._text = Text("")
+        self._resume()
+
+    def page(self) -> Page:
+        """Return the text to show, which stays while the next part of the lesson runs."""
+        is_waiting = isinstance(self._awaited, Text)
+        return Page(len(self.continued_at) + is_waiting, self._text, is_waiting, self._lesson.rule)
+
+    def proceed(self) -> None:
+        """Continue after the present text; raises `ConfigurationError` after the last one."""
+        if not self._text.button:
+            raise ConfigurationError("the lesson has ended")
+        self.continued_at.append(self._simulation.now)
+        self._resume()
+
+    def run_until(self, end: float, is_due: Callable[[], bool]) -> None:
+        """Advance to the time `end`, to the next text, or until `is_due` returns True."""
+        simulation = self._simulation
+        while not isinstance(awaited := self._awaited, Text):
+            if isinstance(awaited, float):
+                simulation.run_until(min(end, awaited), is_due)
+                is_over = simulation.now >= awaited
+            else:
+                simulation.run_until(end, lambda: bool(awaited()) or is_due())
+                is_over = bool(awaited())
+            if not is_over:
+                return
+            self._resume()
+
+    def _resume(self) -> None:
+        awaited = next(self._script)
+        self._awaited = self._simulation.now + awaited if isinstance(awaited, float) else awaited
+        if isinstance(awaited, Text):
+            self._text = awaited
+
+
+# Parts of lessons.
+
+MIDWAY: Final = 0.018
+"""Seconds after which a message has covered about half of its way."""
+
+
+def _perform(sim: Simulation, *actions: Action) -> None:
+    for action in actions:
+        sim.perform(action)
+
+
+def _has_role(sim: Simulation, node: str, role: str) -> Condition:
+    return lambda: sim.logs.core(node).role == role
+
+
+def _in_flight(sim: Simulation, kind: str, source: str = "", target: str = "") -> Script:
+    """Wait until a message is halfway to its target."""
+    yield lambda: sim.traffic.find(kind, source, target)
+    yield MIDWAY
+
+
+def _is_idle(sim: Simulation, client: ClientName) -> Condition:
+    return lambda: not sim.clients[client].queue
+
+
+def _is_settled(sim: Simulation) -> bool:
+    """Return whether all running nodes have applied all entries."""
+    cores = sim.world.cores().values()
+    last = max(core.last_index for core in cores)
+    return len(cores) == len(sim.world.nodes) and all(c.commit_index == last for c in cores)
+
+
+def _complete(sim: Simulation, client: ClientName, text: str, stale_at: str = "") -> Script:
+    sim.perform(Call(client, text, stale_at))
+    yield _is_idle(sim, client)
+
+
+def _elect(sim: Simulation, node: str) -> Script:
+    """Let a node time out until it wins, while the timers of the others are stopped."""
+    while sim.logs.core(node).role != "leader":
+        sim.perform(TimeOut(node))
+        yield 2 * DELAY_MAX + 0.001  # The pre-vote takes one round trip.
+        yield lambda: sim.logs.core(node).role != "candidate"
+    yield MIDWAY
+
+
+def _begin(sim: Simulation, *clients: ClientName) -> Script:
+    """Make n1 the leader, and connect clients to it."""
+    sim.perform(StopTimers())
+    yield 0.1  # The nodes connect to each other.
+    yield from _elect(sim, "n1")
+    sim.perform(StopTimers(is_stopped=False))
+    yield 0.2
+    for client in clients:
+        yield from _complete(sim, client, "items()")
+    yield 2.0  # A new cluster appends its last entries of bookkeeping.
+    yield lambda: _is_settled(sim)
+
+
+def _restart(sim: Simulation, node: str) -> Script:
+    sim.perform(Restart(node))
+    yield lambda: node in sim.world.cores()
+
+
+# The lessons.
+
+
+def _lost_reply(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    yield Text(
+        "One server, n1, keeps a to-do list. alice calls its methods over the network. The server"
+        " is liferaft's real code; only the network, the disk and the clock are simulated, and"
+        " time runs slowly.",
+        "Add milk",
+    )
+    sim.perform(Call("alice", 'add("milk")'))
+    yield from _in_flight(sim, "Reply")
+    yield Text(
+        "n1 has written the call to its log, on the right, and has added milk to its list. Its"
+        " reply is on the way to alice.",
+        "Drop the reply",
+    )
+    sim.perform(Drop(sim.traffic.find("Reply")[0].id))
+    yield Text(
+        "alice cannot tell whether her call or the reply was lost. So she does not know whether"
+        " milk is on the list.",
+        "Wait",
+        0.1,
+    )
+    yield from _in_flight(sim, "Call")
+    yield Text("alice sends the call again, with the same call number.", "Let it arrive")
+    yield _is_idle(sim, "alice")
+    yield Text(
+        "n1 recognised the number and sent its stored reply, so milk is on the list once. Repeating"
+        " overcomes a lost message. Does it overcome a lost server?",
+        "Kill n1, and add eggs",
+        0.5,
+    )
+    sim.perform(Kill("n1"))
+    sim.perform(Call("alice", 'add("eggs")'))
+    yield 1.0
+    yield Text(
+        "No. alice waits until n1 returns, and if its disk is broken, the list is gone. The list"
+        " needs copies on several nodes, and the copies must agree. Raft achieves that with a"
+        " leader."
+    )
+
+
+def _election(sim: Simulation) -> Script:
+    yield 0.1
+    yield Text(
+        "Five nodes have just started. All are followers, and none is the leader. The arc around"
+        " each node is its election timer. Each timer has a random length.",
+        "Wait for the first timer",
+        0.1,
+    )
+    yield lambda: sim.traffic.find("PreVote")
+    first = sim.traffic.find("PreVote")[0].source
+    yield MIDWAY
+    yield Text(
+        f"The timer of {first} has expired first. {first} asks the others whether they would vote"
+        " for it. This pre-vote changes nothing; it is an addition to the Raft paper.",
+        "Wait for the answers",
+    )
+    yield from _in_flight(sim, "RequestVote")
+    yield Text(
+        f"{first} is now a candidate. It has begun term 1, voted for itself, and asks for votes."
+        " Terms number the elections. The dots in the node count its votes.",
+        "Let the others vote",
+    )
+    yield lambda: len(sim.traffic.find("RequestVoteReply")) >= 3
+    yield MIDWAY / 2
+    yield Text(
+        "Each node has one vote in a term, and stores it on its disk before it answers."
+        f" {first} needs a majority: 3 of the 5 votes.",
+        "Count the votes",
+    )
+    yield _has_role(sim, first, "leader")
+    yield MIDWAY
+    yield Text(
+        f"{first} has 3 votes and is the leader. Why a majority? A second leader of term 1 would"
+        " need 3 votes too, but only 2 are left. Any two majorities share a node, and that node"
+        " votes once.",
+        "Watch the leader",
+        0.1,
+    )
+    yield 0.4
+    yield from _in_flight(sim, "Heartbeat")
+    yield Text(
+        "The leader sends heartbeats, the small dots. Each one restarts the timer of a follower,"
+        " so no other election begins while the leader is alive."
+    )
+
+
+def _write(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    yield Text(
+        "n1 leads. Each node has a log, on the right; t1 means term 1. The pale entries are"
+        " bookkeeping that the paper's figures omit: the leader's empty first entry, alice's"
+        " session, and records of the cluster.",
+        "Add milk",
+    )
+    sim.perform(Call("alice", 'add("milk")'))
+    yield from _in_flight(sim, "AppendEntries")
+    yield Text(
+        "The leader has appended the call to its log, and sends the entry to the followers. milk"
+        " is on no list yet: with only one copy, the entry could still be lost.",
+        "Lose the copy for n3",
+    )
+    sim.perform(Drop(sim.traffic.find("AppendEntries", target="n3")[0].id))
+    yield from _in_flight(sim, "AppendEntriesReply", "n2")
+    yield Text("n2 has the entry on its disk, and tells the leader.", "Let the answer arrive")
+    yield from _in_flight(sim, "Reply")
+    yield Text(
+        "Two of three nodes have the entry: a majority. So the entry is committed. The leader"
+        " applies it to its list and replies to alice. It does not wait for n3.",
+        "Let the others catch up",
+        0.1,
+    )
+    yield lambda: _is_settled(sim)
+    yield Text(
+        "The leader sent the entry to n3 again, and its heartbeats announced the commit. All nodes"
+        " apply the same entries in the same order, so their lists are equal."
+    )
+
+
+def _leader_dies(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    sim.perform(Block("n1", "AppendEntries", ("n3",)))
+    yield from _complete(sim, "alice", 'add("milk")')
+    yield Text(
+        "alice was told that milk is on the list. It is stored by a majority, n1 and n2. The copy"
+        " for n3 was lost. Can a new leader forget milk?",
+        "Kill the leader",
+        0.1,
+    )
+    sim.perform(Kill("n1"))
+    sim.perform(Heal())
+    sim.perform(StopTimers())
+    yield 0.36
+    sim.perform(TimeOut("n3"))
+    yield MIDWAY
+    yield Text(
+        "The heartbeats have stopped. In this lesson n3 times out first: the node that lacks milk."
+        " Its request describes the end of its log.",
+        "Let n2 answer",
+    )
+    yield from _in_flight(sim, "PreVoteReply")
+    yield Text(
+        "n2 says no: a node never votes for a candidate whose log is behind its own. n3 has only"
+        " its own vote, and needs 2.",
+        "Let n2 time out",
+    )
+    yield 0.05
+    yield from _elect(sim, "n2")
+    sim.perform(StopTimers(is_stopped=False))
+    yield Text(
+        "n2 leads term 2. This is the second reason for majorities: a majority stored milk, and a"
+        " majority elects. They share a node, so every new leader has every committed entry.",
+        "Add eggs",
+        0.3,
+    )
+    yield from _complete(sim, "alice", 'add("eggs")')
+    yield lambda: _is_settled(sim)
+    yield Text("alice has found the new leader. Two of three nodes suffice.", "Restart n1", 0.2)
+    yield from _restart(sim, "n1")
+    yield lambda: _is_settled(sim)
+    yield Text("n1 has learned of term 2, follows n2, and has caught up. No write was lost.")
+
+
+def _split_vote(sim: Simulation) -> Script:
+    yield from _begin(sim)
+    sim.perform(Kill("n1"))
+    sim.perform(StopTimers())
+    yield 0.36
+    yield Text(
+        "The leader n1 is dead. What happens if two followers time out at the same moment?",
+        "Let n2 and n5 time out",
+    )
+    sim.perform(TimeOut("n2"))
+    sim.perform(TimeOut("n5"))
+    for _ in range(2):
+        # Each candidate reaches its neighbour first.
+        delayed = {each.source for each in sim.traffic.find("RequestVote")}
+        yield lambda: {each.source for each in sim.traffic.find("RequestVote")} - delayed  # noqa: B023
+        for source, target in [("n2", "n4"), ("n5", "n3")]:
+            if source not in delayed:
+                for flight in sim.traffic.find("RequestVote", source, target):
+                    sim.perform(Delay(flight.id, 0.03))
+    yield MIDWAY / 2
+    yield Text("Both are candidates in term 2. Each has its own vote, and needs 3.", "Let them ask")
+    yield 0.13
+    yield Text(
+        "n3 has voted for n2, and n4 for n5. Each candidate has 2 votes, so term 2 has no leader."
+        " If 2 votes sufficed, it would have two leaders, which could commit different entries.",
+        "Start the timers",
+        0.1,
+    )
+    sim.perform(StopTimers(is_stopped=False))
+    yield lambda: sim.cluster.leader
+    yield Text(
+        f"The timers are random, so a second tie is unlikely. {sim.cluster.leader} was first, and"
+        " leads a new term. A split vote costs time, but never data."
+    )
+
+
+def _minority(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    yield Text(
+        "n1 leads five nodes. A broken network is harder than a crash, because the old leader is"
+        " still running.",
+        "Cut off n1, n2 and alice",
+        0.1,
+    )
+    yield lambda: sim.traffic.find("Heartbeat")
+    sim.perform(StopTimers())
+    sim.perform(Partition(("n1", "n2", "alice")))
+    sim.perform(Call("alice", 'add("milk")'))
+    yield 0.2
+    yield Text(
+        "n1 has accepted alice's milk, and n2 has stored it. But 2 of 5 are no majority. n1 cannot"
+        " commit the entry, and alice gets no reply.",
+        "Let n4 time out",
+    )
+    yield 0.02
+    yield from _elect(sim, "n4")
+    sim.perform(StopTimers(is_stopped=False))
+    yield Text(
+        "The other three nodes are a majority, and have elected n4 for term 2. n1 still believes"
+        " that it leads, but it can do no harm: only one side of a partition can have a majority.",
+        "Let bob add eggs",
+        0.5,
+    )
+    yield from _complete(sim, "bob", 'add("eggs")')
+    yield Text(
+        "eggs is committed. n1 has given up, because no majority answers it. carol can reach all"
+        " nodes. She now asks n2 directly, with a stale read.",
+        "Read at n2",
+    )
+    yield from _complete(sim, "carol", "items()", "n2")
+    yield Text(
+        "carol's list is empty, although eggs is committed: a stale read may be out of date. A"
+        " linearizable read, the default, goes to a leader that first confirms its majority.",
+        "Read linearizably",
+        0.5,
+    )
+    yield from _complete(sim, "carol", "items()")
+    yield Text(
+        "carol sees eggs. In the logs, milk and the entries of term 2 now claim the same position.",
+        "Heal the network",
+        0.3,
+    )
+    sim.perform(Heal())
+    yield _is_idle(sim, "alice")
+    yield lambda: _is_settled(sim)
+    yield Text(
+        "n4 has overwritten milk on n1 and n2. That is safe, because no client was told of it."
+        " alice repeated her call, and milk now follows eggs on every node."
+    )
+
+
+def _repeated_call(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    yield Text(
+        "The rule is off: the nodes store no replies. Everything else is as before."
+        if sim.rule_off
+        else "In lesson 1, the server recognised a repeated call. Here the repetition reaches"
+        " another node, because the leader dies before its reply arrives.",
+        "Add milk",
+    )
+    sim.perform(Call("alice", 'add("milk")'))
+    yield from _in_flight(sim, "Reply")
+    yield Text("milk is committed, and the reply is on its way.", "Drop it, and kill n1", 0.2)
+    sim.perform(Drop(sim.traffic.find("Reply")[0].id))
+    sim.perform(Kill("n1"))
+    yield lambda: sim.cluster.leader and _is_settled(sim)
+    leader = str(sim.cluster.leader)
+    yield Text(
+        f"{leader} leads, and milk is on its list. alice does not know that. She must repeat her"
+        " call.",
+        "Wait for alice",
+        0.3,
+    )
+    yield from _in_flight(sim, "Call", "alice", leader)
+    yield Text(
+        f"alice sends the same call, with the same number, to {leader}.", "Let it arrive", 0.1
+    )
+    yield _is_idle(sim, "alice")
+    yield lambda: _is_settled(sim)
+    yield Text(
+        "milk is on the list twice, although alice added it once. Raft kept the logs equal, but it"
+        " cannot know that two entries are the same call."
+        if sim.rule_off
+        else "milk is on the list once. Each node stores the reply when it applies an entry, so"
+        f" {leader} recognised the number and only sent the reply (dissertation, section 6.3)."
+    )
+
+
+def _figure_8(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    sim.perform(StopTimers())
+    yield Text(
+        "The rule is off: a leader commits every entry that a majority stores, whatever its term."
+        if sim.rule_off
+        else "Is an entry safe once a majority stores it? Figure 8 of the paper shows an"
+        " exception. This lesson decides which node times out and which messages are lost.",
+        "Add milk",
+    )
+    sim.perform(Block("n1", "AppendEntries", ("n3", "n4", "n5")))
+    sim.perform(Call("alice", 'add("milk")'))
+    index = sim.logs.core("n1").last_index + 1
+    yield lambda: sim.logs.synced_index("n2") == index
+    yield Text(
+        f"(a) Entry {index}, milk of term 1, has reached only n2.", "Cut off n1, elect n5", 0.2
+    )
+
+    # alice must stay connected to n1: a leader accepts no client before it has committed an entry.
+    keep_alice = [Block("alice", "Call"), Block("n1", "Redirect")]
+    _perform(sim, *keep_alice, Partition(("n1",)), Block("n5", "AppendEntries"))
+    yield 0.32
+    yield from _elect(sim, "n5")
+    yield lambda: sim.logs.synced_index("n5") == index
+    yield Text(
+        f"(b) n3 and n4 have elected n5 for term 2. n5 has stored a different entry {index}, which"
+        " has reached no other node.",
+        "Kill n5, elect n1",
+        0.2,
+    )
+
+    only_milk = [Block("n1", "AppendEntries", entry_term=3), Block("n1", "AppendEntries", ("n4",))]
+    sim.perform(Kill("n5"))
+    yield _has_role(sim, "n1", "follower")
+    yield 0.32
+    _perform(sim, Heal(), *keep_alice, *only_milk)
+    yield from _elect(sim, "n1")
+    role = sim.logs.core("n1").state.role
+    assert isinstance(role, Leader)
+    yield lambda: min(role.progress[node].match_index for node in ("n2", "n3")) == index
+    yield Text(
+        "(c) n1 leads term 3, and has copied milk to n3. A majority stores milk, so n1 has"
+        " committed it."
+        if sim.rule_off
+        else "(c) n1 leads term 3, and has copied milk to n3. A majority stores milk, but n1 does"
+        " not commit it. The rule: a leader counts copies only for entries of its own term.",
+        "Let alice ask n1",
+        0.3,
+    )
+
+    sim.perform(Heal())
+    sim.perform(Partition(("n1",)))
+    yield lambda: sim.traffic.find("Call")
+    yield 2 * DELAY_MAX + 0.001
+    yield Text(
+        "n1 has told alice that milk is on the list."
+        if sim.rule_off
+        else "n1 appends alice's repeated call, but cannot commit it. alice gets no result.",
+        "Kill n1, elect n5",
+        0.2,
+    )
+    _perform(sim, Kill("n1"), Heal(), Block("alice", "Bind"), Block("alice", "Call"))
+    yield from _restart(sim, "n5")
+    yield 0.32
+    yield from _elect(sim, "n5")
+    yield lambda: _is_settled(sim)
+    yield Text(
+        "(d) n5 has won, because its log ended with a later term than those of the voters. It has"
+        " overwritten milk, although a majority stored milk.",
+        "Let alice read the list",
+        0.5,
+    )
+    sim.perform(Heal())
+    sim.perform(StopTimers(is_stopped=False))
+    yield from _complete(sim, "alice", "items()")
+    yield lambda: _is_settled(sim)
+    yield Text(
+        "milk is gone, although alice was told that it is on the list. This is the write that the"
+        " rule of section 5.4.2 protects."
+        if sim.rule_off
+        else "Nothing was lost, because n1 had not acknowledged milk. alice repeated her call to"
+        " n5. An old entry is committed only together with an entry of the leader's own term."
+    )
+
+
+def _snapshot(sim: Simulation) -> Script:
+    yield from _begin(sim, "alice")
+    yield Text(
+        "A log cannot grow for ever. What happens to a node that has missed entries which the"
+        " others have deleted?",
+        "Kill n3, and add four items",
+        0.2,
+    )
+    sim.perform(Kill("n3"))
+    for item in ("milk", "eggs", "tea", "rice"):
+        yield from _complete(sim, "alice", f'add("{item}")')
+    yield lambda: _is_settled(sim)
+    yield Text("n1 and n2 have applied four entries that n3 lacks.", "Take snapshots", 0.1)
+    sim.perform(TakeSnapshot("n1"))
+    sim.perform(TakeSnapshot("n2"))
+    yield lambda: all(core.state.log.base_index for core in sim.world.cores().values())
+    yield Text(
+        "Each has saved its list as a snapshot, and deleted the old entries. The leader can no"
+        " longer send them to n3.",
+        "Restart n3",
+        0.2,
+    )
+    yield from _restart(sim, "n3")
+    yield from _in_flight(sim, "InstallSnapshot")
+    yield Text("The leader offers its snapshot instead.", "Let n3 fetch it")
+    yield lambda: _is_settled(sim)
+    yield Text(
+        "n3 has replaced its state by the snapshot, and has the whole list. You have now seen all"
+        " parts of Raft that keep the list safe. In free play, try to lose a write."
+    )
+
+
+LESSONS: Final = (
+    Lesson("One server, and a lost reply", _lost_reply, 1),
+    # With this seed, the first timer expires so early that there is only one candidate.
+    Lesson("An election", _election, 5, seed=31),
+    Lesson("A write", _write, 3),
+    Lesson("The leader dies", _leader_dies, 3),
+    Lesson("A split vote", _split_vote, 5),
+    Lesson("A leader in the minority", _minority, 5),
+    Lesson("A repeated call runs once", _repeated_call, 3, "sessions"),
+    Lesson("Figure 8", _figure_8, 5, "commit"),
+    Lesson("Catching up by snapshot", _snapshot, 3),
+)
+
+
+def lesson_of(run: Run, cls: type) -> Lesson:
+    """Return the lesson of a run; raises `ConfigurationError` if there is none."""
+    if cls is not TodoList:
+        raise ConfigurationError("the lessons need the to-do list: run `liferaft playground`")
+    if run.lesson > len(LESSONS) or run.rule_off not in ("", LESSONS[run.lesson - 1].rule):
+        raise ConfigurationError("there is no such lesson")
+    return LESSONS[run.lesson - 1]

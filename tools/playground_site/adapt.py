@@ -1,0 +1,41 @@
+"""Runs under Pyodide: supplies what liferaft misses there, and defines `answer` for the worker."""
+
+import asyncio
+import importlib
+import logging
+import sys
+import time
+import types
+import warnings
+from typing import Any
+
+# The simulator never asks for the limits of the process.
+sys.modules["resource"] = types.ModuleType("resource")
+
+# The constant exists, but reading that clock raises OSError.
+vars(time).pop("CLOCK_BOOTTIME", None)
+
+# Python 3.14 has zstd, with nearly the same methods as the package zstandard.
+zstd: Any = importlib.import_module("compression.zstd")
+zstandard: Any = types.ModuleType("zstandard")
+zstandard.ZstdError = zstd.ZstdError
+zstandard.ZstdCompressor = lambda level: types.SimpleNamespace(
+    compressobj=lambda: zstd.ZstdCompressor(level)
+)
+zstandard.ZstdDecompressor = lambda: types.SimpleNamespace(decompressobj=zstd.ZstdDecompressor)
+sys.modules["zstandard"] = zstandard
+
+# The checksums are computed in Python, which is fast enough for these small logs.
+warnings.filterwarnings("ignore", module="google_crc32c")
+
+# The nodes would log each fault, which the page shows already.
+logging.getLogger("liferaft").setLevel(logging.CRITICAL)
+
+tab = importlib.import_module("liferaft.playground.requests").Tab()
+
+
+def answer(request: str) -> str:
+    """Execute a request of the page."""
+    # Pyodide's event loop always counts as running, but a simulation must run its own.
+    asyncio._set_running_loop(None)  # noqa: SLF001
+    return str(tab.answer(request))
