@@ -69,7 +69,7 @@ def _clusters(seconds: float) -> bool:
     first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
     totals = {name: Counter[str]() for name in WORKLOADS}
     batches = itertools.cycle(itertools.product(("3", "5", "4", "7"), WORKLOADS))
-    failures = []
+    failures: list[object] = []
     while not failures and time.monotonic() < end:
         nodes, name = next(batches)
         words = ["liferaft", "sim", *WORKLOADS[name].split(), "--nodes", nodes]
