@@ -10,6 +10,7 @@ directory, adds what only the site needs, and runs Zensical with the settings in
   they are comments there: the site shows the HTML in `<!-- site: HTML -->`.
 
 At the end, each link of the HTML is checked, because Zensical does not report all broken ones.
+The same check refuses files from other hosts.
 """
 
 import json

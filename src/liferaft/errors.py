@@ -126,6 +126,8 @@ class OutcomeUnknown(LiferaftError):
 
     - The server restarted after the call was sent (`rpc.protocol.outgoing`).
     - The server stopped without answering the call (`rpc.protocol.outgoing`).
+    - The call cannot be sent again, for example because its references have expired
+      (`rpc.protocol.outgoing`).
     - The server has deleted the client's session. The client raises the subclass `SessionExpired`
       for the calls that it had sent (`rpc.protocol.outgoing`).
     - A load-balancing stub lost its connection after it sent the call, and the next server refused
@@ -137,6 +139,8 @@ class OutcomeUnknown(LiferaftError):
       (`rpc.runtime.object_dispatcher`).
     - The client resent the call, but the server no longer stores the reply
       (`rpc.runtime.object_dispatcher`).
+    - The client was away for so long that the server ended the call's streams or forgot its
+      references (`rpc.runtime.object_dispatcher`, `rpc.runtime.callbacks`).
 
     Detected by a node of a cluster:
 

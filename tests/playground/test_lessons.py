@@ -21,11 +21,11 @@ def pictures(lesson: int, rule_off: Rule = "") -> list[Picture]:
         assert playground.guide is not None
         while True:
             playground.advance(5.0)
-            assert playground.guide.page().is_waiting, f"step {len(found)} does not end"
+            assert playground.guide.view().is_waiting, f"step {len(found)} does not end"
             found.append(playground.picture())
-            if not playground.guide.page().text.button:
+            if not playground.guide.view().text.button:
                 return found
-            playground.turn(1)
+            playground.turn_page(1)
 
 
 def roles(picture: Picture) -> list[str]:
@@ -152,7 +152,7 @@ def test_a_node_catches_up_by_a_snapshot() -> None:
 def test_going_back_in_a_lesson_shows_the_earlier_picture() -> None:
     with Playground(Run(lesson=3, step=3, time=100.0)) as playground:
         assert pictures(3)[3] == playground.picture()
-        playground.turn(-1)
+        playground.turn_page(-1)
         assert pictures(3)[2] == playground.picture()
         playground.seek(pictures(3)[1].time)
         assert (pictures(3)[1], 1) == (playground.picture(), playground.run.step)

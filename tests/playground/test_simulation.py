@@ -2,16 +2,18 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 
 import pytest
 
+import liferaft
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
 from liferaft.playground import Playground, Run
 from liferaft.playground import actions as a
 from liferaft.playground.clients import Counts
-from liferaft.playground.picture import MessagePicture, NodePicture, Picture
+from liferaft.playground.picture import PROPERTIES, MessagePicture, NodePicture, Picture
 from tests.sim.banks import NondeterministicBank
 
 
@@ -35,6 +37,13 @@ def call(playground: Playground) -> MessagePicture:
     playground.act(a.Call("alice", "add('milk')"))
     playground.advance(0.01)
     return next(each for each in playground.picture().messages if each.kind == "Call")
+
+
+@pytest.mark.parametrize("name", PROPERTIES)
+def test_each_safety_property_on_the_page_has_a_check_that_reports_its_name(name: str) -> None:
+    sources = [file.read_text() for file in Path(liferaft.__file__).parent.rglob("*.py")]
+
+    assert any(f'"{name}: ' in source for source in sources)
 
 
 def test_a_message_shows_its_fields(playground: Playground) -> None:

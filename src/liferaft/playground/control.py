@@ -110,7 +110,7 @@ class Playground:
             self._furthest = self.timeline()
             self._restart(replace(self.run, time=time))
 
-    def turn(self, by: Literal[-1, 1]) -> None:
+    def turn_page(self, by: Literal[-1, 1]) -> None:
         """In a lesson, continue after the present text, or go back to the previous one."""
         if self.guide is None:
             raise ConfigurationError("no lesson is open")
@@ -143,6 +143,7 @@ class Playground:
             previous = time
         steps += [f"playground.seek({self.now!r})", "picture = playground.picture()"]
         lines = [
+            "# Run this test with the version of liferaft that exported it.",
             *imports,
             "\n\ndef test_no_write_is_lost_or_executed_twice() -> None:",
             f"    with Playground({', '.join(arguments)}) as playground:",
@@ -170,7 +171,7 @@ class Playground:
                 self.guide = Guide(lesson, self._simulation)
                 self._advance(SECONDS_MAX)
                 for _ in range(run.step):
-                    self.turn(1)
+                    self.turn_page(1)
             self._advance(run.time)
         except ConfigurationError as error:
             self.close()

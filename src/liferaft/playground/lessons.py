@@ -1,8 +1,8 @@
 """The lessons, and `Guide`, which leads through one of them.
 
 A lesson is a generator. It performs actions on a simulation, and yields what to wait for: a `Text`
-that the reader confirms, a condition, or a number of virtual seconds. It names events instead of
-times, so that a small change of the engine does not change the story.
+that the reader confirms, a condition, or a number of virtual seconds. It waits for events wherever it
+can, so that a small change of the engine does not change the story.
 """
 
 from collections.abc import Callable, Iterator
@@ -28,8 +28,8 @@ from liferaft.playground.actions import (
     TakeSnapshot,
     TimeOut,
 )
-from liferaft.playground.simulation import Simulation
-from liferaft.playground.traffic import DELAY_MAX
+from liferaft.playground.simulation import SETTINGS, Simulation
+from liferaft.playground.traffic import DELAY_MAX, Flight
 from liferaft.raft.state import Leader
 from liferaft.recipes.todo import TodoList
 
@@ -56,8 +56,8 @@ class Lesson(msgspec.Struct, frozen=True):
     seed: int = 1
 
 
-class Page(msgspec.Struct, frozen=True):
-    """A lesson's present text, counted from 1. With `is_waiting`, time stands still."""
+class LessonView(msgspec.Struct, frozen=True):
+    """A lesson's present text, counted from 1. With `is_waiting`, the simulation is stopped."""
 
     number: int
     text: Text
@@ -76,10 +76,12 @@ class Guide:
         self._text = Text("")
         self._resume()
 
-    def page(self) -> Page:
+    def view(self) -> LessonView:
         """Return the text to show, which stays while the next part of the lesson runs."""
         is_waiting = isinstance(self._awaited, Text)
-        return Page(len(self.continued_at) + is_waiting, self._text, is_waiting, self._lesson.rule)
+        return LessonView(
+            len(self.continued_at) + is_waiting, self._text, is_waiting, self._lesson.rule
+        )
 
     def proceed(self) -> None:
         """Continue after the present text; raises `ConfigurationError` after the last one."""
@@ -104,7 +106,8 @@ class Guide:
 
     def _resume(self) -> None:
         awaited = next(self._script)
-        self._awaited = self._simulation.now + awaited if isinstance(awaited, float) else awaited
+        now = self._simulation.now
+        self._awaited = now + awaited if isinstance(awaited, int | float) else awaited
         if isinstance(awaited, Text):
             self._text = awaited
 
@@ -113,6 +116,9 @@ class Guide:
 
 MIDWAY: Final = 0.018
 """Seconds after which a message has covered about half of its way."""
+
+LEADER_FORGOTTEN: Final = DELAY_MAX + SETTINGS.raft.election_timeout + 0.015
+"""Seconds after the leader's last message until all followers would vote for another node."""
 
 
 def _perform(sim: Simulation, *actions: Action) -> None:
@@ -249,9 +255,9 @@ def _election(sim: Simulation) -> Script:
     yield _has_role(sim, first, "leader")
     yield MIDWAY
     yield Text(
-        f"{first} has 3 votes and is the leader. Why a majority? A second leader of term 1 would"
-        " need 3 votes too, but only 2 are left. Any two majorities share a node, and that node"
-        " votes once.",
+        f"The third vote has made {first} the leader. Why a majority? A second leader of term 1"
+        " would need 3 votes too, but at most 2 are left. Any two majorities share a node, and"
+        " that node votes once.",
         "Watch the leader",
         0.1,
     )
@@ -308,7 +314,7 @@ def _leader_dies(sim: Simulation) -> Script:
     sim.perform(Kill("n1"))
     sim.perform(Heal())
     sim.perform(StopTimers())
-    yield 0.36
+    yield LEADER_FORGOTTEN
     sim.perform(TimeOut("n3"))
     yield MIDWAY
     yield Text(
@@ -339,25 +345,32 @@ def _leader_dies(sim: Simulation) -> Script:
     yield Text("n1 has learned of term 2, follows n2, and has caught up. No write was lost.")
 
 
+def _delay_vote_requests(sim: Simulation, pairs: set[tuple[str, str]]) -> Script:
+    """Delay one request from each candidate to a voter, so that the other candidate is first."""
+
+    def requests() -> list[Flight]:
+        found = sim.traffic.find("RequestVote")
+        return [each for each in found if (each.source, each.target) in pairs]
+
+    while pairs:
+        yield requests
+        flight = requests()[0]
+        pairs.remove((flight.source, flight.target))
+        sim.perform(Delay(flight.id, 0.03))
+
+
 def _split_vote(sim: Simulation) -> Script:
     yield from _begin(sim)
     sim.perform(Kill("n1"))
     sim.perform(StopTimers())
-    yield 0.36
+    yield LEADER_FORGOTTEN
     yield Text(
         "The leader n1 is dead. What happens if two followers time out at the same moment?",
         "Let n2 and n5 time out",
     )
     sim.perform(TimeOut("n2"))
     sim.perform(TimeOut("n5"))
-    for _ in range(2):
-        # Each candidate reaches its neighbour first.
-        delayed = {each.source for each in sim.traffic.find("RequestVote")}
-        yield lambda: {each.source for each in sim.traffic.find("RequestVote")} - delayed  # noqa: B023
-        for source, target in [("n2", "n4"), ("n5", "n3")]:
-            if source not in delayed:
-                for flight in sim.traffic.find("RequestVote", source, target):
-                    sim.perform(Delay(flight.id, 0.03))
+    yield from _delay_vote_requests(sim, {("n2", "n4"), ("n5", "n3")})
     yield MIDWAY / 2
     yield Text("Both are candidates in term 2. Each has its own vote, and needs 3.", "Let them ask")
     yield 0.13
@@ -393,7 +406,7 @@ def _minority(sim: Simulation) -> Script:
         " commit the entry, and alice gets no reply.",
         "Let n4 time out",
     )
-    yield 0.02
+    yield 0.02  # Now the other side would vote, and n1 has not yet noticed the partition.
     yield from _elect(sim, "n4")
     sim.perform(StopTimers(is_stopped=False))
     yield Text(
@@ -488,7 +501,7 @@ def _figure_8(sim: Simulation) -> Script:
     # alice must stay connected to n1: a leader accepts no client before it has committed an entry.
     keep_alice = [Block("alice", "Call"), Block("n1", "Redirect")]
     _perform(sim, *keep_alice, Partition(("n1",)), Block("n5", "AppendEntries"))
-    yield 0.32
+    yield LEADER_FORGOTTEN
     yield from _elect(sim, "n5")
     yield lambda: sim.logs.synced_index("n5") == index
     yield Text(
@@ -501,7 +514,7 @@ def _figure_8(sim: Simulation) -> Script:
     only_milk = [Block("n1", "AppendEntries", entry_term=3), Block("n1", "AppendEntries", ("n4",))]
     sim.perform(Kill("n5"))
     yield _has_role(sim, "n1", "follower")
-    yield 0.32
+    yield LEADER_FORGOTTEN
     _perform(sim, Heal(), *keep_alice, *only_milk)
     yield from _elect(sim, "n1")
     role = sim.logs.core("n1").state.role
@@ -530,7 +543,7 @@ def _figure_8(sim: Simulation) -> Script:
     )
     _perform(sim, Kill("n1"), Heal(), Block("alice", "Bind"), Block("alice", "Call"))
     yield from _restart(sim, "n5")
-    yield 0.32
+    yield LEADER_FORGOTTEN
     yield from _elect(sim, "n5")
     yield lambda: _is_settled(sim)
     yield Text(

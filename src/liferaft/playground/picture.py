@@ -12,7 +12,7 @@ from liferaft.playground.clients import Client, Counts, Progress
 from liferaft.playground.logs import Cell
 from liferaft.playground.simulation import SLOW_DISK_LATENCY, Simulation
 from liferaft.playground.story import Line
-from liferaft.playground.traffic import Flight
+from liferaft.playground.traffic import DELAY_MAX, DELAY_MIN, Flight
 from liferaft.raft.state import Candidate, PreCandidate
 from liferaft.recipes.todo import Item, TodoList
 from liferaft.rpc.schema.interface import Interface
@@ -89,7 +89,7 @@ class Picture(msgspec.Struct, frozen=True):
 
     `methods` has the signatures of a class other than the to-do list. `violations` has a message
     for each broken rule, and `properties` tells whether each of `PROPERTIES` holds. `trace` is a
-    checksum of all messages so far.
+    checksum of all messages so far. `delays` is the range of a message's delay without `leak`.
     """
 
     time: float
@@ -100,6 +100,7 @@ class Picture(msgspec.Struct, frozen=True):
     cuts: list[tuple[str, str]]
     blocks: list[Block]
     leak: SetLeak
+    delays: tuple[float, float]
     are_timers_stopped: bool
     story: list[Line]
     writes: Counts
@@ -122,6 +123,7 @@ def picture_of(simulation: Simulation) -> Picture:
         cuts=[cut for cut in simulation.world.network.cuts if "@" not in "".join(cut)],
         blocks=list(traffic.blocks),
         leak=simulation.leak,
+        delays=(DELAY_MIN, DELAY_MAX),
         are_timers_stopped=simulation.are_timers_stopped,
         story=list(simulation.story.lines),
         writes=simulation.writes.counts(),

@@ -7,7 +7,7 @@ import msgspec
 from liferaft.errors import ConfigurationError, LiferaftError
 from liferaft.playground.actions import SECONDS_MAX, Action, Run, Time
 from liferaft.playground.control import Playground
-from liferaft.playground.lessons import LESSONS, Page
+from liferaft.playground.lessons import LESSONS, LessonView
 from liferaft.playground.picture import Picture
 from liferaft.recipes.todo import TodoList
 from liferaft.sim.report.timeline import PageData
@@ -48,7 +48,7 @@ class Seek(_Request, frozen=True):
 
 
 class Turn(_Request, frozen=True):
-    """See `Playground.turn`."""
+    """See `Playground.turn_page`."""
 
     by: Literal[-1, 1]
 
@@ -75,7 +75,7 @@ class Answer(msgspec.Struct, frozen=True):
     link: str
     is_at_limit: bool
     lessons: list[str]
-    lesson: Page | None
+    lesson: LessonView | None
     test: str
 
 
@@ -119,7 +119,7 @@ class Tab:
             case Seek():
                 playground.seek(request.time)
             case Turn():
-                playground.turn(request.by)
+                playground.turn_page(request.by)
             case Leave():
                 playground.leave_lesson()
         run = playground.run
@@ -130,6 +130,6 @@ class Tab:
             link=run.link(),
             is_at_limit=playground.now >= SECONDS_MAX,
             lessons=[lesson.title for lesson in LESSONS if has_lessons],
-            lesson=None if playground.guide is None else playground.guide.page(),
+            lesson=None if playground.guide is None else playground.guide.view(),
             test=playground.as_test() if isinstance(request, Export) else "",
         )

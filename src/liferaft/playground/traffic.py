@@ -73,7 +73,10 @@ class Flight:
 
     @property
     def kind(self) -> str:
-        """The name of the message's class, or "Heartbeat", "HeartbeatReply" or "SnapshotData"."""
+        """The name of the message's class, or of a special use of that class.
+
+        These are "PreVote", "PreVoteReply", "Heartbeat", "HeartbeatReply" and "SnapshotData".
+        """
         return self.content.kind
 
     def fields(self) -> dict[str, str]:

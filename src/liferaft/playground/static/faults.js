@@ -76,6 +76,7 @@ function Slider({ label, value, max, step, format, onChange }) {
 
 export function Network({ picture, player }) {
   const { loss, delay } = picture.leak;
+  const [shortest, longest] = picture.delays.map((seconds) => Math.round(1000 * seconds));
   const names = [...picture.nodes, ...picture.clients].map((each) => each.name);
   const [chosen, setChosen] = useState([]);
   const side = chosen.filter((name) => names.includes(name));
@@ -98,7 +99,7 @@ export function Network({ picture, player }) {
             format=${(value) => `${Math.round(100 * value)} %`}
             onChange=${(loss) => player.act("SetLeak", { loss, delay })} />
           <${Slider} label="Delay" value=${delay} max="0.5" step="0.025"
-            format=${(value) => `30 to ${Math.round(45 + 1000 * value)} ms`}
+            format=${(value) => `${shortest} to ${Math.round(longest + 1000 * value)} ms`}
             onChange=${(delay) => player.act("SetLeak", { loss, delay })} />
         </div>
         <div class="line" role="group" aria-label="Side of a partition">

@@ -6,11 +6,12 @@ const WIDTH = 620, HEIGHT = 420, RADIUS = 46, CLIENT_RADIUS = 26;
 const TIMER_RADIUS = RADIUS + 7;
 
 /** The places of the nodes in each size of cluster, and of their notes, away from the lines. */
-const BELOW = [0, 68], ABOVE = [-20, -76], RIGHT = [144, -30];
+const BELOW = { x: 0, y: 68 }, RIGHT = { x: 144, y: -30 };
+const ABOVE_LEFT = { x: -18, y: -76, isNarrow: true }, ABOVE_RIGHT = { ...ABOVE_LEFT, x: 18 };
 const PLACES = {
   1: [[390, 200, BELOW]],
   3: [[380, 72, RIGHT], [530, 335, BELOW], [230, 335, BELOW]],
-  5: [[375, 66, RIGHT], [552, 182, ABOVE], [485, 342, BELOW], [265, 342, BELOW], [198, 182, ABOVE]],
+  5: [[375, 66, RIGHT], [552, 182, ABOVE_RIGHT], [485, 342, BELOW], [265, 342, BELOW], [198, 182, ABOVE_LEFT]],
 };
 const CLIENT_PLACES = { alice: [34, 62], bob: [34, 225], carol: [34, 372] };
 
@@ -146,14 +147,16 @@ function Node({ node, at, names, ...properties }) {
   const granted = Object.values(votes).filter(Boolean).length;
   const majority = (names.length >> 1) + 1;
   const circle = 2 * Math.PI * TIMER_RADIUS;
-  let note = "";
+  let note = [];
   const noun = `${role === "pre-candidate" ? "pre-vote" : "vote"}${granted === 1 ? "" : "s"}`;
-  if (isAsking) note = `has ${granted} ${noun}, needs ${majority}`;
-  else if (role === "leader") note = names[1] ? `won with ${granted} of ${names.length} votes` : "";
+  if (isDown) note = [];
+  else if (isAsking) note = [`has ${granted} ${noun},`, `needs ${majority}`];
+  else if (role === "leader") note = names[1] ? ["won with", `${granted} of ${names.length} votes`] : [];
   else if (node.voted_for) {
-    note = `voted for ${node.voted_for === name ? "itself" : node.voted_for}`;
+    note = [`voted for ${node.voted_for === name ? "itself" : node.voted_for}`];
   }
-  if (node.has_slow_disk) note = [note, "slow disk"].filter(Boolean).join(", ");
+  if (node.has_slow_disk) note.push("(slow disk)");
+  const lines = at.note.isNarrow ? note : [note.join(" ")];
   const dot = (voter, n) =>
     html`
       <circle class="vote ${votes[voter] ? "granted" : ""}" r="4" cy="33"
@@ -177,7 +180,9 @@ function Node({ node, at, names, ...properties }) {
       ${!isDown && role !== "follower" &&
         names.toSorted((a, b) => !!votes[b] - !!votes[a]).map(dot)}
     </g>
-    <text class="note" x=${at.x + at.note[0]} y=${at.y + at.note[1]}>${isDown ? "" : note}</text>
+    <text class="note">
+      ${lines.map((line, n) => html`<tspan x=${at.x + at.note.x} y=${at.y + at.note.y - 15 * (lines.length - 1 - n)}>${line}</tspan>`)}
+    </text>
   `;
 }
 

@@ -1,4 +1,4 @@
-"""Measures how long going back takes in the playground: `python -m tools.playground_site`.
+"""Measures how long going back takes: `python -m tools.playground_site.measure`.
 
 Going back replays the run. This one has five nodes and three automatic clients. It needs Chromium.
 """
