@@ -6,9 +6,11 @@ docs/reference/stability.md says which changes a release may make.
 """
 
 import dataclasses
+import dis
 import enum
 import importlib
 import inspect
+import re
 import typing
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -56,6 +58,18 @@ def members(cls: type) -> dict[str, Any]:
     }
 
 
+def _attributes(cls: type) -> list[str]:
+    """Return the attributes that a constructor sets and the docstring of its class names."""
+    names = set()
+    for base in cls.__mro__:
+        constructor = vars(base).get("__init__")
+        if base.__module__.startswith("liferaft.") and inspect.isfunction(constructor):
+            steps = dis.get_instructions(constructor)
+            stored = {each.argval for each in steps if each.opname == "STORE_ATTR"}
+            names |= stored & set(re.findall(r"\b[a-z]\w*", base.__doc__ or ""))
+    return sorted(names - members(cls).keys())
+
+
 def listing() -> str:
     """Return the content of `FILE` for the present code."""
     public = exported()
@@ -81,10 +95,12 @@ def _definition(name: str, value: Any) -> Iterator[str]:
         yield _function(name, value) if inspect.isroutine(value) else name
     elif issubclass(value, BaseException):
         yield f"exception {name}({', '.join(base.__name__ for base in value.__bases__)})"
+        yield from (f"    {attribute}" for attribute in _attributes(value))
     elif issubclass(value, enum.Enum):
         yield f"enum {name}: {', '.join(value.__members__)}"
     else:
         yield f"class {_function(name, value)}"
+        yield from (f"    {attribute}" for attribute in _attributes(value))
         for member, found in members(value).items():
             is_plain = isinstance(found, property) or member in PROTOCOLS - {"__call__"}
             yield f"    {member if is_plain else _function(member, found)}"
