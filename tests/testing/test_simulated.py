@@ -219,6 +219,27 @@ def test_a_stopped_node_cannot_crash(simulated_cluster: SimulatedClusterFactory)
 
     with pytest.raises(ConfigurationError, match="n1 is not running"):
         cluster.crash("n1")
+    with pytest.raises(ConfigurationError, match="n1 is not running"):
+        cluster.time_out("n1")
+
+
+def test_sleep_raises_a_violated_property(simulated_cluster: SimulatedClusterFactory) -> None:
+    cluster = simulated_cluster(Bank)
+    cluster.loop.call_later(1, cluster.world.violate, InvariantViolated("election safety: two"))
+
+    with pytest.raises(InvariantViolated, match="election safety"):
+        cluster.sleep(2)
+    cluster.world.violations.clear()
+
+
+def test_sleep_is_refused_inside_of_run(simulated_cluster: SimulatedClusterFactory) -> None:
+    cluster = simulated_cluster(Bank)
+
+    async def story() -> None:
+        cluster.sleep(1)
+
+    with pytest.raises(ConfigurationError, match="has its own event loop"):
+        cluster.run(story)
 
 
 @pytest.mark.parametrize("size", [0, 16])

@@ -123,8 +123,9 @@ class SimulatedCluster:
     def sleep(self, seconds: float, *, until: Callable[[], bool] | None = None) -> None:
         """Let `seconds` of virtual time pass, or less if `until` returns True earlier.
 
-        `until` is asked after each moment in which something happened, so the test can inspect the
-        cluster or inject a fault at that exact moment. Inside `run`, use `asyncio.sleep` instead.
+        `until` is called after each moment in which something happened, and must only read. When
+        `sleep` has returned, the test can inject a fault at that exact moment. Inside `run`, use
+        `asyncio.sleep` instead.
         """
         self._check_outside()
         self.loop.run_until(self.now + seconds, until or (lambda: False))
@@ -137,7 +138,7 @@ class SimulatedCluster:
 
     @property
     def loop(self) -> VirtualLoop:
-        """The event loop on which all nodes and clients run."""
+        """The event loop of all nodes and clients. Only its asyncio methods are public."""
         loop = self._runner.get_loop()
         assert isinstance(loop, VirtualLoop)
         return loop

@@ -5,7 +5,9 @@ The decoder recurses once for each level of nesting. Its depth is limited by the
 the thread's stack from 3.14. A frame that one node can just decode might be too deep for another
 node, or for the same node when its call stack is a little deeper. In the log, such a frame would
 stop every node that applies it. So a frame must be readable with many levels to spare, and more
-than `_READABLE_MAX` levels are refused with every version of Python.
+than `_READABLE_MAX` levels are refused with every version of Python. With Python 3.12 and 3.13, the
+limit moves by a few levels for each call through C code on the stack; both bounds hold while the
+stacks of two checks differ by at most 20 such calls.
 
 Every sent and received frame above a minimum size is checked, so the check must be fast: it never
 decodes the frame, and reads a long frame to its end only if it has many values.
