@@ -103,4 +103,4 @@ def test_the_playground_runs_in_the_browser_with_the_same_trace_as_natively(addr
 
         page.goto(f"{address}playground/#run={link}")
         button(page, "Share or export").click()
-        expect(page.get_by_role("dialog")).to_contain_text(f"Its trace is {picture.trace}.")
+        expect(page.get_by_role("dialog")).to_contain_text(f"messages is {picture.trace}.")

@@ -1,12 +1,16 @@
 """The playground's server: its files, its tabs, and the requests that it refuses."""
 
+import asyncio
+import threading
 from collections.abc import AsyncIterator
 from typing import Any
 
 import httpx
 import pytest
 
+from liferaft.playground.actions import RUN_BYTES_MAX
 from liferaft.playground.app import TABS_MAX, page_files, playground_app
+from liferaft.playground.requests import Tab
 from liferaft.recipes.todo import TodoList
 
 OPEN = {"type": "Open", "run": {"size": 1}}
@@ -69,3 +73,23 @@ async def test_a_refused_request_keeps_the_run(client: httpx.AsyncClient, reques
 
     assert ["error"] == list(await ask(client, "a", request_))
     assert before == await ask(client, "a", {"type": "Advance", "seconds": 0})
+
+
+async def test_a_huge_or_deeply_nested_request_is_refused(client: httpx.AsyncClient) -> None:
+    assert 413 == (await client.post("/api/a", content=bytes(RUN_BYTES_MAX + 1))).status_code
+    assert "error" in (await client.post("/api/a", content=b'{"a":' + 900_000 * b"[")).json()
+
+
+async def test_all_tabs_share_one_thread_so_that_no_tab_runs_without_the_rule_of_another(
+    client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads, answer = set(), Tab.answer
+
+    def recorded(tab: Tab, request: bytes) -> str:
+        threads.add(threading.current_thread())
+        return answer(tab, request)
+
+    monkeypatch.setattr(Tab, "answer", recorded)
+    await asyncio.gather(*(ask(client, tab, OPEN) for tab in range(4)))
+
+    assert 1 == len(threads)

@@ -119,7 +119,7 @@ def test_the_exported_test_passes_for_a_correct_run() -> None:
         playground.advance(2.0)
         source = playground.as_test()
 
-    assert "from examples.bank.bank import Bank" in source
+    assert "examples.bank.bank.Bank" in source
     execute(source)
 
 

@@ -1,5 +1,6 @@
 """Each lesson shows what its texts say."""
 
+from collections.abc import Callable
 from functools import cache
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
 from liferaft.playground import Playground, Run
-from liferaft.playground.actions import Kill, Rule
+from liferaft.playground.actions import Heal, Kill, Rule
 from liferaft.playground.clients import Counts
 from liferaft.playground.lessons import LESSONS
 from liferaft.playground.picture import Picture
@@ -156,6 +157,18 @@ def test_going_back_in_a_lesson_shows_the_earlier_picture() -> None:
         assert pictures(3)[2] == playground.picture()
         playground.seek(pictures(3)[1].time)
         assert (pictures(3)[1], 1) == (playground.picture(), playground.run.step)
+
+
+@pytest.mark.parametrize("leave", [Playground.leave_lesson, lambda each: each.act(Heal())])
+def test_the_timers_that_a_lesson_has_stopped_run_again_in_free_play(
+    leave: Callable[[Playground], None],
+) -> None:
+    with Playground(Run(lesson=5)) as playground:
+        assert playground.picture().are_timers_stopped
+        leave(playground)
+        playground.advance(3.0)
+
+        assert "leader" in roles(playground.picture())
 
 
 def test_an_action_leaves_the_lesson_and_keeps_its_history() -> None:

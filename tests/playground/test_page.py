@@ -14,7 +14,8 @@ from liferaft.playground.lessons import LESSONS
 from liferaft.playground.picture import Picture
 from tests.browser import IN_CHROMIUM, MARKUP, check_view, open_page
 from tests.cli.harness import DEADLINE
-from tests.cli.recipes import LIFERAFT, line_of
+from tests.cli.recipes import line_of
+from tests.docs.pages import BIN, ROOT
 from tests.playground.test_lessons import pictures
 from tests.running import running
 
@@ -23,7 +24,9 @@ pytestmark = IN_CHROMIUM
 
 @contextmanager
 def served(*arguments: str) -> Iterator[str]:
-    with running(*LIFERAFT, "playground", *arguments, "--listen=127.0.0.1:0", "--json") as process:
+    # Unlike `python -m`, the installed command does not have its directory in `sys.path`.
+    command = (BIN / "liferaft", "playground", *arguments, "--listen=127.0.0.1:0", "--json")
+    with running(*command, cwd=ROOT / "examples" / "bank") as process:
         yield json.loads(line_of(process))["url"]
         process.send_signal(signal.SIGINT)
         assert 0 == process.wait(DEADLINE)
@@ -133,7 +136,7 @@ def test_free_play() -> None:
 
 
 def test_another_class_is_called_by_text() -> None:
-    with served("examples.bank.bank:Bank") as url, open_page() as page:
+    with served("bank:Bank") as url, open_page() as page:
         page.goto(url)
         bob = page.get_by_role("region", name="bob")
         expect(page.get_by_role("region", name="Free play")).to_contain_text("deposit(")

@@ -12,7 +12,7 @@ from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
 from liferaft.playground import Playground, Run
 from liferaft.playground import actions as a
-from liferaft.playground.clients import Counts
+from liferaft.playground.clients import QUEUED_MAX, Counts
 from liferaft.playground.picture import PROPERTIES, MessagePicture, NodePicture, Picture
 from tests.sim.banks import NondeterministicBank
 
@@ -176,6 +176,19 @@ def test_an_impossible_action_changes_nothing(
         playground.act(action)
 
     assert before == (playground.picture(), playground.run)
+
+
+def test_open_calls_and_actions_are_limited(
+    playground: Playground, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for _ in range(QUEUED_MAX):
+        playground.act(a.Call("bob", "items()"))
+    with pytest.raises(ConfigurationError, match="open calls"):
+        playground.act(a.Call("bob", "items()"))
+
+    monkeypatch.setattr(a, "ACTIONS_MAX", len(playground.run.actions))
+    with pytest.raises(ConfigurationError, match="too many actions"):
+        playground.act(a.Heal())
 
 
 def test_another_class_shows_its_results_errors_and_attributes() -> None:

@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import logging
+import sys
+from pathlib import Path
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
@@ -40,6 +42,7 @@ def playground(
         )
     # The nodes would log each fault, which the page shows already.
     logging.getLogger("liferaft").setLevel(logging.CRITICAL)
+    sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
     [instance] = load_objects([cls]).values()
     Playground(cls=type(instance)).close()  # This refuses a class that cannot be replicated.
 

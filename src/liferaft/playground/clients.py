@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import inspect
+import itertools
 import reprlib
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -35,8 +36,6 @@ CALL_TIMEOUT: Final = 10.0
 """The default of `liferaft.connect`, in seconds."""
 
 QUEUED_MAX: Final = 10
-
-GROCERIES: Final = ("milk", "eggs", "tea", "rice", "jam", "figs", "salt", "oats", "kale", "soap")
 
 CallId = tuple[bytes, int]
 """A client session, and the number of a call in it."""
@@ -174,6 +173,7 @@ class Client:
         self._story = story
         self._writes = writes
         self._random = world.random(f"calls of {name}")
+        self._numbers = itertools.count(1)
         self._connections: dict[str, ClientConnection] = {}
         self._worker: asyncio.Task[None] | None = None
         self._automaton: asyncio.Task[None] | None = None
@@ -223,7 +223,8 @@ class Client:
     async def _call_repeatedly(self) -> None:
         while True:
             if not self.queue and self._cls is TodoList:
-                self.call(Call(self.name, f"add({self._random.choice(GROCERIES)!r})"))
+                # Each item has another name, so that the reader can see a lost or doubled one.
+                self.call(Call(self.name, f'add("{self.name[0]}{next(self._numbers)}")'))
             elif not self.queue and self._last_command is not None:
                 self.call(self._last_command)
             await asyncio.sleep(self._random.uniform(0.5, 1.5))

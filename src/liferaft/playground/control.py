@@ -8,7 +8,7 @@ from typing import Final, Literal, Self
 from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
-from liferaft.playground.actions import SECONDS_MAX, Action, Run
+from liferaft.playground.actions import SECONDS_MAX, Action, Run, StopTimers
 from liferaft.playground.lessons import Guide, lesson_of
 from liferaft.playground.picture import Picture, picture_of
 from liferaft.playground.simulation import Simulation
@@ -82,8 +82,11 @@ class Playground:
         Raises `ConfigurationError`, and changes nothing, if the action is not possible.
         """
         self._simulation.perform(action)
-        self.guide, self._furthest = None, None
+        self._furthest = None
         self._future.clear()
+        if isinstance(action, StopTimers):
+            self.guide = None
+        self.leave_lesson()
 
     def advance(self, seconds: float) -> None:
         """Let time pass. A lesson stops earlier, at its next text."""
@@ -121,7 +124,9 @@ class Playground:
             self.guide.proceed()
 
     def leave_lesson(self) -> None:
-        """Continue from the present moment in free play."""
+        """Continue from the present moment in free play, with running election timers."""
+        if self.guide is not None and self._simulation.are_timers_stopped:
+            self._simulation.perform(StopTimers(is_stopped=False))
         self.guide = None
 
     def as_test(self) -> str:
@@ -130,8 +135,8 @@ class Playground:
         names = sorted({type(action).__name__ for _, action in performed})
         arguments, imports = [repr(replace(self._free_run(), time=0.0))], []
         if self._cls is not TodoList:
-            imports.append(f"from {self._cls.__module__} import {self._cls.__name__}")
-            arguments.append(self._cls.__name__)
+            imports.append(f"import {self._cls.__module__}")
+            arguments.append(f"{self._cls.__module__}.{self._cls.__qualname__}")
         imports.append("from liferaft.playground import Playground, Run")
         if names:
             imports.append(f"from liferaft.playground.actions import {', '.join(names)}")

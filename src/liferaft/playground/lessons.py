@@ -1,7 +1,7 @@
 """The lessons, and `Guide`, which leads through one of them.
 
 A lesson is a generator. It performs actions on a simulation, and yields what to wait for: a `Text`
-that the reader confirms, a condition, or a number of virtual seconds. It waits for events wherever it
+that the reader confirms, a condition, or a number of virtual seconds. It waits for events where it
 can, so that a small change of the engine does not change the story.
 """
 
@@ -187,7 +187,7 @@ def _lost_reply(sim: Simulation) -> Script:
     yield Text(
         "One server, n1, keeps a to-do list. alice calls its methods over the network. The server"
         " is liferaft's real code; only the network, the disk and the clock are simulated, and"
-        " time runs slowly.",
+        " time runs slowly. Later lessons explain leaders and terms.",
         "Add milk",
     )
     sim.perform(Call("alice", 'add("milk")'))
@@ -255,9 +255,9 @@ def _election(sim: Simulation) -> Script:
     yield _has_role(sim, first, "leader")
     yield MIDWAY
     yield Text(
-        f"The third vote has made {first} the leader. Why a majority? A second leader of term 1"
-        " would need 3 votes too, but at most 2 are left. Any two majorities share a node, and"
-        " that node votes once.",
+        f"{first} became the leader when it had counted 3 votes. Why a majority? Two leaders of"
+        " one term would need 6 votes together, but there are only 5. Any two majorities share a"
+        " node, and that node votes once.",
         "Watch the leader",
         0.1,
     )
@@ -289,8 +289,9 @@ def _write(sim: Simulation) -> Script:
     yield Text("n2 has the entry on its disk, and tells the leader.", "Let the answer arrive")
     yield from _in_flight(sim, "Reply")
     yield Text(
-        "Two of three nodes have the entry: a majority. So the entry is committed. The leader"
-        " applies it to its list and replies to alice. It does not wait for n3.",
+        "Two of three nodes have the leader's new entry: a majority. So the entry is committed: it"
+        " is final. The leader applies it to its list and replies to alice. It does not wait"
+        " for n3.",
         "Let the others catch up",
         0.1,
     )
@@ -324,8 +325,9 @@ def _leader_dies(sim: Simulation) -> Script:
     )
     yield from _in_flight(sim, "PreVoteReply")
     yield Text(
-        "n2 says no: a node never votes for a candidate whose log is behind its own. n3 has only"
-        " its own vote, and needs 2.",
+        "n2 says no: a node never votes for a candidate whose log is behind its own. A log is"
+        " behind if its last entry has an earlier term, or if that term is equal and the log is"
+        " shorter. n3 has only its own vote, and needs 2.",
         "Let n2 time out",
     )
     yield 0.05
@@ -382,6 +384,7 @@ def _split_vote(sim: Simulation) -> Script:
     )
     sim.perform(StopTimers(is_stopped=False))
     yield lambda: sim.cluster.leader
+    yield MIDWAY
     yield Text(
         f"The timers are random, so a second tie is unlikely. {sim.cluster.leader} was first, and"
         " leads a new term. A split vote costs time, but never data."
@@ -456,19 +459,18 @@ def _repeated_call(sim: Simulation) -> Script:
     yield from _in_flight(sim, "Reply")
     yield Text("milk is committed, and the reply is on its way.", "Drop it, and kill n1", 0.2)
     sim.perform(Drop(sim.traffic.find("Reply")[0].id))
-    sim.perform(Kill("n1"))
-    yield lambda: sim.cluster.leader and _is_settled(sim)
-    leader = str(sim.cluster.leader)
+    _perform(sim, Kill("n1"), StopTimers())
+    yield LEADER_FORGOTTEN
+    yield from _elect(sim, "n2")
+    sim.perform(StopTimers(is_stopped=False))
+    yield lambda: _is_settled(sim)
     yield Text(
-        f"{leader} leads, and milk is on its list. alice does not know that. She must repeat her"
-        " call.",
+        "n2 leads, and milk is on its list. alice does not know that. She must repeat her call.",
         "Wait for alice",
         0.3,
     )
-    yield from _in_flight(sim, "Call", "alice", leader)
-    yield Text(
-        f"alice sends the same call, with the same number, to {leader}.", "Let it arrive", 0.1
-    )
+    yield from _in_flight(sim, "Call", "alice", "n2")
+    yield Text("alice sends the same call, with the same number, to n2.", "Let it arrive", 0.1)
     yield _is_idle(sim, "alice")
     yield lambda: _is_settled(sim)
     yield Text(
@@ -476,7 +478,7 @@ def _repeated_call(sim: Simulation) -> Script:
         " cannot know that two entries are the same call."
         if sim.rule_off
         else "milk is on the list once. Each node stores the reply when it applies an entry, so"
-        f" {leader} recognised the number and only sent the reply (dissertation, section 6.3)."
+        " n2 recognised the number and only sent the reply (dissertation, section 6.3)."
     )
 
 
@@ -486,8 +488,9 @@ def _figure_8(sim: Simulation) -> Script:
     yield Text(
         "The rule is off: a leader commits every entry that a majority stores, whatever its term."
         if sim.rule_off
-        else "Is an entry safe once a majority stores it? Figure 8 of the paper shows an"
-        " exception. This lesson decides which node times out and which messages are lost.",
+        else "In lesson 3, a leader committed its own new entry as soon as a majority stored it."
+        " May it do the same with an entry of an earlier term? This lesson stages parts (a) to (d)"
+        " of Figure 8 in the Raft paper, by choosing the timeouts and the lost messages.",
         "Add milk",
     )
     sim.perform(Block("n1", "AppendEntries", ("n3", "n4", "n5")))
@@ -506,7 +509,8 @@ def _figure_8(sim: Simulation) -> Script:
     yield lambda: sim.logs.synced_index("n5") == index
     yield Text(
         f"(b) n3 and n4 have elected n5 for term 2. n5 has stored a different entry {index}, which"
-        " has reached no other node.",
+        " has reached no other node. Its log now ends with the latest term, so every other log is"
+        " behind it.",
         "Kill n5, elect n1",
         0.2,
     )
@@ -525,7 +529,8 @@ def _figure_8(sim: Simulation) -> Script:
         " committed it."
         if sim.rule_off
         else "(c) n1 leads term 3, and has copied milk to n3. A majority stores milk, but n1 does"
-        " not commit it. The rule: a leader counts copies only for entries of its own term.",
+        " not commit it: milk is of term 1, so n5 could still win with its entry of term 2. The"
+        " rule: a leader counts copies only for entries of its own term.",
         "Let alice ask n1",
         0.3,
     )

@@ -90,7 +90,7 @@ class Tab:
         """Execute a request in JSON; return an `Answer`, or `{"error": text}` if it was refused."""
         try:
             answer: object = self._execute(_decode(request))
-        except (LiferaftError, msgspec.DecodeError, UnicodeError) as error:
+        except (LiferaftError, msgspec.DecodeError, UnicodeError, RecursionError) as error:
             answer = {"error": str(error)}
         return msgspec.json.encode(answer).decode()
 

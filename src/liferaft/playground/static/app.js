@@ -143,7 +143,9 @@ function Safety({ picture: { properties, violations }, ruleOff }) {
       )}
       ${ruleOff
         ? html`<mark>${RULES[ruleOff]} switched off</mark>`
-        : others.map(([, message]) => html`<${Failure} error=${{ message }} />`)}
+        : others.map(([, text]) =>
+          html`<${Failure} error=${{ message: `a check has failed: ${text}` }} />`
+        )}
     </section>
   `;
 }
@@ -215,8 +217,10 @@ function Sharing({ answer, onClose }) {
     <dialog ref=${dialog} onClose=${onClose} aria-labelledby="share-title">
       <form method="dialog">
         <h2 id="share-title">Share this run</h2>
-        <p>The link repeats the run up to this moment. Its trace is <code>${answer.picture
-          .trace}</code>.</p>
+        <p>The link repeats the run up to this moment.${HOME
+          ? ""
+          : " To open it, run liferaft playground."}
+          ${" "}The checksum of its messages is <code>${answer.picture.trace}</code>.</p>
         <${Command} text=${link} />
         <p>The same run as a test for pytest: <a href=${file} download="test_run.py">test_run.py</a></p>
         <pre tabindex="0">${answer.test}</pre>
@@ -226,4 +230,5 @@ function Sharing({ answer, onClose }) {
   `;
 }
 
+document.body.replaceChildren();
 render(html`<${App} />`, document.body);

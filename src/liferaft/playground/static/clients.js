@@ -43,7 +43,7 @@ export function Client({ client, picture, player }) {
       <form onSubmit=${submit}>
         <input aria-label=${methods ? `Call of ${name}` : `New item of ${name}`} value=${text}
           maxlength=${methods ? 500 : 40} onInput=${(event) => setText(event.target.value)}
-          placeholder=${methods ? "method(arguments)" : SUGGESTED[name]} />
+          placeholder=${methods ? "method(1, 2)" : SUGGESTED[name]} />
         <button>${methods ? "Call" : "Add"}</button>
       </form>
       <div class="reads">

@@ -4,10 +4,31 @@ import { useState } from "preact/hooks";
 import { Card, html } from "./dashboard/parts.js";
 import { describe } from "./ring.js";
 
+const MEANINGS = {
+  Kill: "End the process. The disk keeps everything that was written.",
+  "Cut power": "End the process. The disk may lose what was not yet synced.",
+  Pause: "Stop the process, as a long garbage collection does.",
+  Isolate: "Cut the node off from the other nodes.",
+  Snapshot: "Save the state, and delete the entries that it covers.",
+  PreVote: "Would you vote for me?",
+  PreVoteReply: "Whether the sender would vote for the receiver.",
+  RequestVote: "Vote for me in this term. My log ends with this entry.",
+  RequestVoteReply: "Whether the sender has voted for the receiver.",
+  AppendEntries: "Store this entry, if your log has the one before it.",
+  AppendEntriesReply:
+    "Stored: my log equals yours up to this index. Mismatch: I lack the entry before it, so go back.",
+  Heartbeat: "The leader is alive, and has committed up to this index.",
+  HeartbeatReply: "The follower is alive.",
+  InstallSnapshot: "I have deleted the entries that you need. Fetch my snapshot.",
+  Bind: "The client asks to use the object at this node.",
+  Redirect: "This node cannot take the call now. Ask the leader.",
+};
+
 function Actions({ player, actions }) {
   return actions.filter(Boolean).map(([label, type, fields]) =>
     html`
-      <button type="button" onClick=${() => player.act(type, fields)}>${label}</button>
+      <button type="button" title=${MEANINGS[label]} onClick=${() =>
+        player.act(type, fields)}>${label}</button>
     `
   );
 }
@@ -43,6 +64,7 @@ export function Selection({ picture, selected, player }) {
     content = html`
       <b>${message.kind} ${message.source} → ${message.target}</b>
       ${message.is_lost ? "lost" : html`<${Actions} player=${player} actions=${actions} />`}
+      <p>${MEANINGS[message.kind]}</p>
       <dl>
         ${Object.entries(message.fields).map(([name, value]) =>
           html`

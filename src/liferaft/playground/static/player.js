@@ -59,7 +59,7 @@ class Player {
   async open(run) {
     this.isPlaying = false;
     const answer = await this.request({ type: "Open", run });
-    if (!answer && !this.answer && run) {
+    if (!answer && !this.answer && run !== null) {
       const { error } = this;
       await this.request({ type: "Open" });
       this.set({ error });

@@ -11,7 +11,11 @@ const ABOVE_LEFT = { x: -18, y: -76, isNarrow: true }, ABOVE_RIGHT = { ...ABOVE_
 const PLACES = {
   1: [[390, 200, BELOW]],
   3: [[380, 72, RIGHT], [530, 335, BELOW], [230, 335, BELOW]],
-  5: [[375, 66, RIGHT], [552, 182, ABOVE_RIGHT], [485, 342, BELOW], [265, 342, BELOW], [198, 182, ABOVE_LEFT]],
+  5: [[375, 66, RIGHT], [552, 182, ABOVE_RIGHT], [485, 342, BELOW], [265, 342, BELOW], [
+    198,
+    182,
+    ABOVE_LEFT,
+  ]],
 };
 const CLIENT_PLACES = { alice: [34, 62], bob: [34, 225], carol: [34, 372] };
 
@@ -151,8 +155,9 @@ function Node({ node, at, names, ...properties }) {
   const noun = `${role === "pre-candidate" ? "pre-vote" : "vote"}${granted === 1 ? "" : "s"}`;
   if (isDown) note = [];
   else if (isAsking) note = [`has ${granted} ${noun},`, `needs ${majority}`];
-  else if (role === "leader") note = names[1] ? ["won with", `${granted} of ${names.length} votes`] : [];
-  else if (node.voted_for) {
+  else if (role === "leader") {
+    note = names[1] ? ["won with", `${granted} of ${names.length} votes`] : [];
+  } else if (node.voted_for) {
     note = [`voted for ${node.voted_for === name ? "itself" : node.voted_for}`];
   }
   if (node.has_slow_disk) note.push("(slow disk)");
@@ -181,7 +186,11 @@ function Node({ node, at, names, ...properties }) {
         names.toSorted((a, b) => !!votes[b] - !!votes[a]).map(dot)}
     </g>
     <text class="note">
-      ${lines.map((line, n) => html`<tspan x=${at.x + at.note.x} y=${at.y + at.note.y - 15 * (lines.length - 1 - n)}>${line}</tspan>`)}
+      ${lines.map((line, n) =>
+        html`<tspan x=${at.x + at.note.x} y=${
+          at.y + at.note.y - 15 * (lines.length - 1 - n)
+        }>${line}</tspan>`
+      )}
     </text>
   `;
 }

@@ -56,7 +56,10 @@ export function Story({ lines, player }) {
       </li>
     `;
   return html`
-    <${Card} title="Events" tools=${html`<span class="muted">§ = section of the Raft paper</span>`}>
+    <${Card} title="Events" tools=${html`
+      <span
+        class="muted">§ = section of the <a href="https://raft.github.io/raft.pdf">Raft paper</a></span>
+    `}>
       <div class="events">
         <ol aria-label="Events, the latest first">${lines.toReversed().map(item)}</ol>
       </div>
