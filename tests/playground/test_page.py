@@ -25,7 +25,7 @@ pytestmark = IN_CHROMIUM
 @contextmanager
 def served(*arguments: str) -> Iterator[str]:
     # Unlike `python -m`, the installed command does not have its directory in `sys.path`.
-    command = (BIN / "liferaft", "playground", *arguments, "--listen=127.0.0.1:0", "--json")
+    command = (str(BIN / "liferaft"), "playground", *arguments, "--listen=127.0.0.1:0", "--json")
     with running(*command, cwd=ROOT / "examples" / "bank") as process:
         yield json.loads(line_of(process))["url"]
         process.send_signal(signal.SIGINT)
