@@ -41,12 +41,11 @@ def test_a_missing_file_a_missing_anchor_and_a_foreign_resource_are_found(tmp_pa
     ]
 
 
-@pytest.fixture(scope="module")
-def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+@pytest.fixture
+def address(tmp_path: Path) -> Iterator[str]:
     """Build the site, and serve it below a path, as hosts of project pages do."""
-    root = tmp_path_factory.mktemp("host")
-    site.build(root / "site")
-    handler = functools.partial(SimpleHTTPRequestHandler, directory=root)
+    site.build(tmp_path / "site")
+    handler = functools.partial(SimpleHTTPRequestHandler, directory=tmp_path)
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever).start()
         yield f"http://127.0.0.1:{server.server_port}/site/"
@@ -55,9 +54,13 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("chromium"), reason="apt install chromium")
-def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_host(
-    address: str,
-) -> None:
+def test_the_search_and_the_playground_work_without_a_request_to_another_host(address: str) -> None:
+    # This is one test, because two workers must not download Pyodide to one directory at once.
+    find_a_method_and_an_example(address)
+    compare_the_playground_with_native_runs(address)
+
+
+def find_a_method_and_an_example(address: str) -> None:
     expect.set_options(timeout=1000 * DEADLINE)
     requests: list[str] = []
     faults: list[str] = []
@@ -92,9 +95,7 @@ def test_a_reader_finds_a_method_and_an_example_without_a_request_to_another_hos
     assert [] == [url for url in requests if not url.startswith(address)]
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("chromium"), reason="apt install chromium")
-def test_the_playground_runs_in_the_browser_with_the_same_trace_as_natively(address: str) -> None:
+def compare_the_playground_with_native_runs(address: str) -> None:
     link, picture = random_run(seed=0)
     with open_page(reduced_motion="reduce") as page:
         page.goto(address)
