@@ -65,12 +65,11 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _clusters(seconds: float) -> bool:
-    """Simulate each workload and cluster size with new seeds, until the time is up or one fails."""
+    """Simulate each workload and cluster size with new seeds, until the time is up."""
     first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
     totals = {name: Counter[str]() for name in WORKLOADS}
     batches = itertools.cycle(itertools.product(("3", "5", "4", "7"), WORKLOADS))
-    failures: list[object] = []
-    while not failures and time.monotonic() < end:
+    while time.monotonic() < end:
         nodes, name = next(batches)
         words = ["liferaft", "sim", *WORKLOADS[name].split(), "--nodes", nodes]
         words += ["--first-seed", str(first), "--seeds", str(BATCH), "--jobs", JOBS]
@@ -78,13 +77,13 @@ def _clusters(seconds: float) -> bool:
         command = [sys.executable, "-m", *words, "--json"]
         result = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
         totals[name].update({figure: result[figure] for figure in FIGURES})
-        failures = result["failures"]
+        for failure in result["failures"]:
+            print(failure["violation"], "\nrepeat it:", failure["command"], flush=True)  # noqa: T201
+        totals[name]["failures"] += len(result["failures"])
         first += BATCH
     for name, total in totals.items():
-        print(name, {figure: round(total[figure], 1) for figure in FIGURES})  # noqa: T201
-    if failures:
-        print(json.dumps(failures, indent=2))  # noqa: T201
-    return not failures
+        print(name, {figure: round(value, 1) for figure, value in total.items()})  # noqa: T201
+    return not any(total["failures"] for total in totals.values())
 
 
 def _schedules(seconds: float) -> bool:
