@@ -190,6 +190,22 @@ def test_the_voter_of_the_highest_priority_becomes_and_remains_leader() -> None:
     assert (["c"], 2) == (cluster.leaders, cluster["c"].current_term)
 
 
+def test_a_preferred_voter_that_gives_up_leadership_gets_it_back_only_after_a_pause() -> None:
+    """A node whose state or code differs gives it up, and the next leader must repair that."""
+    cluster = lead()
+    cluster.change("a", Configuration(voters=ABC, priorities=(("a", 1),)))
+    cluster.settle()
+    cluster.transfer("a", "b")
+    leaders = []
+    for _ in range(8):
+        for _ in range(20):
+            cluster.pass_time(0.05)
+            cluster.settle()
+        leaders += cluster.leaders
+
+    assert (["b"] * 5, "a") == (leaders[:5], leaders[-1])
+
+
 def test_no_transfer_to_a_preferred_voter_that_is_down() -> None:
     cluster = lead()
     cluster.change("a", Configuration(voters=ABC, priorities=(("c", 1),)))

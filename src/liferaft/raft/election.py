@@ -23,7 +23,7 @@ from liferaft.raft.progress import Progress
 from liferaft.raft.quorum import VoteResult, vote_result
 from liferaft.raft.reads import reject_forwarded, reject_unconfirmed
 from liferaft.raft.state import Candidate, Follower, Leader, PreCandidate, RaftState
-from liferaft.raft.transfer import end_transfer
+from liferaft.raft.transfer import PREFER_INTERVAL, end_transfer
 from liferaft.raft.types import NOOP, Entry, EntryId, HardState, NodeId
 
 # Followers and candidates.
@@ -145,11 +145,15 @@ def become_leader(state: RaftState) -> None:
     """
     now = state.now
     term_start = state.log.last_index + 1
+    # A leader of higher priority may have handed over because its state or its code differs.
+    # Without a pause, the two nodes would transfer the leadership to each other for ever.
+    is_transfer = isinstance(state.role, Candidate) and state.role.is_transfer
     state.role = leader = Leader(
         term_start=term_start,
         progress={peer: Progress(next_index=term_start, contact=now) for peer in state.peers},
         heartbeat_due=now + state.config.heartbeat_interval,
         contact_until=now + 2 * state.config.election_timeout,
+        prefer_at=now + PREFER_INTERVAL * state.config.election_timeout if is_transfer else 0.0,
     )
     leader.begin_round(now)
     state.append((Entry(state.current_term, term_start, NOOP, b""),))

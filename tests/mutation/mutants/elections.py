@@ -108,6 +108,11 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "return_a_transferred_leadership_at_once",
+        Edit("become_leader", "state.role.is_transfer", "False"),
+        test="test_a_preferred_voter_that_gives_up_leadership_gets_it_back_only_after_a_pause",
+    ),
+    Mutant(
         "refuse_the_vote_in_a_transfer",
         Edit(
             "RaftCore._is_exempt",
