@@ -19,8 +19,8 @@ from liferaft.raft.types import NodeId
 
 PREFER_INTERVAL: Final = 20
 """The minimum interval, in election timeouts, between two attempts to transfer leadership to a
-voter of higher priority. Each failed attempt delays proposals by one election timeout. A leader that
-was elected by a transfer waits as long before its first attempt."""
+voter of higher priority. Each failed attempt delays proposals by one election timeout. A leader
+that was elected by a transfer waits as long before its first attempt."""
 
 
 def begin_transfer(state: RaftState, leader: Leader, target: NodeId | None, outbox: Outbox) -> None:
