@@ -113,8 +113,12 @@ def test_a_full_disk_is_named_and_the_node_is_not_ready_until_there_is_space(
         cluster.start("n2")
         cluster.start("n3", f"--data={disk.mount_point}/data")
         cluster.wait_healthy()
-        disk.fill()
         with Store(cluster.client()) as store:
+            # The first backup follows the first command. On a full disk, it would fail and become
+            # a second problem.
+            store.put("first", "x")
+            assert wait_until(lambda: "wrote the backup" in cluster.log("n3"))
+            disk.fill()
             for number in range(20):
                 store.put(str(number), "x" * 65536)
         full = cluster.wait_for(lambda s: s.problems == ["n3: its disk is full"])
