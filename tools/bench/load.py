@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import logging
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -14,6 +15,8 @@ import msgspec
 PERCENTILES: Final = (0.5, 0.99)
 CLOSED_WARM_UP: Final = 0.15
 """Seconds at the beginning of a closed loop that are not measured."""
+
+_log: Final = logging.getLogger(__name__)
 
 
 class Measurement(msgspec.Struct, frozen=True):
@@ -60,7 +63,10 @@ async def closed_loop(
     seconds: float,
     calls_max: float = math.inf,
 ) -> Calls:
-    """Keep `in_flight` calls in flight. `call` gets a number that increases with every call."""
+    """Keep `in_flight` calls in flight. `call` gets a number that increases with every call.
+
+    Failed calls are counted, and the error of the first one is logged.
+    """
     clock = time.perf_counter  # uvloop's clock has a resolution of a millisecond
     end = clock() + seconds
     calls = Calls()
@@ -72,7 +78,9 @@ async def closed_loop(
             number += 1
             try:
                 await call(number)
-            except Exception:  # noqa: BLE001 - the figure of interest is how many failed
+            except Exception as error:  # noqa: BLE001 - the load must go on after a failure
+                if not calls.errors:
+                    _log.warning("A call of the load failed: %r", error)
                 calls.errors += 1
                 continue
             calls.ended.append(clock())

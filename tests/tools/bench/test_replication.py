@@ -56,14 +56,17 @@ def test_all_clients_are_measured_in_the_same_interval() -> None:
     assert (1.0, 0.5, 3) == (found.calls_per_second, found.p99, found.errors)
 
 
-async def test_a_failed_call_is_not_counted_as_throughput() -> None:
+async def test_a_failed_call_is_logged_and_not_counted_as_throughput(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def call(number: int) -> None:
         if number % 5 == 0:
-            raise ConnectionError
+            raise ConnectionError(number)
 
     calls = await closed_loop(call, 3, 1000, calls_max=10)
 
     assert (8, 2) == (len(calls.ended), calls.errors)
+    assert caplog.messages == ["A call of the load failed: ConnectionError(5)"]
 
 
 @pytest.mark.looptime
