@@ -200,6 +200,7 @@ def test_an_exception_in_the_background_is_raised(
         (lambda cluster: cluster.crash("n9"), "there is no node 'n9'"),
         (lambda cluster: cluster.crash("n1", "n9"), "there is no node 'n9'"),
         (lambda cluster: cluster.partition(["n1"], ["n1"]), "in more than one group"),
+        (lambda cluster: cluster.cut("n1"), r"call `partition\(\['n1'\]\)`"),
         (lambda cluster: cluster.replica("n4"), "there is no node 'n4'"),
     ],
 )

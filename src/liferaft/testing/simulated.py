@@ -300,6 +300,13 @@ class SimulatedCluster:
 
     def cut(self, *directions: tuple[str, str]) -> None:
         """Drop all messages in the given directions (source, target), until `heal`."""
+        for each in directions:
+            # The name "n1" would pass for the direction from "n" to "1", and cut nothing.
+            if isinstance(each, str):
+                raise ConfigurationError(
+                    f"nothing was cut: `cut` takes pairs (source, target). To disconnect {each}"
+                    f" from the other nodes, call `partition([{each!r}])`"
+                )
         self._on_loop(lambda: self.world.network.cut(*directions))
 
     def heal(self) -> None:
