@@ -16,13 +16,16 @@ Plot = Callable[["Axes", Results], None]
 def latency_against_throughput(axes: "Axes", results: Results) -> None:
     """Draw a line for each system, with a point for each number of writes in flight."""
     rates = results.rounds("rate")
-    for system, cases in results.rounds("p50").items():
+    for number, (system, cases) in enumerate(results.rounds("p50").items()):
         points = {case: (median(rates[system][case]), median(cases[case])) for case in cases}
         (line,) = axes.plot(*zip(*points.values(), strict=True), marker="o", label=system)
+        color = line.get_color()
+        # liferaft may share a point with another system, so its labels are on the other side.
+        offset = (5, -10) if number else (-12, 6)
         for case, point in points.items():
-            spread = rates[system][case]
-            axes.hlines(point[1], min(spread), max(spread), color=line.get_color(), alpha=0.4)
-            axes.annotate(case.split()[0], point, (4, 5), textcoords="offset points", fontsize=8)
+            spread, label = rates[system][case], case.split()[0]
+            axes.hlines(point[1], min(spread), max(spread), color=color, alpha=0.4)
+            axes.annotate(label, point, offset, textcoords="offset points", size=8, color=color)
     axes.set(xlabel="writes per second", ylabel="median latency, ms", yscale="log")
     axes.locator_params("y", subs=(1, 2, 5))
     axes.yaxis.set_major_formatter("{x:g}")
