@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from typing_extensions import TypeForm
 
+from liferaft.errors import InterfaceError
 from liferaft.rpc.client.router import Balance
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
@@ -81,6 +82,7 @@ def serve(
         is_insecure: allow an address that other machines can reach without `tls`.
         network: another transport, for tests.
     """
+    _check_instance(implementation, interface)
     stub = CalleeStub(
         implementation,
         interface,
@@ -116,6 +118,7 @@ async def aserve(
     network: Network | None = None,
 ) -> CalleeStub:
     """Serve an object on the running event loop until `astop` is called; see `serve`."""
+    _check_instance(implementation, interface)
     stub = CalleeStub(
         implementation,
         interface,
@@ -131,6 +134,13 @@ async def aserve(
         tokens=tokens,
     )
     return await stub.astart()
+
+
+def _check_instance(implementation: object, interface: object) -> None:
+    """Refuse a class without an interface: the interface would be that of `type`."""
+    if isinstance(implementation, type) and isinstance(interface, str):
+        name = implementation.__name__
+        raise InterfaceError(f"{name} is a class: pass an instance, as in serve({name}(), address)")
 
 
 def connect(

@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 import liferaft
-from liferaft.errors import ConfigurationError, InvalidArgument, StubClosed
+from liferaft.errors import ConfigurationError, InterfaceError, InvalidArgument, StubClosed
 from liferaft.rpc.wire.frames import Hello
 from tests.rpc.objects import Counter, CounterObject, Item, NotFound
 
@@ -330,3 +330,12 @@ def test_an_incomplete_frame_does_not_prevent_the_server_from_stopping() -> None
             server.stop()
 
     assert 1 == item.id
+
+
+async def test_a_class_in_place_of_an_instance_is_refused_with_advice() -> None:
+    advice = r"as in serve\(TodoList\(\), address\)"
+
+    with pytest.raises(InterfaceError, match=advice):
+        liferaft.serve(TodoList, "127.0.0.1:0")
+    with pytest.raises(InterfaceError, match=advice):
+        await liferaft.aserve(TodoList, "127.0.0.1:0")
