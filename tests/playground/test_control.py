@@ -1,7 +1,10 @@
 """Time in the playground: slow motion, going back, links, and the exported test."""
 
 import base64
+import importlib
+import sys
 import zlib
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -121,6 +124,18 @@ def test_the_exported_test_passes_for_a_correct_run() -> None:
 
     assert "examples.bank.bank.Bank" in source
     execute(source)
+
+
+def test_the_exported_test_finds_a_module_that_is_named_like_its_variables(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "picture.py").write_text("class Tally:\n    def add(self) -> None: ...\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        with Playground(cls=importlib.import_module("picture").Tally) as playground:
+            execute(playground.as_test())
+    finally:
+        del sys.modules["picture"]
 
 
 def test_the_exported_test_fails_for_a_run_that_executes_a_call_twice() -> None:

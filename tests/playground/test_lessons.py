@@ -8,7 +8,7 @@ import pytest
 from examples.bank.bank import Bank
 from liferaft.errors import ConfigurationError
 from liferaft.playground import Playground, Run
-from liferaft.playground.actions import Heal, Kill, Rule
+from liferaft.playground.actions import Heal, Kill, Rule, StopTimers
 from liferaft.playground.clients import Counts
 from liferaft.playground.lessons import LESSONS
 from liferaft.playground.picture import Picture
@@ -169,6 +169,13 @@ def test_the_timers_that_a_lesson_has_stopped_run_again_in_free_play(
         playground.advance(3.0)
 
         assert "leader" in roles(playground.picture())
+
+
+def test_the_timers_that_the_reader_stops_in_a_lesson_remain_stopped() -> None:
+    with Playground(Run(lesson=1)) as playground:
+        playground.act(StopTimers())
+
+        assert (0, True) == (playground.run.lesson, playground.picture().are_timers_stopped)
 
 
 def test_an_action_leaves_the_lesson_and_keeps_its_history() -> None:

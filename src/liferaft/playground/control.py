@@ -133,13 +133,15 @@ class Playground:
         """Return the source of a pytest test that repeats the run and checks its safety."""
         performed = self._simulation.performed
         names = sorted({type(action).__name__ for _, action in performed})
-        arguments, imports = [repr(replace(self._free_run(), time=0.0))], []
-        if self._cls is not TodoList:
-            imports.append(f"import {self._cls.__module__}")
-            arguments.append(f"{self._cls.__module__}.{self._cls.__qualname__}")
-        imports.append("from liferaft.playground import Playground, Run")
+        arguments = [repr(replace(self._free_run(), time=0.0))]
+        head = ["from liferaft.playground import Playground, Run"]
         if names:
-            imports.append(f"from liferaft.playground.actions import {', '.join(names)}")
+            head.append(f"from liferaft.playground.actions import {', '.join(names)}")
+        if self._cls is not TodoList:
+            # Inside the test, a variable could hide the module.
+            module = self._cls.__module__
+            head = [f"import {module}", *head, f"\nCLASS = {module}.{self._cls.__qualname__}"]
+            arguments.append("CLASS")
         steps, previous = [], None
         for time, action in performed:
             if time != previous:
@@ -149,7 +151,7 @@ class Playground:
         steps += [f"playground.seek({self.now!r})", "picture = playground.picture()"]
         lines = [
             "# Run this test with the version of liferaft that exported it.",
-            *imports,
+            *head,
             "\n\ndef test_no_write_is_lost_or_executed_twice() -> None:",
             f"    with Playground({', '.join(arguments)}) as playground:",
             *(f"        {step}" for step in steps),

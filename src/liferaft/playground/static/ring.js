@@ -7,11 +7,11 @@ const TIMER_RADIUS = RADIUS + 7;
 
 /** The places of the nodes in each size of cluster, and of their notes, away from the lines. */
 const BELOW = { x: 0, y: 68 }, RIGHT = { x: 144, y: -30 };
-const ABOVE_LEFT = { x: -18, y: -76, isNarrow: true }, ABOVE_RIGHT = { ...ABOVE_LEFT, x: 18 };
+const ABOVE = { x: 0, y: -76, isNarrow: true }, ABOVE_LEFT = { ...ABOVE, x: -18 };
 const PLACES = {
   1: [[390, 200, BELOW]],
   3: [[380, 72, RIGHT], [530, 335, BELOW], [230, 335, BELOW]],
-  5: [[375, 66, RIGHT], [552, 182, ABOVE_RIGHT], [485, 342, BELOW], [265, 342, BELOW], [
+  5: [[375, 66, RIGHT], [552, 182, ABOVE], [485, 342, BELOW], [265, 342, BELOW], [
     198,
     182,
     ABOVE_LEFT,
