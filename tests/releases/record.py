@@ -9,6 +9,8 @@ Run it once for each release, and never change its directory afterwards. The dir
     session.txt        the frames with which a client of these directories repeats its last call
     conversation.txt   the frames between a client and a server
     nodes.json         the messages between nodes, and the fingerprint of the user's class
+    interfaces/        the description of each object that nodes and tools call on a node
+    frames.json        a copy of the test vectors, which have each kind of frame
 """
 
 import asyncio
@@ -30,14 +32,35 @@ import msgspec
 
 import liferaft
 from liferaft.cli import main as cli
-from liferaft.cluster.peers import RaftPeer
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
+from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
+from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
+from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
+from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
 from liferaft.ops.local_cluster import free_addresses
+from liferaft.ops.monitoring.report import STATUS_OBJECT, StatusSource
+from liferaft.ops.monitoring.state_tree import STATE_OBJECT, StateSource
 from liferaft.replicated.versions.fingerprint import class_fingerprint
+from liferaft.rpc.schema.compatibility import encoded_description
 from liferaft.rpc.schema.interface import Interface
 from tests.releases import conversation, envelopes
 from tests.releases.conversation import Frame
+from tests.vectors.generate import DIRECTORY as VECTORS
 
 HERE: Final = Path(__file__).parent
+
+NODE_INTERFACES: Final[dict[str, type]] = {
+    ADMIN_OBJECT: NodeAdmin,
+    COMPARISON_OBJECT: ReplicaComparison,
+    IDENTITY_OBJECT: IdentitySource,
+    PEER_OBJECT: RaftPeer,
+    SHUTDOWN_OBJECT: ShutdownPeer,
+    SNAPSHOT_OBJECT: SnapshotSource,
+    STATE_OBJECT: StateSource,
+    STATUS_OBJECT: StatusSource,
+}
+"""The built-in objects of a node, by their names."""
 
 
 @contextlib.contextmanager
@@ -59,11 +82,6 @@ def node_of(program: Any, data: Path, address: str = "", **settings: Any) -> lif
     )
 
 
-def signature_of_deliver() -> str:
-    """Return the signature of the method that carries all Raft messages."""
-    return Interface.of(RaftPeer).methods["deliver"].text
-
-
 def record(release: Path) -> None:
     """Write the directory of a release. Raises `FileExistsError` if it exists."""
     if release.exists():
@@ -77,11 +95,18 @@ def record(release: Path) -> None:
             conversation.save(draft / "conversation.txt", asyncio.run(_converse(program)))
             facts = {
                 "fingerprint": class_fingerprint(program.Shop),
-                "deliver": signature_of_deliver(),
                 "messages": {name: data.hex() for name, data in envelopes.encode_all().items()},
             }
         (draft / "nodes.json").write_text(json.dumps(facts, indent=2) + "\n")
+        _record_protocols(draft)
         shutil.copytree(draft, release, ignore=shutil.ignore_patterns("__pycache__"))
+
+
+def _record_protocols(draft: Path) -> None:
+    shutil.copy(VECTORS / "frames.json", draft)
+    (draft / "interfaces").mkdir()
+    for name, interface in NODE_INTERFACES.items():
+        (draft / "interfaces" / name).write_bytes(encoded_description(Interface.of(interface)))
 
 
 def _record_directories(program: Any, draft: Path) -> None:

@@ -19,8 +19,12 @@ from liferaft.cluster.members.envelope import decode_envelope
 from liferaft.cluster.upgrades.active_code import CodeReport
 from liferaft.ops.local_cluster import free_addresses
 from liferaft.replicated.versions.fingerprint import class_fingerprint
+from liferaft.rpc.schema.compatibility import Adapters
+from liferaft.rpc.schema.description import Description
+from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.wire.codec import decode_frame, encode
 from tests.releases import conversation, envelopes
-from tests.releases.record import HERE, node_of, program_of, record, signature_of_deliver
+from tests.releases.record import HERE, NODE_INTERFACES, node_of, program_of, record
 
 RELEASES = sorted(HERE.glob("[0-9]*"))
 
@@ -117,13 +121,35 @@ async def test_a_client_understands_the_server_of_the_release(release: Path, pro
     await conversation.with_client(program.converse, partial(conversation.play, frames, "S"))
 
 
+def test_each_frame_of_the_release_keeps_its_meaning(release: Path) -> None:
+    """The conversation lacks the frames for redirects, pings and cancellation."""
+    for vector in json.loads((release / "frames.json").read_text(encoding="utf-8")):
+        frame = decode_frame(data := bytes.fromhex(vector["hex"]))
+        old, new = map(msgspec.msgpack.decode, (data, encode(frame)))
+
+        assert vector["kind"] == type(frame).__name__
+        assert old == without_additions(new, old), vector["name"]
+
+
 # Nodes.
+
+
+def test_a_node_and_a_node_of_the_release_can_call_each_other(release: Path) -> None:
+    """The changes of docs/guides/changing-interfaces.md are allowed, but no method may be lost."""
+    files = sorted((release / "interfaces").iterdir())
+    assert files
+    for file in files:
+        interface, old = Interface.of(NODE_INTERFACES[file.name]), file.read_bytes()
+        adapters = Adapters(interface, old)
+        for method in msgspec.msgpack.decode(old, type=Description).methods:
+            assert method.name in interface.methods
+            if (key := interface.methods[method.name].key) in adapters.calls:
+                assert ("", "") == (adapters.calls[key].problem, adapters.callbacks[key].problem)
 
 
 def test_a_node_reads_the_messages_of_the_release(facts: Any) -> None:
     recorded = {name: bytes.fromhex(text) for name, text in facts["messages"].items()}
 
-    assert facts["deliver"] == signature_of_deliver()
     assert envelopes.REPORT == msgspec.msgpack.decode(recorded.pop("CodeReport"), type=CodeReport)
     for name, data in recorded.items():
         assert envelopes.DELIVERIES[name] == decode_envelope(data)
