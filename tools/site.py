@@ -10,7 +10,8 @@ directory, adds what only the site needs, and runs Zensical with the settings in
   they are comments there: the site shows the HTML in `<!-- site: HTML -->`.
 
 At the end, each link of the HTML is checked, because Zensical does not report all broken ones.
-The same check refuses files from other hosts.
+The same check refuses an `href` or `src` that loads a file from another host. All links must be
+relative, so that the site works below any path.
 """
 
 import json
@@ -60,6 +61,7 @@ def build(site: Path = SITE) -> None:
         if site.exists():
             shutil.rmtree(site)
         shutil.copytree(project / "site", site)
+    (site / "404.html").unlink()  # Its links begin at the root of the host.
     playground_site.build(site / "playground")
     if broken := broken_links(site):
         raise BrokenSite("\n".join(["these links are broken:", *broken]))
@@ -118,6 +120,8 @@ def _redirect_links(source: Path) -> tuple[str, set[Path]]:
             # GitHub needs `\|` in the code of a table, but Python-Markdown would show both signs.
             return link[0] if link[0].startswith("```") else link[0].replace("\\|", "|")
         file = Path(os.path.normpath((source if source.is_dir() else source.parent) / link["file"]))
+        if not file.is_relative_to(ROOT):
+            raise BrokenSite(f"{source} links to {link['file']}, which is not in the repository")
         if file.name == "README.md" and file.parent != ROOT and not file.is_relative_to(DOCS):
             file = file.parent
         linked.add(file)
@@ -170,8 +174,9 @@ def broken_links(site: Path) -> list[str]:
         if url.netloc or url.scheme:
             return url.scheme != "data" and link in pages[file].resources
         path = unquote(url.path)
-        start = site if path.startswith("/") else file.parent
-        target = Path(os.path.normpath(start / path.lstrip("/"))) if path else file
+        if path.startswith("/"):
+            return True
+        target = Path(os.path.normpath(file.parent / path)) if path else file
         if target.is_dir():
             target /= "index.html"
         if url.fragment and target in pages:
@@ -188,4 +193,5 @@ def broken_links(site: Path) -> list[str]:
 
 if __name__ == "__main__":
     build()
-    print("To read the site: python -m http.server --bind 127.0.0.1 --directory build/site")
+    print("To read the site at http://127.0.0.1:8000/, run:")
+    print("  python -m http.server --bind 127.0.0.1 --directory build/site")

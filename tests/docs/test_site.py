@@ -27,7 +27,7 @@ def test_the_api_reference_has_every_public_name_once() -> None:
         assert public == sorted(name for name in listed if name.rpartition(".")[0] == package)
 
 
-def test_a_missing_file_a_missing_anchor_and_a_foreign_resource_are_found(tmp_path: Path) -> None:
+def test_missing_targets_absolute_paths_and_foreign_resources_are_found(tmp_path: Path) -> None:
     (tmp_path / "guide").mkdir()
     (tmp_path / "index.html").write_text('<h1 id="top">')
     (tmp_path / "guide" / "page.html").write_text(
@@ -36,8 +36,12 @@ def test_a_missing_file_a_missing_anchor_and_a_foreign_resource_are_found(tmp_pa
         '<script src="https://example.com/script.js"></script>'
     )
 
-    assert ["../..", "../index.html#gone", "gone.png", "https://example.com/script.js"] == [
-        each.removeprefix("guide/page.html: ") for each in site.broken_links(tmp_path)
+    assert [each.removeprefix("guide/page.html: ") for each in site.broken_links(tmp_path)] == [
+        "../..",
+        "../index.html#gone",
+        "/index.html",
+        "gone.png",
+        "https://example.com/script.js",
     ]
 
 
