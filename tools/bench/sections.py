@@ -106,7 +106,11 @@ SECTIONS: Final = {
         "Sizes of values",
         replication.sizes,
         (_WRITES, _CPU, _P99),
-        "The values are random bytes. Each size is measured on new clusters.",
+        """
+        The values are random bytes. Each size is measured on new clusters. The rate is that of a
+        short burst, while the CPU time also includes the snapshots that end after the burst. With
+        large values, the CPU time is therefore the better guide to a lasting load.
+        """,
     ),
     "clients": Section(
         "Four client processes",
@@ -230,7 +234,10 @@ SECTIONS: Final = {
         "Idle connections",
         rpc.idle_connections,
         (Table("rate", "Calls per second"), Table("memory", "Server memory per connection, KB")),
-        "One connection keeps 64 calls in flight while the others are idle. There is one round.",
+        """
+        One connection keeps 64 calls in flight while the others are idle. There is only one round,
+        so the rates can differ by half without a cause.
+        """,
     ),
     "simulation": Section(
         "Simulator",

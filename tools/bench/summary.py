@@ -34,7 +34,8 @@ TOPICS: Final = (
         before they answer. PySyncObj does not sync, and has no linearizable reads. liferaft's
         clients are Python stubs, and etcd's client is a C++ load generator. A call is *in flight*
         until it is answered. The time after a kill depends mostly on the election timeout: each
-        system has its default, and liferaft's is the shortest.
+        system has its default, and liferaft's is the shortest. The CPU time includes snapshots,
+        which are most of liferaft's cost with large values.
         """,
         (
             Row("Writes per second, one at a time", "writes", "1 in flight"),
@@ -42,7 +43,6 @@ TOPICS: Final = (
             Row("Writes per second, 64 clients", "connections", "64 connections"),
             Row("99th percentile of their latency, ms", "connections", "64 connections", "p99"),
             Row("Writes per second, one client with 256 in flight", "writes", "256 in flight"),
-            Row("Writes of 64 KiB per second, 64 in flight", "sizes", "64 KiB, 64 in flight"),
             Row("CPU time per write of 64 KiB, µs", "sizes", "64 KiB, 64 in flight", "cpu"),
             Row("Linearizable reads per second, 64 in flight", "reads", "64 in flight"),
             Row("Time without writes after the leader is killed, ms", "failover", "kill -9", "gap"),
@@ -67,7 +67,10 @@ TOPICS: Final = (
     ),
     Topic(
         "Locks",
-        "16 clients compete for one lock on three nodes, and each releases it at once.",
+        """
+        16 clients compete for one lock on three nodes, and each releases it at once. ZooKeeper was
+        not measured.
+        """,
         (
             Row("Handovers per second", "locks", "16 clients"),
             Row("99th percentile of the wait, ms", "locks", "16 clients", "p99"),
