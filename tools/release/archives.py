@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[2]
-UV: Final = (sys.executable, "-m", "uv", "--quiet")
+# Behind a proxy, uv needs the system's certificates, which pip uses by default.
+UV: Final = (sys.executable, "-m", "uv", "--quiet", "--system-certs")
 
 
 def build(directory: Path) -> tuple[Path, Path]:
