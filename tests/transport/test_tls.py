@@ -2,12 +2,15 @@
 
 import asyncio
 import datetime as dt
+import socket
 import ssl
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any, Protocol
 
 import pytest
+import uvloop
 
 import liferaft
 from liferaft.errors import AddressError, ConfigurationError, Unreachable
@@ -16,6 +19,7 @@ from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.transport.stream import StreamTransport
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tls import Credentials, Tls
 
@@ -117,6 +121,45 @@ async def test_closing_does_not_wait_for_a_peer_that_reads_nothing(
 
     frozen.abort()
     await listener.close()
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_connect_that_is_cancelled_after_the_handshake_does_not_wait_for_the_peer(
+    new_loop: Callable[[], asyncio.AbstractEventLoop], files: Files, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    made: list[StreamTransport] = []
+    may_close = threading.Event()
+
+    def shake_hands_and_freeze() -> None:
+        context = Credentials(files.host(), is_server=True).context
+        with context.wrap_socket(listening.accept()[0], server_side=True):
+            may_close.wait()
+
+    async def connect() -> None:
+        address = parse_address(f"127.0.0.1:{listening.getsockname()[1]}")
+        connecting = asyncio.create_task(SystemNetwork(tls=files.caller()).connect(address))
+        connection_made = StreamTransport.connection_made
+
+        def cancel(self: StreamTransport, stream: asyncio.BaseTransport) -> None:
+            connection_made(self, stream)
+            made.append(self)
+            connecting.cancel()
+
+        monkeypatch.setattr(StreamTransport, "connection_made", cancel)
+        await asyncio.wait([connecting])
+        assert connecting.cancelled()
+        async with asyncio.timeout(20):  # the loop would wait for 30 s
+            await made[0].wait_closed()
+
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        server = threading.Thread(target=shake_hands_and_freeze)
+        server.start()
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            try:
+                runner.run(connect())
+            finally:
+                may_close.set()  # Otherwise uvloop would wait for the open socket for ever.
+                server.join()
 
 
 async def test_calls_and_streams_work_over_tls(files: Files) -> None:

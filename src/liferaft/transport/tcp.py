@@ -38,26 +38,26 @@ async def connect_tcp(
 ) -> Transport:
     """Connect to one IP address of `address`; raises `Unreachable` if no process listens there."""
     where = str(address) if ip == address.host else f"{address} ({ip})"
-
-    def make_transport() -> StreamTransport:
-        return StreamTransport(
-            frame_timeout=frame_timeout,
-            describe=lambda _: str(address),
-        )
-
+    transport = StreamTransport(frame_timeout=frame_timeout, describe=lambda _: str(address))
     loop = asyncio.get_running_loop()
     try:
         if credentials is None:
-            stream, transport = await loop.create_connection(make_transport, ip, address.port)
+            stream, _ = await loop.create_connection(lambda: transport, ip, address.port)
         else:
-            stream, transport = await loop.create_connection(
-                make_transport,
+            stream, _ = await loop.create_connection(
+                lambda: transport,
                 ip,
                 address.port,
                 ssl=credentials.context,
                 server_hostname=credentials.tls.name or address.host,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT,
             )
+    except asyncio.CancelledError:
+        # If the TLS handshake has just ended, the loop would wait for the peer to end TLS too. No
+        # caller waits for that, so the socket could still be open when the loop is closed.
+        if transport.peer:
+            transport.abort()
+        raise
     except ssl.SSLError as error:
         raise Unreachable(f"cannot connect to {where} with TLS: {_tls_reason(error)}") from error
     except ConnectionError as error:
