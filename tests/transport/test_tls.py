@@ -1,10 +1,10 @@
 """TLS on TCP connections: trusted certificates, error messages, and certificates that change."""
 
 import asyncio
+import contextlib
 import datetime as dt
 import socket
 import ssl
-import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any, Protocol
@@ -127,39 +127,39 @@ async def test_closing_does_not_wait_for_a_peer_that_reads_nothing(
 def test_a_connect_that_is_cancelled_after_the_handshake_does_not_wait_for_the_peer(
     new_loop: Callable[[], asyncio.AbstractEventLoop], files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made: list[StreamTransport] = []
-    may_close = threading.Event()
+    context = Credentials(files.host(), is_server=True).context
+    # Without session tickets, the server sends nothing after the client's part of the handshake.
+    context.num_tickets = 0
 
-    def shake_hands_and_freeze() -> None:
-        context = Credentials(files.host(), is_server=True).context
-        with context.wrap_socket(listening.accept()[0], server_side=True):
-            may_close.wait()
+    def wait_for_the_end_without_answering(listening: socket.socket) -> None:
+        with listening.accept()[0] as raw:
+            raw.settimeout(20)  # the client's loop would wait for 30 s
+            # The client may close the socket before it has sent its last part of the handshake.
+            with contextlib.suppress(ssl.SSLEOFError):
+                context.wrap_socket(raw.dup(), server_side=True).close()
+            while raw.recv(1000):
+                pass
 
-    async def connect() -> None:
+    async def connect(listening: socket.socket) -> None:
         address = parse_address(f"127.0.0.1:{listening.getsockname()[1]}")
         connecting = asyncio.create_task(SystemNetwork(tls=files.caller()).connect(address))
         connection_made = StreamTransport.connection_made
 
         def cancel(self: StreamTransport, stream: asyncio.BaseTransport) -> None:
             connection_made(self, stream)
-            made.append(self)
             connecting.cancel()
 
         monkeypatch.setattr(StreamTransport, "connection_made", cancel)
+        await asyncio.to_thread(wait_for_the_end_without_answering, listening)
         await asyncio.wait([connecting])
         assert connecting.cancelled()
-        async with asyncio.timeout(20):  # the loop would wait for 30 s
-            await made[0].wait_closed()
 
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        server = threading.Thread(target=shake_hands_and_freeze)
-        server.start()
-        with asyncio.Runner(loop_factory=new_loop) as runner:
-            try:
-                runner.run(connect())
-            finally:
-                may_close.set()  # Otherwise uvloop would wait for the open socket for ever.
-                server.join()
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listening,
+        asyncio.Runner(loop_factory=new_loop) as runner,
+    ):
+        listening.settimeout(20)
+        runner.run(connect(listening))
 
 
 async def test_calls_and_streams_work_over_tls(files: Files) -> None:
