@@ -3,9 +3,12 @@
 import asyncio
 import contextlib
 import datetime as dt
+import gc
 import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -22,6 +25,7 @@ from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.stream import StreamTransport
 from liferaft.transport.system import SystemNetwork
 from liferaft.transport.tls import Credentials, Tls
+from tests.rpc.objects import connection_of
 
 LOCAL = ("localhost", "127.0.0.1")
 
@@ -160,6 +164,25 @@ def test_a_connect_that_is_cancelled_after_the_handshake_does_not_wait_for_the_p
     ):
         listening.settimeout(20)
         runner.run(connect(listening))
+
+
+class BlockingEcho(Protocol):
+    def say(self, what: str) -> str: ...
+
+
+async def test_the_last_deleted_stub_closes_its_socket_before_its_loop(files: Files) -> None:
+    async with await serve(files.host()) as host:
+        connect = partial(liferaft.connect, BlockingEcho, host.address, tls=files.caller())
+        stubs = [await asyncio.to_thread(connect)]
+        transport: Any = connection_of(stubs[0]).transport
+        (thread,) = [each for each in threading.enumerate() if each.name == "liferaft-loop"]
+
+        await asyncio.sleep(0)  # The loop still refers to the result of `to_thread`.
+        stubs.clear()
+        gc.collect()
+        thread.join(30)  # This blocks the server, so it does not answer the end of TLS.
+
+        assert (False, True) == (thread.is_alive(), transport._lost.is_set())
 
 
 async def test_calls_and_streams_work_over_tls(files: Files) -> None:
