@@ -78,7 +78,7 @@ async def closed_loop(
             number += 1
             try:
                 await call(number)
-            except Exception as error:  # noqa: BLE001 - the load must go on after a failure
+            except Exception as error:  # noqa: BLE001 - the load continues after a failure
                 if not calls.errors:
                     _log.warning("A call of the load failed: %r", error)
                 calls.errors += 1
