@@ -49,6 +49,11 @@ def after_fork(callback: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=callback)
 
 
+def is_root() -> bool:
+    """Return whether this process runs as the superuser."""
+    return hasattr(os, "geteuid") and os.geteuid() == 0
+
+
 def end_descriptor(pid: int) -> int | None:
     """Return a descriptor that becomes readable when a process ends; None where there is none."""
     with contextlib.suppress(AttributeError, OSError):  # not Linux, or older than 5.3

@@ -36,13 +36,20 @@ def get(address: str, path: str) -> tuple[int, str]:
 
 
 class Provisioned:
-    def __init__(self, directory: Path, stack: ExitStack, nodes: tuple[str, ...] = NODES) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        stack: ExitStack,
+        nodes: tuple[str, ...] = NODES,
+        *,
+        options: tuple[str, ...] = (),
+    ) -> None:
         self.directory = directory / "cluster"
         self.processes: dict[str, subprocess.Popen[str]] = {}
         self._stack = stack
         self._network = loopback_network()
         self._nodes = nodes
-        self.init(*(f"{node}={self.host(node)}" for node in nodes))
+        self.init(*(f"{node}={self.host(node)}" for node in nodes), *options)
 
     def init(self, *arguments: str) -> None:
         with contextlib.redirect_stdout(io.StringIO()):

@@ -68,18 +68,6 @@ def test_restore_starts_a_new_cluster_with_the_state_of_the_backup(
     assert "belongs to a node already" in again.stderr
 
 
-def test_restore_refuses_the_name_of_the_old_cluster(
-    backup: tuple[Path, subprocess.CompletedProcess[str]], tmp_path: Path
-) -> None:
-    file, _ = backup
-    new = ["--id", "a1", "--peers", "a1=127.0.0.1:1", "--data", tmp_path / "a1", "--cluster", "old"]
-    refused = run("snapshot", "restore", file, *new)
-
-    assert ExitStatus.USAGE == refused.returncode
-    assert "give the new cluster another name" in refused.stderr
-    assert not (tmp_path / "a1").exists()
-
-
 def test_status_detects_a_changed_backup(
     backup: tuple[Path, subprocess.CompletedProcess[str]], tmp_path: Path
 ) -> None:

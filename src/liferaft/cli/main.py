@@ -175,7 +175,7 @@ def _add_settings(_app: "App", words: tuple[str, ...], arguments: "ArgumentColle
     from cyclopts import Token  # noqa: PLC0415 - an optional extra
 
     options = {each.name: each for each in arguments}
-    is_for_node = words in (("node",), ("snapshot", "restore"))
+    is_for_node = words == ("node",)
     if not is_for_node and "--token-file" not in options:
         return
     from liferaft.ops import settings  # noqa: PLC0415 - slow to import

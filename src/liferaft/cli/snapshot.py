@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -12,15 +13,18 @@ from cyclopts import App
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.cluster.config import parse_peers
+from liferaft.cluster.config import CLUSTER_ID_DEFAULT, parse_peers
 from liferaft.errors import ConfigurationError
+from liferaft.operating_system import is_root
 from liferaft.ops.admin import Admin
+from liferaft.ops.auto_join import configured_name
 from liferaft.ops.dump import dump_snapshot
+from liferaft.ops.settings import find_config, read_settings
 from liferaft.raft.types import Configuration
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup import restore_backup
-from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
+from liferaft.storage.snapshots.file import SnapshotContent, SnapshotHead, verify_snapshot
 from liferaft.transport.address import parse_address
 
 RESTORE_WARNING: Final = (
@@ -90,51 +94,108 @@ def restore(
     file: Path,
     /,
     *,
-    id: str,  # noqa: A002
-    peers: str,
-    data: Path,
-    cluster: str,
-    config: str = "",  # noqa: ARG001 - `main` reads it
+    config: str = "",
+    replace: bool = False,
+    peers: str = "",
+    id: str = "",  # noqa: A002
+    data: str = "",
+    cluster: str = "",
     json: Json = False,
 ) -> int:
-    """Create the data directory of one node of a new cluster from a backup.
+    """Restore a backup into the data directory of one node.
 
-    Repeat the command for every node of the new cluster, with the same backup, --peers and
-    --cluster. Then start the nodes with the same options.
+    Stop all nodes, run this command with the same backup in the folder of each one, and start them
+    again. Their settings, certificates and tokens stay as they are, and so do those of the clients.
 
     Parameters
     ----------
     file
         The path of the backup.
-    id
-        The name of the node, one of those in --peers.
-    peers
-        All nodes of the new cluster with their addresses, as for `liferaft node`.
-    data
-        The node's data directory. It must be empty or missing.
-    cluster
-        The name of the new cluster. It must differ from that of the old one.
     config
-        The configuration file of the new node, instead of the four options above.
+        The configuration file of the node; by default liferaft.toml.
+    replace
+        If the data directory is not empty, move its files to its subdirectory replaced-NUMBER.
+    peers
+        All nodes of the restored cluster with their addresses, as for `liferaft node`. By default
+        the voters in the backup, or the configured peers if the cluster gets another name.
+    id
+        The name of the node; by default the configured one.
+    data
+        The node's data directory; by default the configured one.
+    cluster
+        The name of the restored cluster; by default the configured one.
     """
-    members = dict(parse_peers(peers))
-    if id not in members:
-        raise ConfigurationError(f"{id} is not in --peers: name every node of the new cluster")
-    configuration = Configuration(
-        voters=tuple(sorted(members)),
-        addresses=tuple(sorted((node, str(parse_address(at))) for node, at in members.items())),
+    given = {"id": id, "peers": peers, "data": data, "cluster": cluster}
+    settings = read_settings(find_config(config), **{k: v for k, v in given.items() if v})
+    for name in ("id", "data", "peers"):
+        if name not in settings:
+            raise ConfigurationError(
+                f"--{name} is missing: run the command in the folder of a node, or pass --config"
+            )
+    identity = Identity(settings.get("cluster", CLUSTER_ID_DEFAULT), settings["id"])
+    directory, disk = settings["data"], SystemDisk()
+    _check_user(Path(directory))
+    head = verify_snapshot(disk, str(file)).head
+    known = parse_peers(settings["peers"])
+    configuration = _first_members(head, identity, known, is_given=bool(peers))
+    restored = restore_backup(
+        disk, str(file), directory, identity, configuration, may_replace=replace
     )
-    identity = Identity(cluster_id=cluster, node_id=id)
-    content = restore_backup(SystemDisk(), str(file), str(data), identity, configuration)
-    report(
-        json,
-        content,
-        f"{data} is now the data directory of node {id} of cluster {cluster}, with the state of"
-        f" cluster {content.head.cluster_id} up to entry {content.head.index}. Start the"
-        f" node with the same name, peers and directory, and with --cluster {cluster}",
+    summary = (
+        f"{directory} is now the data directory of node {identity.node_id} of cluster"
+        f" {identity.cluster_id}, with the state of cluster {head.cluster_id} up to entry"
+        f" {head.index}."
     )
+    lines = [summary]
+    if restored.replaced:
+        lines.append(f"Its previous files are in {restored.replaced}.")
+    lines.append("The cluster begins when these nodes have restored this backup, and run:")
+    lines += [f"  {node} at {address}" for node, address in configuration.addresses]
+    lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
+    report(json, restored, "\n".join(lines))
     print(RESTORE_WARNING, file=sys.stderr)
     return ExitStatus.OK
+
+
+def _check_user(data: Path) -> None:
+    """Refuse to create files as root that the node's user could not open."""
+    existing = next(path for path in (data, *data.absolute().parents) if path.exists())
+    if is_root() and (owner := existing.stat().st_uid) != 0:
+        raise ConfigurationError(
+            f"{existing} belongs to user {owner}, and a node of that user could not open files of"
+            f" root. Nothing was changed. Run the command with: sudo -u '#{owner}'"
+        )
+
+
+def _first_members(
+    head: SnapshotHead, identity: Identity, peers: Mapping[str, str], *, is_given: bool
+) -> Configuration:
+    """Return the first configuration of the restored cluster, which all nodes must agree on.
+
+    The configured `peers` differ between the nodes of a cluster whose members have changed. The
+    backup is the same for all of them, so it names the voters unless the operator has given them.
+    """
+    old, own = head.configuration, identity.node_id
+    is_continued = head.cluster_id == identity.cluster_id
+    addresses = dict(peers)
+    if is_continued and not is_given:
+        stored = dict(old.addresses)
+        names = {node: node if node in peers else configured_name(node) for node in old.voters}
+        addresses = {name: peers.get(name) or stored.get(node, "") for node, name in names.items()}
+    if own not in peers:
+        raise ConfigurationError(f"{own} is not in --peers: name every node of the new cluster")
+    if own not in addresses or not all(addresses.values()):
+        listed = ",".join(f"{node}={address}" for node, address in peers.items())
+        raise ConfigurationError(
+            f"the voters in the backup are {', '.join(old.voters)}, and the settings of {own} do"
+            " not fit them. Nothing was changed. Name the present voters, and pass the same list on"
+            f" each node, for example: --peers {listed}"
+        )
+    return Configuration(
+        voters=tuple(sorted(addresses)),
+        addresses=tuple(sorted((node, str(parse_address(at))) for node, at in addresses.items())),
+        retired=tuple(node for node in old.retired if is_continued and node not in addresses),
+    )
 
 
 def _description(content: SnapshotContent) -> str:

@@ -10,6 +10,7 @@ holds no vote and no entry. All other checks of a node's disk still apply.
 
 import asyncio
 import logging
+import re
 import secrets
 from collections.abc import Iterable
 from typing import Final
@@ -41,6 +42,11 @@ RETRY_AFTER: Final = 1.0
 _log: Final = logging.getLogger("liferaft.node")
 
 
+def configured_name(member: str) -> str:
+    """Return the name in the settings of a member that may have been renamed by `AutoJoin`."""
+    return re.sub(r"\.[0-9a-f]{4}$", "", member)
+
+
 class AutoJoin:
     """Chooses the name of one node, and adds the node to the cluster at `config.peers`.
 
@@ -54,6 +60,7 @@ class AutoJoin:
         self._contacts = [at for node, at in config.peers.items() if node != config.node_id]
         self._address = str(parse_address(config.peers[config.node_id]))
         self._failures: list[str] = []  # why contacts did not answer the last request
+        self._is_restored = False
 
     async def choose_identity(self, disk: Disk) -> NodeConfig:
         """Return the configuration with the name that the node must use.
@@ -66,6 +73,7 @@ class AutoJoin:
             name = stored if stored.rpartition(".")[0] == name else name
         identity = Identity(config.cluster_id, name)
         directory = await open_directory(disk, config.data, identity, disk_id=secrets.token_hex(16))
+        self._is_restored = bool(directory.origin)
         try:
             if directory.founding is not None or directory.origin:
                 # The directory belongs to a cluster or holds a restored backup: it keeps its name.
@@ -102,6 +110,9 @@ class AutoJoin:
 
     async def join(self, node: ClusterNode) -> None:
         """Ask the leader to add the node, until it is a member."""
+        if self._is_restored:
+            # The node founds a cluster. Its contacts may still belong to the previous one.
+            return
         own = node.config.node_id
         while own not in members(node.configuration):
             await asyncio.sleep(RETRY_AFTER)

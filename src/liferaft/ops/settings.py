@@ -93,8 +93,7 @@ class NodeSettings:
     """Number of backups to keep. The node deletes its older ones."""
 
     cluster: str = CLUSTER_ID_DEFAULT
-    """Name of the cluster. After `liferaft snapshot restore` or `liferaft recover`, pass the new
-    name."""
+    """Name of the cluster. After `liferaft recover`, pass the new name."""
 
     segment_bytes: int = SEGMENT_BYTES
     """Size of a log file in bytes."""

@@ -6,6 +6,7 @@
     newest-000000000001   an empty file whose name has the number of the newest segment
     snapshots/            snapshots (snapshots/store.py)
     damaged-1/            files that `liferaft wal repair` has cut off (repair.py)
+    replaced-1/           files that `liferaft snapshot restore` has replaced (snapshots/backup.py)
 
 `identity` binds the directory to one node of one cluster. A node must never use the log of another
 node, and a voter that lost its log must not start with an empty one under its old name: it could
@@ -34,18 +35,20 @@ _VERSION: Final = 4
 
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
+PEERS_FILE: Final = "peers"
 # The suffix of a file that is still being written. The file is renamed when it is complete.
 NEW_SUFFIX: Final = ".new"
 
 _SEGMENT_SUFFIX: Final = ".log"
 _SEGMENT_DIGITS: Final = 12
 _NEWEST_PREFIX: Final = "newest-"
+EXCLUDED_PREFIX: Final = "excluded-"
 
 
 class Identity(msgspec.Struct, frozen=True):
     """The node and the cluster that a directory belongs to, by the names that the operator chose.
 
-    The operator must not reuse either name for a different node or cluster.
+    Within one cluster, a node's name is never used again.
     """
 
     cluster_id: str
@@ -157,6 +160,12 @@ def mark_newest_segment(disk: Disk, directory: str, number: int) -> None:
         if name.startswith(_NEWEST_PREFIX) and name != mark:
             disk.remove(f"{directory}/{name}")
     sync_directory(disk, directory)
+
+
+def small_files(names: Sequence[str]) -> list[str]:
+    """Return the names of a node's files besides log, snapshots and lock; the identity first."""
+    marks = [name for name in names if name.startswith((_NEWEST_PREFIX, EXCLUDED_PREFIX))]
+    return [name for name in (_IDENTITY, PEERS_FILE, *marks) if name in names]
 
 
 def lock_path(directory: str) -> str:

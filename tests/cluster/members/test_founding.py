@@ -258,6 +258,37 @@ async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> 
     assert [32] * 3 == lines
 
 
+async def test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_same_name() -> None:
+    cluster = NodeCluster()
+    await cluster.start()
+    old = await cluster.wait_founded()
+    await cluster.write(30)
+    await cluster.wait_equal()
+    await cluster.nodes["n1"].driver.take_snapshot()
+    disk = cluster.disks["n1"]
+    assert isinstance(disk, FaultyDisk)
+    backup = disk.content(max(path for path in disk.paths() if path.endswith(".snapshot")))
+    await cluster.write(5)
+    first = Configuration(voters=THREE, addresses=tuple(cluster.peers.items()))
+
+    for node_id in THREE:
+        await cluster.stop(node_id)
+        target, identity = cluster.disks[node_id], Identity("liferaft", node_id)
+        target.open("/data/backup", create=True).write(0, backup)
+        restore_backup(target, "/data/backup", "/data", identity, first, may_replace=True)
+        await cluster.start(node_id)
+        await asyncio.sleep(10)
+        assert [None] * 3 == [node.failure for node in cluster.nodes.values()]
+    new = await cluster.wait_founded()
+    await cluster.write(1)
+    await cluster.wait_equal()
+    lines = [len(machine.lines) for machine in cluster.machines.values()]
+    await cluster.stop()
+
+    assert new != old
+    assert [31] * 3 == lines
+
+
 # One node, with the answers of the others.
 
 

@@ -183,6 +183,30 @@ MUTANTS = (
         test="test_a_cluster_is_founded_when_all_founders_see_the_same_disks",
     ),
     Mutant(
+        "let_a_restored_node_join_another_cluster",
+        Edit(
+            "ClusterDiscovery._join_if_member",
+            "directory.origin and founding.disks.get(own) != directory.disk_id",
+            "False",
+        ),
+        test="test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_same_name",
+    ),
+    Mutant(
+        "restore_over_data_unasked",
+        Edit("restore_backup", "has_data and (not may_replace)", "False"),
+        test="test_data_is_replaced_only_on_request_and_only_if_its_node_is_stopped",
+    ),
+    Mutant(
+        "leave_the_identity_in_place_while_the_log_is_moved",
+        Edit("_move_aside", "small_files(names)", "[]"),
+        test="test_an_interrupted_restore_loses_no_file_and_starts_no_partial_node",
+    ),
+    Mutant(
+        "move_replaced_files_over_earlier_ones",
+        Edit("_move_aside", "not disk.exists(path)", "True"),
+        test="test_each_restore_keeps_the_files_that_it_replaces",
+    ),
+    Mutant(
         "accept_the_directory_of_another_node",
         Edit("storage:_bind", "found != identity", "False"),
         failure=29,

@@ -18,15 +18,13 @@ import msgspec
 
 from liferaft.errors import AddressError
 from liferaft.raft.types import NodeId
-from liferaft.storage.directory import read_line, write_line
+from liferaft.storage.directory import PEERS_FILE, read_line, write_line
 from liferaft.storage.disk import Disk
 from liferaft.transport.address import parse_addresses
 
 MOVE_BACK_AFTER: Final = 10.0
 """Seconds after which a node may return to an address that it left. An earlier return means that
 two processes use the same node name, or that an old message was delayed."""
-
-_FILE: Final = "peers"
 
 _log: Final = logging.getLogger("liferaft.cluster")
 
@@ -71,7 +69,7 @@ def read_stored_peers(disk: Disk, directory: str) -> StoredPeers:
     With an empty record, all of `--peers` is treated as changed, which is correct for a first
     start. Raises `OSError`.
     """
-    path = f"{directory}/{_FILE}"
+    path = f"{directory}/{PEERS_FILE}"
     line = read_line(disk, path) if disk.exists(path) else None
     try:
         return StoredPeers() if line is None else msgspec.json.decode(line, type=StoredPeers)
@@ -81,7 +79,7 @@ def read_stored_peers(disk: Disk, directory: str) -> StoredPeers:
 
 def write_stored_peers(disk: Disk, directory: str, given: StoredPeers) -> None:
     """Store the current `--peers` in the data directory; blocking. Raises `OSError`."""
-    write_line(disk, directory, _FILE, msgspec.json.encode(given) + b"\n")
+    write_line(disk, directory, PEERS_FILE, msgspec.json.encode(given) + b"\n")
 
 
 class _Override(msgspec.Struct, frozen=True):

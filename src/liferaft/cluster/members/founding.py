@@ -9,6 +9,8 @@ identity, and takes no part in Raft until it knows its cluster:
 - A peer already belongs to a cluster that has this node as a member: the node joins that cluster.
 - A peer belongs to a cluster that does not have this node: the node waits, logs the command that
   adds it, and joins after it was added.
+- A node that was restored from a backup joins only the cluster that it founds. Its peers may still
+  belong to an earlier cluster with the same name and the same members.
 
 Correctness: a node founds a cluster only after every other founder has proposed the same disk ids,
 at a time when that founder belonged to no cluster. If the disk of a founder is replaced meanwhile,
@@ -188,7 +190,9 @@ class ClusterDiscovery:
         """Start to poll the peers if the node belongs to no cluster yet."""
         if self._directory.founding is None:
             for node_id, address in sorted(self._addresses.items()):
-                if node_id != self._own:
+                # After a restore, `--peers` may still name former members.
+                is_asked = node_id in self._founders or not self._directory.origin
+                if node_id != self._own and is_asked:
                     self._start_polling(node_id, address)
 
     def invited(self, node_id: NodeId, address: str) -> None:
@@ -286,7 +290,14 @@ class ClusterDiscovery:
     ) -> None:
         """Join the cluster of the reporting peer if that cluster lists this node as a member."""
         own, directory = self._own, self._directory
-        if own in report.retired:
+        if directory.origin and founding.disks.get(own) != directory.disk_id:
+            self._log_waiting(
+                f"{directory.path} was restored from a backup, but {report.node_id} at {address}"
+                f" belongs to cluster {founding.cluster}, which was founded without this directory."
+                " Stop that node, and restore the same backup there. If that cluster is the right"
+                f" one, move {directory.path} away instead, and add this node under a new name"
+            )
+        elif own in report.retired:
             self._on_failure(
                 Removed(
                     f"node {own} was removed from cluster {founding.cluster}, and its name cannot"
@@ -315,11 +326,6 @@ class ClusterDiscovery:
             )
         elif founding.disks.get(own) == directory.disk_id:
             await self._join(founding)
-        elif directory.origin:
-            self._log_waiting(
-                f"cluster {founding.cluster} has it as a member, but {directory.path} was restored"
-                " from a backup: move it away, and start the node again"
-            )
         else:
             await self._join(Founding(founding.cluster))
 

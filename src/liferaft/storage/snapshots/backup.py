@@ -1,11 +1,16 @@
 """Restoring a backup: the data directory of a node in a new cluster.
 
-A backup is the file of a snapshot (see `file`). The new cluster must have a different name from the
-old one, so that nodes of the two clusters never mistake each other for members.
+A backup is the file of a snapshot (see `file`). The new cluster may have the name of the old one.
+Its id differs, because each restored directory gets a new disk id, so nodes of the two clusters
+never mistake each other for members.
 """
 
+import itertools
 import secrets
+from contextlib import suppress
+from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
@@ -16,6 +21,7 @@ from liferaft.storage.directory import (
     has_identity,
     lock_directory,
     segment_numbers,
+    small_files,
     write_identity,
 )
 from liferaft.storage.disk import Disk, sync_directory
@@ -28,59 +34,121 @@ from liferaft.storage.snapshots.file import (
 )
 from liferaft.storage.snapshots.store import snapshot_directory, snapshot_name
 
+_STAGED: Final = f"restored{NEW_SUFFIX}"
+
+
+class Restored(msgspec.Struct, frozen=True):
+    """The result of a restore.
+
+    `voters` are the first members of the new cluster. `replaced` is the directory that now has the
+    files which the node had before, or is empty.
+    """
+
+    backup: SnapshotContent
+    voters: tuple[str, ...]
+    replaced: str
+
 
 def restore_backup(
-    disk: Disk, backup: str, directory: str, identity: Identity, configuration: Configuration
-) -> SnapshotContent:
+    disk: Disk,
+    backup: str,
+    directory: str,
+    identity: Identity,
+    configuration: Configuration,
+    *,
+    may_replace: bool = False,
+) -> Restored:
     """Create the data directory of one node of a new cluster that starts from a backup; blocking.
 
-    Call it for each node of the new cluster with the same backup and `configuration`. Returns the
-    content of the backup. Raises `DataDirectoryError` if the directory is not empty or the new
-    cluster has the name of the old one, `DamagedSnapshot`, and `DiskFailed`.
+    Call it for each node of the new cluster with the same backup and `configuration`. With
+    `may_replace`, the files of a node that the directory already has are moved to its subdirectory
+    `replaced-NUMBER`. After an interruption, the call can be repeated.
+
+    Raises `DataDirectoryError` if the directory is in use, or has data that may not be replaced,
+    `DamagedSnapshot`, and `DiskFailed`.
     """
     try:
         content = verify_snapshot(disk, backup)
-        if content.head.cluster_id == identity.cluster_id:
-            raise DataDirectoryError(
-                f"{backup} is a backup of cluster {identity.cluster_id}: give the new cluster"
-                " another name, so that nodes of the old cluster can never join it"
-            )
         disk.make_directory(directory)
         unlock = lock_directory(disk, directory)
         try:
-            _check_empty(disk, directory)
+            has_data = _has_data(disk, directory)
+            if has_data and not may_replace:
+                raise DataDirectoryError(
+                    f"{directory} belongs to a node already, and was not changed. Pass --replace"
+                    " to move its files to a subdirectory and restore the backup in their place"
+                )
             head = replace(
                 content.head, cluster_id=identity.cluster_id, configuration=configuration
             )
+            # Copy the backup first: it may be one of the files that are moved, and the disk may
+            # have no room for it.
+            _stage(disk, backup, directory, head)
+            replaced = _move_aside(disk, directory) if has_data else ""
             origin = f"{content.head.cluster_id} {content.head.index} {content.checksum:08x}"
-            _restore(disk, backup, directory, head, identity, origin=origin)
+            _publish(disk, directory, head, identity, origin=origin)
         finally:
             unlock()
     except StorageError:
         raise
     except OSError as error:
         raise DiskFailed(f"{backup} could not be restored to {directory}: {error}") from error
-    return content
+    return Restored(content, configuration.voters, replaced)
 
 
-def _check_empty(disk: Disk, directory: str) -> None:
+def _has_data(disk: Disk, directory: str) -> bool:
+    has_snapshots = any(not name.endswith(NEW_SUFFIX) for name in _snapshots(disk, directory))
+    has_log = bool(segment_numbers(disk.names(directory)))
+    return has_identity(disk, directory) or has_snapshots or has_log
+
+
+def _snapshots(disk: Disk, directory: str) -> list[str]:
     place = snapshot_directory(directory)
-    has_snapshots = disk.exists(place) and any(
-        not name.endswith(NEW_SUFFIX) for name in disk.names(place)
-    )
-    if has_identity(disk, directory) or has_snapshots or segment_numbers(disk.names(directory)):
-        raise DataDirectoryError(
-            f"{directory} belongs to a node already: give a directory that is empty or missing"
-        )
+    return disk.names(place) if disk.exists(place) else []
 
 
-def _restore(
-    disk: Disk, backup: str, directory: str, head: SnapshotHead, identity: Identity, *, origin: str
+def _stage(disk: Disk, backup: str, directory: str, head: SnapshotHead) -> None:
+    staged = f"{directory}/{_STAGED}"
+    try:
+        write_snapshot(disk, staged, head, read_state(disk, backup))
+    except OSError:
+        with suppress(FileNotFoundError):
+            disk.remove(staged)
+        raise
+
+
+def _move_aside(disk: Disk, directory: str) -> str:
+    """Move the files of a node to a new subdirectory, and return its path.
+
+    The directory itself stays, because it may be a mount point. The identity is moved first and the
+    log last. No node starts with a log that has no identity, so an interruption cannot let a node
+    vote with a part of its data.
+    """
+    numbered = (f"{directory}/replaced-{number}" for number in itertools.count(1))
+    target = next(path for path in numbered if not disk.exists(path))
+    disk.make_directory(snapshot_directory(target))
+    sync_directory(disk, directory)
+    names = disk.names(directory)
+    _move(disk, directory, target, small_files(names))
+    if snapshots := _snapshots(disk, directory):
+        _move(disk, snapshot_directory(directory), snapshot_directory(target), snapshots)
+    _move(disk, directory, target, [name for name in names if segment_numbers([name])])
+    return target
+
+
+def _move(disk: Disk, source: str, target: str, names: list[str]) -> None:
+    for name in names:
+        disk.rename(f"{source}/{name}", f"{target}/{name}")
+        sync_directory(disk, target)
+        sync_directory(disk, source)
+
+
+def _publish(
+    disk: Disk, directory: str, head: SnapshotHead, identity: Identity, *, origin: str
 ) -> None:
-    """Write the snapshot, then the identity: a node cannot start while the snapshot is missing."""
-    disk.make_directory(snapshot_directory(directory))
-    path = f"{snapshot_directory(directory)}/{snapshot_name(head)}"
-    write_snapshot(disk, path + NEW_SUFFIX, head, read_state(disk, backup))
-    disk.rename(path + NEW_SUFFIX, path)
-    sync_directory(disk, snapshot_directory(directory))
+    """Name the snapshot, then write the identity, which says that the directory is restored."""
+    place = snapshot_directory(directory)
+    disk.make_directory(place)
+    disk.rename(f"{directory}/{_STAGED}", f"{place}/{snapshot_name(head)}")
+    sync_directory(disk, place)
     write_identity(disk, directory, identity, disk_id=secrets.token_hex(16), origin=origin)

@@ -1,0 +1,134 @@
+"""`liferaft snapshot restore` in the folders of `liferaft init`."""
+
+import json
+import os
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import liferaft
+from liferaft.cli import main, snapshot
+from liferaft.raft.types import Configuration
+from liferaft.recipes import Store
+from liferaft.recipes.todo import Todo
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.file import SnapshotHead, verify_snapshot, write_snapshot
+from tests.cli.harness import TODO
+from tests.cli.provisioned import NODES, Provisioned
+
+
+@pytest.fixture(autouse=True)
+def in_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def provision(*voters: str, cluster: str = "liferaft") -> None:
+    """Write the folders of n1 to n3, of n4 that replaces n2, and a backup with these voters."""
+    assert 0 == main.run(["init", "n1=h1", "n2=h2", "n3=h3"])
+    assert 0 == main.run(["init", "n4=h4", "--replaces", "n2"])
+    addresses = tuple((node, f"h{node[1]}:7400") for node in voters)
+    retired = () if "n2" in voters else ("n2",)
+    members = Configuration(voters, addresses=addresses, retired=retired)
+    write_snapshot(SystemDisk(), "backup", SnapshotHead(cluster, 9, 2, members), [b"state"])
+
+
+def restore(node: str, *options: str) -> int:
+    config = f"--config=cluster/{node}/liferaft.toml"
+    return main.run(["snapshot", "restore", "backup", config, *options])
+
+
+def restored_members(node: str) -> Configuration:
+    (path,) = Path("cluster", node, "data", "snapshots").iterdir()
+    return verify_snapshot(SystemDisk(), str(path)).head.configuration
+
+
+PRESENT = (("n1", "h1:7400"), ("n3", "h3:7400"), ("n4", "h4:7400"))
+
+
+@pytest.mark.parametrize("fourth", ["n4", "n4.3f9a"])
+def test_all_nodes_take_the_voters_from_the_backup_although_their_peers_differ(fourth: str) -> None:
+    provision("n1", "n3", fourth)
+
+    for node in ("n1", "n3", "n4"):
+        assert 0 == restore(node)
+        members = restored_members(node)
+        assert (PRESENT, ("n2",)) == (members.addresses, members.retired)
+
+
+def test_a_node_that_is_newer_than_the_backup_says_how_to_name_the_voters(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    provision("n1", "n2", "n3")
+
+    assert 2 == restore("n4")
+    assert not Path("cluster/n4/data").exists()
+    advice = capsys.readouterr().err.split()[-2:]
+    for node in ("n1", "n4"):
+        assert 0 == restore(node, *advice)
+        assert PRESENT == restored_members(node).addresses
+
+
+def test_a_cluster_with_another_name_has_its_configured_peers(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    provision("n1", "n3", "n4", cluster="production")
+    capsys.readouterr()
+
+    assert 0 == restore("n1", "--json")
+    assert ["n1", "n2", "n3"] == json.loads(capsys.readouterr().out)["voters"]
+
+
+def test_root_does_not_restore_into_the_folder_of_another_user(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    provision("n1", "n2", "n3")
+    if os.geteuid() == 0:
+        os.chown("cluster/n1", 10001, -1)
+    monkeypatch.setattr(snapshot, "is_root", lambda: True)
+
+    assert 2 == restore("n1")
+    assert "sudo -u" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_a_cluster_that_lost_all_disks_and_began_again_is_restored_in_its_folders(
+    tmp_path: Path,
+) -> None:
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack, options=("--object", TODO, "--recipes"))
+        cluster.start_all()
+        client = cluster.client()
+        todo = client.connect(Todo, name="Todo")
+        stack.callback(liferaft.close, todo)
+        todo.add("milk")
+        with Store(client) as store:
+            store.put("color", "blue")
+            assert 0 == main.run(
+                ["snapshot", "save", "backup", "--config", cluster.config("admin")]
+            )
+            forgotten = store.put("color", "red")
+        for node in NODES:
+            cluster.kill(node)
+            shutil.rmtree(cluster.directory / node / "data")
+        cluster.start_all()
+
+        # One node after the other, so that the first ones meet the empty cluster.
+        for node in NODES:
+            assert 2 == restore(node, "--replace"), "the node is running"
+            cluster.kill(node)
+            assert 0 == restore(node, "--replace")
+            cluster.start(node)
+        cluster.wait_healthy()
+
+        with pytest.raises(liferaft.ClusterReplaced):
+            todo.items()
+        assert ["milk"] == [item.text for item in todo.items()]
+        with Store(cluster.client()) as store:
+            assert "blue" == store.get("color")
+            assert store.put("color", "green") > forgotten
+        cluster.init(f"n4={cluster.host('n4')}")
+        cluster.start("n4")
+        cluster.wait_for(lambda s: "n4" in s.figures and not s.figures["n4"].not_ready)
