@@ -52,7 +52,7 @@ def assert_one_line(result: subprocess.CompletedProcess[str], status: int, said:
         (["demo", "--nodes", "2"], "--nodes is 2: it must be between 3 and 9"),
         (["demo", "--loss", "1.5"], "--loss is 1.5"),
         (["demo", "extra"], "extra"),
-        (["playground", "--listen", "0.0.0.0:7481"], "use a loopback address"),
+        (["playground", "--listen", "0.0.0.0:7481"], "Use a loopback address"),
         (["playground", "missing:Class"], "missing"),
     ],
 )

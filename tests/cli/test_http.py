@@ -1,5 +1,6 @@
 """`liferaft http` reports a bad `--listen`. docs/guides/http.md tests the gateway that it runs."""
 
+import socket
 import subprocess
 import sys
 
@@ -29,3 +30,14 @@ def test_a_port_in_use_is_an_invalid_argument() -> None:
 
     assert ExitStatus.USAGE == done.returncode
     assert f"liferaft: the gateway cannot listen on {address}" in done.stderr
+
+
+def test_a_gateway_on_the_network_warns_that_it_lends_its_access(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    create_server = socket.create_server
+    monkeypatch.setattr(socket, "create_server", lambda *_, **__: create_server(("127.0.0.1", 0)))
+    options = ["--listen=0.0.0.0:0", "--allow-unauthenticated", "--timeout=0.01"]
+
+    assert ExitStatus.UNREACHABLE == main.run(["http", "127.0.0.1:1", *options])
+    assert "Warning: each process that reaches 0.0.0.0:" in capsys.readouterr().err

@@ -27,7 +27,7 @@ def opened(address: str, objects: str = "KeyValue", **settings: Any) -> EtcdProc
 @pytest.mark.parametrize(
     ("address", "settings", "message"),
     [
-        ("0.0.0.0:2379", {}, "other machines could read"),
+        ("0.0.0.0:2379", {}, "can be reached from other machines"),
         ("127.0.0.1:2379", {"tokens": "tokens.json"}, "would bypass --tokens"),
         ("127.0.0.1:2379", {"tokens": "tokens.json", "tls": Tls("a", "b")}, "would bypass"),
         ("127.0.0.1:2379", {"objects": "Counter"}, "add --recipes"),

@@ -15,6 +15,7 @@ from liferaft.dashboard import Dashboard
 from liferaft.errors import ConfigurationError
 from liferaft.ops.client import local_client
 from liferaft.transport.address import parse_address
+from liferaft.transport.exposure import Exposure
 
 LISTEN: Final = "127.0.0.1:7480"
 
@@ -54,11 +55,8 @@ def dashboard(
         Further host name under which browsers reach the dashboard; may be repeated.
     """
     at = parse_address(listen)
-    if bool(certificate) != bool(key) or not (at.is_loopback or certificate):
-        raise ConfigurationError(
-            f"the dashboard at {listen} needs both --certificate and --key, so that other machines"
-            " cannot read its token. Or leave out --listen, and reach it with `ssh -L`"
-        )
+    if bool(certificate) != bool(key):
+        raise ConfigurationError("HTTPS needs both --certificate and --key")
     app = Dashboard(
         connection.client(),
         allow_changes=allow_changes,
@@ -88,8 +86,17 @@ async def for_local_cluster(address: str) -> AsyncIterator[str]:
 
 
 @contextlib.asynccontextmanager
-async def _serving(app: Dashboard, listen: str, *tls_files: str) -> AsyncIterator[str]:
-    async with serving(app, "the dashboard", listen, *tls_files) as url:
+async def _serving(
+    app: Dashboard, listen: str, certificate: str = "", key: str = ""
+) -> AsyncIterator[str]:
+    exposure = Exposure(
+        name="the dashboard",
+        advice="Pass --certificate and --key. Or leave out --listen, and reach it with `ssh -L`",
+        lends_credentials=True,
+        is_encrypted=bool(certificate),
+        checks_clients=True,
+    )
+    async with serving(app, exposure, listen, certificate, key) as url:
         try:
             yield f"{url}#token={app.token}"
         finally:

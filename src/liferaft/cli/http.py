@@ -1,18 +1,25 @@
 """`liferaft http`: the objects of a server over HTTP and JSON."""
 
 import asyncio
+import socket
+import sys
+
+from msgspec.structs import replace
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.remote import RemoteServer
-from liferaft.errors import AddressError, NoSuchObject
+from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
-from liferaft.transport.address import Address, parse_address
+from liferaft.transport.address import parse_address
+from liferaft.transport.exposure import Exposure
+from liferaft.transport.tcp import open_listener
 
 
 def http(
     *,
     listen: str = "127.0.0.1:8080",
+    allow_unauthenticated: bool = False,
     allow_host: tuple[str, ...] = (),
     allow_origin: tuple[str, ...] = (),
     connection: ConnectionOptions = UNSET,
@@ -22,8 +29,11 @@ def http(
     Parameters
     ----------
     listen
-        Address on which to listen for HTTP. The gateway does not authenticate clients: use a
-        reverse proxy for that.
+        Address on which to listen for HTTP. The gateway does not authenticate clients, and calls
+        the server with its own token and certificate. So only loopback addresses are allowed.
+    allow_unauthenticated
+        Allow any --listen, for example behind a reverse proxy that authenticates. Each process
+        that reaches the address gets the access of the gateway.
     allow_host
         Host name under which clients reach the gateway; may be repeated. IP addresses and
         localhost are always allowed.
@@ -31,15 +41,33 @@ def http(
         Site whose web pages may call the gateway, such as https://shop.example; may be repeated.
     """
     at = parse_address(listen)
-    if at.kind != "tcp":
-        raise AddressError(f"--listen is {listen}: use a host and a port, such as 127.0.0.1:8080")
+    exposure = Exposure(
+        name="the gateway",
+        advice=(
+            "Listen on 127.0.0.1, behind a reverse proxy that authenticates the clients. If only"
+            " trusted processes can reach the address, pass --allow-unauthenticated"
+        ),
+        lends_credentials=True,
+        allows_plaintext=allow_unauthenticated,
+        allows_anyone=allow_unauthenticated,
+    )
     title = f"liferaft at {connection.address}"
     gateway = Gateway(title=title, hosts=allow_host, origins=allow_origin)
-    asyncio.run(_serve(RemoteServer(connection), gateway, at))
+    with open_listener(at, exposure) as listening:
+        at = replace(at, port=listening.getsockname()[1])
+        if not at.is_loopback:
+            print(
+                f"Warning: each process that reaches {at} can call {connection.address} with the"
+                " token and the certificate of this gateway, and the traffic is not encrypted.",
+                file=sys.stderr,
+            )
+        asyncio.run(_serve(RemoteServer(connection), gateway, listening, f"http://{at}"))
     return ExitStatus.OK
 
 
-async def _serve(server: RemoteServer, gateway: Gateway, at: Address) -> None:
+async def _serve(
+    server: RemoteServer, gateway: Gateway, listening: socket.socket, url: str
+) -> None:
     import uvicorn  # noqa: PLC0415 - an optional extra
 
     async with server:
@@ -49,10 +77,5 @@ async def _serve(server: RemoteServer, gateway: Gateway, at: Address) -> None:
         for name in names:
             remote = await server.object(name)
             gateway.host(remote.stub, remote.interface.cls, name=name)
-        config = uvicorn.Config(gateway, host=at.host, port=at.port, log_level="info")
-        try:
-            await uvicorn.Server(config).serve()
-        except SystemExit as error:  # uvicorn has logged the reason, and has its own exit statuses.
-            raise AddressError(
-                f"the gateway cannot listen on {at}. Choose another --listen"
-            ) from error
+        print(f"The gateway is at {url}", flush=True)
+        await uvicorn.Server(uvicorn.Config(gateway, log_level="info")).serve([listening])

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import socket
 import sys
 import threading
 import webbrowser
@@ -14,9 +13,10 @@ from msgspec.structs import replace
 from starlette.types import ASGIApp
 from typing_extensions import override
 
-from liferaft.errors import AddressError, ConfigurationError
+from liferaft.errors import ConfigurationError
 from liferaft.transport.address import parse_address
-from liferaft.transport.tcp import reason_of
+from liferaft.transport.exposure import Exposure
+from liferaft.transport.tcp import open_listener
 
 
 def open_page(url: str) -> None:
@@ -36,9 +36,9 @@ class _Server(uvicorn.Server):
 
 @contextlib.asynccontextmanager
 async def serving(
-    app: ASGIApp, name: str, listen: str, certificate: str = "", key: str = ""
+    app: ASGIApp, exposure: Exposure, listen: str, certificate: str = "", key: str = ""
 ) -> AsyncIterator[str]:
-    """Serve an app and yield its address. `name` is for the `AddressError` if that fails."""
+    """Serve an app and yield its address. Raises `AddressError` and `ConfigurationError`."""
     at = parse_address(listen)
     config = uvicorn.Config(
         app,
@@ -51,13 +51,7 @@ async def serving(
         config.load()
     except OSError as error:
         raise ConfigurationError(f"{certificate} and {key} cannot be used: {error}") from error
-    try:
-        family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
-        listening = socket.create_server((at.host, at.port), family=family)
-    except OSError as error:
-        reason = f"{name} cannot listen on {listen}: {reason_of(error)}"
-        raise AddressError(f"{reason}. Choose another --listen") from error
-    with listening:
+    with open_listener(at, exposure) as listening:
         host = "localhost" if at.host in ("0.0.0.0", "::") else at.host
         shown = replace(at, host=host, port=listening.getsockname()[1])
         server = _Server(config)

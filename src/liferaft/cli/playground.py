@@ -9,11 +9,10 @@ from pathlib import Path
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.pages import open_page, serving
-from liferaft.errors import AddressError
 from liferaft.ops.loader import load_objects
 from liferaft.playground import Playground
 from liferaft.playground.app import playground_app
-from liferaft.transport.address import parse_address
+from liferaft.transport.exposure import Exposure
 
 
 def playground(
@@ -34,12 +33,10 @@ def playground(
     listen
         Address for the browser. It must be a loopback address, because the page has no login.
     """
-    at = parse_address(listen)
-    if at.kind != "tcp" or not at.is_loopback:
-        raise AddressError(
-            f"--listen is {listen}: use a loopback address such as 127.0.0.1:7481, and reach it"
-            " from another machine with `ssh -L`"
-        )
+    exposure = Exposure(
+        name="the playground",
+        advice="Use a loopback address such as 127.0.0.1:7481, and reach it with `ssh -L`",
+    )
     # The nodes would log each fault, which the page shows already.
     logging.getLogger("liferaft").setLevel(logging.CRITICAL)
     sys.path.insert(0, str(Path.cwd()))  # find classes in the current directory
@@ -47,7 +44,7 @@ def playground(
     Playground(cls=type(instance)).close()  # This refuses a class that cannot be replicated.
 
     async def serve() -> None:
-        async with serving(playground_app(type(instance)), "the playground", listen) as url:
+        async with serving(playground_app(type(instance)), exposure, listen) as url:
             report(json, {"url": url}, f"The playground is at {url}")
             open_page(url)
             await asyncio.Event().wait()

@@ -37,6 +37,7 @@ from liferaft.ops.settings import (
 from liferaft.ops.status import astatus
 from liferaft.recipes import CLASSES
 from liferaft.transport.address import parse_addresses
+from liferaft.transport.exposure import Exposure, check_exposure
 
 RESTART_PAUSE: Final = 5.0
 """Seconds before a killed node is started again, so that the user can watch the failover."""
@@ -155,11 +156,12 @@ def optional_dashboard(address: str, *, is_wanted: bool) -> AbstractAsyncContext
 
 def _addresses(text: str, count: int | None) -> dict[str, str]:
     given = parse_addresses(text)
-    if not all(each.kind == "tcp" and each.is_loopback for each in given):
-        raise ConfigurationError(
-            f"the configured address is {text}, but `liferaft up` listens only on this machine:"
-            f" pass --address {ADDRESS_DEFAULT}, or use `liferaft node`"
-        )
+    advice = f"`liferaft up` listens only on this machine: pass --address {ADDRESS_DEFAULT}"
+    exposure = Exposure(name="the cluster", advice=f"{advice}, or use `liferaft node`")
+    for each in given:
+        if each.kind != "tcp":
+            raise ConfigurationError(f"the configured address is {text}, but {advice}")
+        check_exposure(each, exposure)
     count, last = count or len(given), given[-1]
     chosen = [*given, *(replace(last, port=last.port + step) for step in range(1, count))][:count]
     return {f"n{number}": str(each) for number, each in enumerate(chosen, 1)}

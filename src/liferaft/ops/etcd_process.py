@@ -8,7 +8,6 @@ clients wait instead of being refused while the process starts. The process is `
 import asyncio
 import importlib.util
 import logging
-import socket
 import subprocess
 import sys
 from collections.abc import Mapping
@@ -22,7 +21,8 @@ from liferaft.errors import AddressError, ConfigurationError
 from liferaft.ops.settings import ClientSettings
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
-from liferaft.transport.tcp import reason_of
+from liferaft.transport.exposure import Exposure
+from liferaft.transport.tcp import open_listener
 from liferaft.transport.tls import Tls
 
 CALL_TIMEOUT: Final = 7.0
@@ -66,21 +66,22 @@ class EtcdProcess:
             raise AddressError(f"--etcd-listen is {address}: give host:port")
         if "KeyValue" not in objects:
             raise ConfigurationError("--etcd-listen needs the object KeyValue: add --recipes")
-        if not (at.is_loopback or config.tls or config.is_insecure):
-            raise ConfigurationError(
-                f"other machines could read and change all keys at {address}: use TLS with client"
-                " certificates (see `liferaft init`), listen on 127.0.0.1, or pass --insecure"
-            )
-        if config.tokens and not (config.is_insecure or (config.tls and config.tls.authority)):
+        checks_clients = bool(config.tls and config.tls.authority)
+        if config.tokens and not (config.is_insecure or checks_clients):
             raise ConfigurationError(
                 "etcd's clients send no token, so --etcd-listen would bypass --tokens: require"
-                " client certificates with --tls-authority, or pass --insecure"
+                " client certificates with --tls-authority. On 127.0.0.1, --insecure also allows it"
             )
-        family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
-        try:
-            self._listener = socket.create_server((at.host, at.port), family=family, backlog=1024)
-        except OSError as error:
-            raise AddressError(f"--etcd-listen cannot use {address}: {reason_of(error)}") from error
+        exposure = Exposure(
+            name="the etcd API",
+            advice="Use TLS with client certificates (see `liferaft init`), or listen on 127.0.0.1",
+            # Without tokens, it offers no more than the node's own port would.
+            lends_credentials=bool(config.tokens),
+            is_encrypted=config.tls is not None,
+            checks_clients=checks_clients,
+            allows_plaintext=config.is_insecure,
+        )
+        self._listener = open_listener(at, exposure)
         self._closed = close_on_fork(self._listener.fileno())
         self._config = config
         is_wildcard = at.host in ("0.0.0.0", "::") and own.kind == "tcp"

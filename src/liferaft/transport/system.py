@@ -7,6 +7,7 @@ from liferaft.errors import AddressError, ConfigurationError
 from liferaft.operating_system import HAS_UNIX_SOCKETS
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.exposure import Exposure, check_exposure
 from liferaft.transport.names import NameConnector
 from liferaft.transport.stream import FRAME_TIMEOUT
 from liferaft.transport.tcp import connect_tcp, listen_tcp
@@ -72,14 +73,15 @@ class SystemNetwork:
                 accept,
                 frame_timeout=self._frame_timeout,
             )
+        exposure = Exposure(
+            name="the server",
+            advice="Use TLS (tls=, --tls-certificate), or pass is_insecure=True (--insecure)",
+            is_encrypted=self.tls is not None,
+            allows_plaintext=self._is_insecure,
+        )
+        check_exposure(address, exposure)
         if self.tls is not None:
             self.server_credentials = Credentials(self.tls, is_server=True)
-        elif not (self._is_insecure or address.is_loopback):
-            raise AddressError(
-                f"{address} can be reached from other machines, and without TLS every process there"
-                " could read the traffic and make calls. Use TLS (tls=, --tls-certificate), or pass"
-                " is_insecure=True (--insecure) to allow this"
-            )
         return await listen_tcp(
             address,
             accept,

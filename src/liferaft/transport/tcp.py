@@ -16,6 +16,7 @@ from typing import Any
 from liferaft.errors import AddressError, Unreachable
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
+from liferaft.transport.exposure import Exposure, check_exposure
 from liferaft.transport.names import resolve
 from liferaft.transport.stream import StreamListener, StreamShares, StreamTransport
 from liferaft.transport.tls import HANDSHAKE_TIMEOUT, Credentials
@@ -100,7 +101,7 @@ async def listen_tcp(
     if credentials is not None:
         options.update(ssl=credentials.context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT)
     try:
-        sockets = _bind(await resolve(address), address.port)
+        sockets = _bind(address, await resolve(address))
     except (OSError, UnicodeError) as error:
         raise AddressError(_advice(address, error)) from error
     bound = Address(kind="tcp", host=address.host, port=sockets[0].getsockname()[1])
@@ -108,7 +109,30 @@ async def listen_tcp(
     return StreamListener(servers, bound)
 
 
-def _bind(ips: list[str], port: int) -> list[socket.socket]:
+def open_listener(address: Address, exposure: Exposure) -> socket.socket:
+    """Return a listening socket for a server of another protocol, such as HTTP; blocking.
+
+    Raises `AddressError` if `check_exposure` refuses the address, or if it cannot be used.
+    """
+    if address.kind != "tcp":
+        raise AddressError(f"{exposure.name} cannot listen on {address}: give host:port")
+    check_exposure(address, exposure)
+    try:
+        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        first, *others = _bind(address, list(dict.fromkeys(str(each[4][0]) for each in found)))
+    except OSError as error:
+        advice = "Check whether it already runs, or choose another address"
+        if error.errno != errno.EADDRINUSE:
+            advice = "Check the address"
+        raise AddressError(
+            f"{exposure.name} cannot listen on {address}: {reason_of(error)}. {advice}"
+        ) from error
+    for each in others:
+        each.close()
+    return first
+
+
+def _bind(address: Address, ips: list[str]) -> list[socket.socket]:
     """Return a listening socket for each address that this machine has; raises `OSError`.
 
     The event loop could bind the sockets itself, but uvloop would start the thread pool of libuv
@@ -116,6 +140,10 @@ def _bind(ips: list[str], port: int) -> list[socket.socket]:
     does not have.
     """
     sockets: list[socket.socket] = []
+    port = address.port
+    if address.is_loopback:
+        # The name localhost has passed `check_exposure`, but a resolver may map it to any address.
+        ips = [ip for ip in ips if Address("tcp", ip).is_loopback]
     with contextlib.ExitStack() as on_error:
         # Bind IPv4 addresses first. With port 0 only one address is bound, and most programs try
         # 127.0.0.1 first for localhost.

@@ -7,7 +7,6 @@ responses contain no data of the hosted objects, so they need no token and accep
 
 import asyncio
 import concurrent.futures
-import errno
 import logging
 import socket
 import socketserver
@@ -20,13 +19,14 @@ from typing import Any, Final, TypeVar
 
 from typing_extensions import override
 
-from liferaft.errors import AddressError, ConfigurationError, StubClosed
+from liferaft.errors import ConfigurationError, StubClosed
 from liferaft.ops.monitoring.recorder import Recorder
 from liferaft.ops.monitoring.service import StatusService
 from liferaft.ops.watchdog import STUCK_AFTER
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
-from liferaft.transport.tcp import reason_of
+from liferaft.transport.exposure import Exposure
+from liferaft.transport.tcp import open_listener
 
 ResultT = TypeVar("ResultT")
 
@@ -49,9 +49,7 @@ class Endpoints(socketserver.ThreadingTCPServer):
     Raises `AddressError` if it cannot listen, and `ConfigurationError` without prometheus-client.
     """
 
-    allow_reuse_address = True
     daemon_threads = True
-    request_queue_size = 128
 
     def __init__(self, address: str, recorder: Recorder) -> None:
         try:
@@ -60,17 +58,11 @@ class Endpoints(socketserver.ThreadingTCPServer):
             raise ConfigurationError(
                 f"--http-listen needs the package {error.name}: pip install 'liferaft[prometheus]'"
             ) from error
-        at = parse_address(address)
-        if at.kind != "tcp":
-            raise AddressError(f"--http-listen is {address}: give host:port")
-        self.address_family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
-        try:
-            super().__init__((at.host, at.port), _Handler)
-        except OSError as error:
-            reason = reason_of(error)
-            if error.errno == errno.EADDRINUSE:
-                reason += ". Check whether this node already runs"
-            raise AddressError(f"--http-listen cannot use {address}: {reason}") from error
+        exposure = Exposure(name="--http-listen", serves_data=False)
+        listening = open_listener(parse_address(address), exposure)
+        super().__init__(listening.getsockname(), _Handler, bind_and_activate=False)
+        self.socket.close()
+        self.socket = listening
         self.service: StatusService | None = None
         """None until the node has read its data directory."""
         self._exposition = exposition
