@@ -1,6 +1,8 @@
 """Scheduled backups of a real node, and `liferaft snapshot dump`."""
 
 import json
+import re
+import shutil
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -27,13 +29,16 @@ def test_a_node_keeps_its_newest_backups_and_reports_a_failure_until_it_ends(
     with liferaft.Node(
         TodoList, data=tmp_path / "n1", backup_directory=directory, backup_interval=1, backup_keep=2
     ) as node:
-        prefix = f"liferaft-{liferaft.status(node.address).nodes['n1'].cluster[:6]}-n1-"
+        node.stub(TodoList, timeout=60).add("milk")
+        assert wait_until(lambda: any(directory.glob("*.backup")))
+        first = min(directory.glob("*.backup")).name
+        assert re.fullmatch(r"liferaft-[0-9a-f]{16}-n1-\d{8}T\d{6}Z\.backup", first)
+        prefix = first.removesuffix(first.rpartition("-")[2])
         old = [directory / f"{prefix}2020010{day}T000000Z.backup" for day in (1, 2)]
         foreign = [directory / f"{prefix}{day}T000000Z.backup" for day in (20201399, 29990101)]
         foreign += [directory / "liferaft-former-n1-20200101T000000Z.backup", directory / "notes"]
         for each in (*old, *foreign):
             each.touch()
-        node.stub(TodoList, timeout=60).add("milk")
         assert wait_until(lambda: len(own()) == 2 and not set(old) & set(own()))
 
         # A directory in the place of the temporary file makes each attempt fail.
@@ -56,6 +61,33 @@ def test_a_node_keeps_its_newest_backups_and_reports_a_failure_until_it_ends(
     assert 0o600 == own()[-1].stat().st_mode & 0o777
     assert 0 == main.run(["snapshot", "dump", str(own()[-1])])
     assert "milk" in json.dumps(json.loads(capsys.readouterr().out)["objects"]["TodoList"])
+
+
+def test_a_cluster_that_is_founded_again_keeps_the_backups_of_the_lost_one(tmp_path: Path) -> None:
+    data, directory = tmp_path / "n1", tmp_path / "backups"
+    seen: set[Path] = set()
+
+    def found_and_write(count: int) -> set[Path]:
+        """Run a new cluster until `count` new files have appeared; return the remaining files."""
+        wanted = len(seen) + count
+
+        def has_written() -> bool:
+            seen.update(directory.glob("*.backup"))
+            return len(seen) >= wanted
+
+        with liferaft.Node(
+            TodoList, data=data, backup_directory=directory, backup_interval=1, backup_keep=1
+        ) as node:
+            node.stub(TodoList, timeout=60).add("milk")
+            assert wait_until(has_written)
+        shutil.rmtree(data)
+        return set(directory.glob("*.backup"))
+
+    of_lost_cluster = found_and_write(1)
+    of_both = found_and_write(3)
+
+    assert of_lost_cluster < of_both
+    assert len(of_both) < len(seen), "the new cluster must delete its own old backups"
 
 
 def test_a_restart_writes_no_backup_before_the_next_one_is_due(tmp_path: Path) -> None:

@@ -60,10 +60,9 @@ class Backups:
 
     @property
     def _prefix(self) -> str:
-        # A cluster that is founded again after a disaster has the same name, but another id. It
-        # must not delete the backups of its predecessor.
-        status = self._node.status()
-        return re.sub(r"[^\w.-]", "_", f"{status.cluster_id}-{status.cluster[:6]}-{self._name}-")
+        # A cluster that is founded again after a disaster has the same name, and must not delete
+        # the backups of its predecessor. So use the whole unique id, which begins with the name.
+        return re.sub(r"[^\w.-]", "_", f"{self._node.member_table.cluster}-{self._name}-")
 
     async def run(self) -> None:
         """Write a backup whenever one is due, until this is cancelled."""
