@@ -34,6 +34,7 @@ library has a class with the same meaning, the exception derives from that class
     |-- ProtocolError                    the other process violated the protocol
     |-- StorageError (OSError)
     |   |-- DataDirectoryError           the data directory is locked, or belongs to another node
+    |   |   `-- OutdatedDirectory        the directory lacks data that its node has acknowledged
     |   |-- DamagedLog                   a record before the end of the log is damaged
     |   |-- DamagedSnapshot              the snapshot is damaged or of an unknown format
     |   |-- DiskFull                     writes wait for space; no acknowledged write is lost
@@ -282,6 +283,14 @@ class StorageError(LiferaftError, OSError):
 
 class DataDirectoryError(StorageError):
     """The data directory is in use by another process, or belongs to another cluster or node."""
+
+
+class OutdatedDirectory(DataDirectoryError):
+    """The data directory lacks votes or entries that its node has acknowledged.
+
+    It is an older copy, or a new directory in the place of a lost one. No restart can cure this:
+    the node must be replaced by a new member.
+    """
 
 
 class DamagedLog(StorageError):

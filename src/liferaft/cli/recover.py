@@ -57,6 +57,9 @@ def _report(survivor: Survivor, cluster: str, *, is_done: bool) -> str:
         f"Entries after {last.index} are lost, even if they were acknowledged. Entries up to"
         f" {last.index} become part of the new cluster, even if they were not acknowledged.\n"
     )
+    if survivor.exclusion is not None:
+        why = "is outdated" if survivor.exclusion == "outdated" else "belongs to a removed node"
+        found += f"This directory {why}, so any other member probably has more of the log.\n"
     if is_done:
         return (
             f"{found}The node is now the only voter of cluster {cluster}. Start it with --cluster"

@@ -44,6 +44,7 @@ from liferaft.cluster.engine.snapshots import (
 from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.inbox import Inbox
 from liferaft.cluster.members.envelope import LEVEL, NodeInfo
+from liferaft.cluster.members.exclusion import exclusion_for, removed_error, store_exclusion
 from liferaft.cluster.members.founding import (
     IDENTITY_OBJECT,
     ClusterDiscovery,
@@ -168,8 +169,9 @@ class ClusterNode:
         If the cluster is new, this method does not wait for its first members to found it.
 
         Raises `DataDirectoryError` or `DamagedLog` if the data directory cannot be used,
-        `ConfigurationError` if the cluster uses features that this program does not have, and
-        `AddressError` if the node cannot listen. Everything that was started is then stopped.
+        `Removed` if the node was removed, `ConfigurationError` if the cluster uses features that
+        this program does not have, and `AddressError` if the node cannot listen. Everything that
+        was started is then stopped.
         """
         try:
             await self._start()
@@ -222,6 +224,8 @@ class ClusterNode:
         )
         self._parts.push_async_callback(discovery.stop)
         self._make_parts(driver, peers)
+        # This runs right after the driver has stopped: closing the connections can take long.
+        self._parts.push_async_callback(self._store_exclusion, directory)
         # The driver is stopped first. Otherwise it would keep running while the other components
         # stop, and could restart their tasks.
         self._parts.push_async_callback(self._stop_driver, driver)
@@ -376,6 +380,13 @@ class ClusterNode:
         await driver.stop()
         self._driver = None
         await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _store_exclusion(self, directory: DataDirectory) -> None:
+        exclusion = exclusion_for(self.failure)
+        # A directory without a cluster has no vote. Its node may have asked the wrong cluster, or
+        # may get a new name at its next start.
+        if exclusion is not None and self.is_in_cluster:
+            await store_exclusion(self._disk, directory, exclusion)
 
     def _fail(self, error: LiferaftError) -> None:
         """Report that the node cannot continue; only the first error is kept.
@@ -540,12 +551,7 @@ class ClusterNode:
             {node: self.addresses[node] for node, _ in configuration.addresses if node != own}
         )
         if effect.is_committed and own in configuration.retired:
-            self._fail(
-                Removed(
-                    f"node {own} was removed from cluster {self.config.cluster_id}:"
-                    f" its name cannot be used again, and {self.config.data} is no longer needed"
-                )
-            )
+            self._fail(removed_error(self.config.data, own, self.config.cluster_id))
 
     def _announce_members(self) -> None:
         known = [node for node in members(self.configuration) if node in self.addresses]

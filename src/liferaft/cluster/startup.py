@@ -15,6 +15,7 @@ from liferaft.cluster.engine.snapshots import SnapshotMachine
 from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.members.addresses import Addresses, read_stored_peers, write_stored_peers
 from liferaft.cluster.members.envelope import NodeInfo
+from liferaft.cluster.members.exclusion import check_not_excluded
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.errors import DiskFailed
 from liferaft.raft.core import RaftCore
@@ -65,8 +66,9 @@ async def recover_node(
     """Open the data directory, and restore `machine` from the newest snapshot.
 
     `parts` closes the opened files, also if this function raises. `level` is the feature level of
-    this program. Raises `DataDirectoryError` or `DamagedLog` if the directory cannot be used, and
-    `ConfigurationError` if the cluster uses features that this program does not have.
+    this program. Raises `DataDirectoryError` or `DamagedLog` if the directory cannot be used,
+    `Removed` if the node was removed, and `ConfigurationError` if the cluster uses features that
+    this program does not have.
     """
     own = config.node_id
     directory = await open_directory(
@@ -76,6 +78,7 @@ async def recover_node(
         disk_id=f"{random.getrandbits(128):032x}",
     )
     parts.callback(directory.close)
+    await disk.run(partial(check_not_excluded, disk, directory))
     store = await open_snapshots(disk, config.data, config.cluster_id)
     wal, recovered = await WriteAheadLog.open(
         disk,

@@ -23,6 +23,7 @@ from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
+from liferaft.cluster.members.exclusion import exclusion_for, exclusion_path
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import (
     DataDirectoryError,
@@ -30,6 +31,7 @@ from liferaft.errors import (
     DiskFull,
     InvariantViolated,
     LiferaftError,
+    OutdatedDirectory,
     Removed,
     StorageError,
 )
@@ -187,6 +189,8 @@ class World:
         self._drivers: dict[NodeId, Driver] = {}
         self._stopping: list[NodeId] = []
         self._dead: dict[NodeId, bool] = {}
+        # The nodes that ended with a verdict that each later start must repeat.
+        self._excluded: dict[NodeId, LiferaftError] = {}
         self.triggers: Final = Triggers()
         self._peers: dict[NodeId, dict[NodeId, str]] = {}
         names = tuple(f"n{number + 1}" for number in range(node_count))
@@ -252,8 +256,8 @@ class World:
     async def start(self, node_id: NodeId) -> bool:
         """Start a node that is down, with the content of its disk; return whether it runs.
 
-        A node must refuse to start if its disk is damaged or fails. Any other failure is a
-        violation.
+        A node must refuse to start if its disk is damaged or fails, or if it was excluded from the
+        cluster. Any other failure is a violation.
         """
         if node_id not in self.down:
             return False  # the node is already running, is stopping, or must stay down
@@ -271,11 +275,15 @@ class World:
         error = starting.exception()
         if error is not None:
             del self.nodes[node_id]
-            if not isinstance(error, StorageError):
+            if not isinstance(error, StorageError | Removed):
                 raise error
             self.fault_log.begin(node_id, "down", f"it did not start: {error}")
             self._explain(node_id, error)
+            self._end_exclusion(node_id, error)
             return False
+        if node_id in self._excluded:
+            verdict = self._excluded[node_id]
+            self.violate(InvariantViolated(f"lasting exclusion: {node_id} runs after: {verdict}"))
         if self.damage.is_damaged(node_id):
             self.marks.hit("a node starts correctly on a damaged disk")
         self.fault_log.end(node_id, "down")
@@ -284,6 +292,21 @@ class World:
             for observer in self.observers:
                 observer.node_started(node_id, node.driver.core, lambda: running_loop().true_time)
         return True
+
+    def _end_exclusion(self, node_id: NodeId, refusal: LiferaftError) -> None:
+        """Retire a removed node that has refused to start, or let an outdated one try again.
+
+        An operator would replace the outdated node. The simulation deletes its verdict instead, so
+        that runs without membership changes can continue. That is safe only because the disk faults
+        discard no data that the cluster needs (`DiskDamage.can_lose_data`).
+        """
+        if isinstance(refusal, Removed):
+            self.marks.hit("a removed node refuses to start again")
+            self.retire(node_id)
+        elif isinstance(refusal, OutdatedDirectory):
+            self.marks.hit("a node with an outdated disk refuses to start again")
+            self._excluded.pop(node_id, None)
+            self.disks[node_id].forget(exclusion_path(DATA, "outdated"))
 
     def _make_node(self, node_id: NodeId) -> ClusterNode:
         self._start_counts[node_id] += 1
@@ -381,10 +404,16 @@ class World:
         self._stopping.append(node_id)
         self._forget_life(node_id)
         self.resume(node_id)
+        disk = self.disks[node_id]
+        failures_before = disk.failures
         try:
             await node.stop()
         finally:
             self._stopping.remove(node_id)
+        is_excluded = exclusion_for(node.failure) is not None and node.is_in_cluster
+        if node.failure is not None and is_excluded and disk.failures == failures_before:
+            self._excluded[node_id] = node.failure
+            disk.crash()  # The verdict must survive a power cut.
 
     def pause(self, node_id: NodeId) -> None:
         """Stop a node's machine until `resume`. Its clock continues."""
@@ -426,11 +455,16 @@ class World:
         self._explain(node_id, failure)
         await self.stop_cleanly(node_id)
         if isinstance(failure, Removed):
-            self.retire(node_id)
+            if node_id in self._excluded:
+                await self.start(node_id)  # It must refuse.
+            if node_id in self.down:
+                self.retire(node_id)
         elif isinstance(failure, StorageError):
-            await asyncio.sleep(0.3)
-            if node_id not in self.nodes and not self.damage.is_damaged(node_id):
-                await self.start(node_id)
+            # An excluded node refuses its first start; see `_end_exclusion`.
+            for _ in range(2 if node_id in self._excluded else 1):
+                await asyncio.sleep(0.3)
+                if node_id not in self.nodes and not self.damage.is_damaged(node_id):
+                    await self.start(node_id)
 
     def _explain(self, node_id: NodeId, failure: LiferaftError) -> None:
         """Count a failure that an injected fault explains; report any other one as a violation."""

@@ -120,6 +120,34 @@ MUTANTS = (
         test="test_a_node_with_an_older_copy_of_its_data_stops_and_does_not_vote",
     ),
     Mutant(
+        "forget_an_exclusion",
+        Edit(
+            "recover_node", "await disk.run(partial(check_not_excluded, disk, directory))", "pass"
+        ),
+        failure=28,
+        test="test_an_older_copy_does_not_vote_at_its_second_start",
+        simulation={"profile": "disk"},
+    ),
+    Mutant(
+        "do_not_sync_an_exclusion",
+        Edit("store_exclusion", "sync_directory(disk, directory.path)", "pass"),
+        failure=28,
+        test="test_an_older_copy_does_not_vote_at_its_second_start",
+        simulation={"changes": "all"},
+    ),
+    Mutant(
+        "exclude_a_directory_without_a_cluster",
+        Edit("ClusterNode._store_exclusion", "self.is_in_cluster", "True"),
+        failure=28,
+        test="test_a_directory_without_a_cluster_records_no_exclusion",
+    ),
+    Mutant(
+        "keep_an_exclusion_after_a_recovery",
+        Edit("recover_alone", "delete_exclusion(disk, directory)", "None"),
+        failure=28,
+        test="test_only_a_recovery_lets_an_excluded_directory_start",
+    ),
+    Mutant(
         "join_with_another_disk",
         Edit(
             "ClusterDiscovery._join_if_member",

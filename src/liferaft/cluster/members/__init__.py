@@ -9,5 +9,6 @@ name always means the same node of the same cluster, with a disk that forgets no
 - `addresses`: which address of a node is valid
 - `peers_option`: warns if `--peers` differs from the members
 - `stale_disk`: stops a node whose data directory is an older copy
+- `exclusion`: keeps such a node, and a removed one, from starting again
 - `force_new`: makes a new cluster from one node after the loss of the majority (`liferaft recover`)
 """

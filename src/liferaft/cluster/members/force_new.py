@@ -10,6 +10,7 @@ from typing import Self
 
 import msgspec
 
+from liferaft.cluster.members.exclusion import Exclusion, delete_exclusion, stored_exclusion
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.configuration import decoded, encoded, members
 from liferaft.raft.types import CONFIGURATION, Configuration, Entry, EntryId, HardState
@@ -23,13 +24,15 @@ from liferaft.storage.wal.log import WriteAheadLog
 class Survivor(msgspec.Struct, frozen=True):
     """A summary of a surviving node's disk. `last` identifies the last entry of its log.
 
-    `others` are the other members in the last configuration on the disk.
+    `others` are the other members in the last configuration on the disk. `exclusion` says why
+    the old cluster no longer accepted this node, if the node was told.
     """
 
     identity: Identity
     last: EntryId
     hard_state: HardState
     others: tuple[str, ...]
+    exclusion: Exclusion | None
 
 
 async def survey(disk: Disk, directory: str) -> Survivor:
@@ -61,6 +64,8 @@ async def recover_alone(disk: Disk, directory: str, cluster_id: str) -> Survivor
         try:
             await disk.run(lambda: change_cluster(disk, directory, cluster_id))
             await disk.run(lambda: found_alone(disk, directory, cluster_id))
+            # Only now: after an interruption, the node must not start in its old cluster.
+            await disk.run(lambda: delete_exclusion(disk, directory))
         except StorageError:
             raise
         except OSError as error:
@@ -108,6 +113,7 @@ class _Locked:
             last=EntryId(last_term, recovered.last),
             hard_state=recovered.hard_state,
             others=tuple(n for n in members(configuration) if n != self._identity.node_id),
+            exclusion=await disk.run(lambda: stored_exclusion(disk, directory)),
         )
 
     async def append_configuration(self) -> None:

@@ -31,7 +31,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.cluster.tasks import cancel_and_wait
-from liferaft.errors import DataDirectoryError, DiskFailed, LiferaftError, Removed
+from liferaft.errors import DiskFailed, LiferaftError, OutdatedDirectory, Removed
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.rpc.context.deadline import deadline
@@ -319,7 +319,7 @@ class ClusterDiscovery:
             # The peer knows this node's name with a different disk. Either the data directory was
             # replaced, or the peer belongs to an unrelated cluster that uses the same names.
             self._on_failure(
-                DataDirectoryError(
+                OutdatedDirectory(
                     f"{wrong_directory_error(directory.path, own, founding.cluster)}. If {own} is a"
                     f" node of a new cluster, {address} belongs to another cluster: correct --peers"
                 )
@@ -380,9 +380,9 @@ async def identify(reach: Reach, address: str, seconds: float = ASK_SECONDS) -> 
             return await source.identify()
 
 
-def wrong_directory_error(path: str, node_id: NodeId, cluster: str) -> DataDirectoryError:
+def wrong_directory_error(path: str, node_id: NodeId, cluster: str) -> OutdatedDirectory:
     """Return the error of a node whose data directory is not the one that its cluster knows."""
-    return DataDirectoryError(
+    return OutdatedDirectory(
         f"{path} is not the data directory with which node {node_id} took part in cluster"
         f" {cluster}: it was deleted or replaced, or another node has the same --id. Put the"
         f" directory back, or {replacement_advice(node_id)}"

@@ -12,6 +12,7 @@ two ways:
 
 Raft assumes that disks never forget, so this check is an addition, and it has limits. It finds
 nothing if the members that know the newer entries have restarted too, or do not answer in time.
+Once it has found an older copy, `exclusion` keeps the node from starting again.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.envelope import NOTHING
 from liferaft.cluster.members.founding import Reach, replacement_advice
 from liferaft.cluster.members.member_table import MemberTable
-from liferaft.errors import DataDirectoryError, LiferaftError
+from liferaft.errors import LiferaftError, OutdatedDirectory
 from liferaft.raft.configuration import members
 from liferaft.raft.messages import Message, RequestVote, RequestVoteReply
 from liferaft.raft.types import EntryId, NodeId
@@ -56,7 +57,7 @@ class StaleDiskCheck:
         if acknowledged <= EntryId(core.current_term, core.last_index):
             return True
         self._driver.fail(
-            DataDirectoryError(
+            OutdatedDirectory(
                 f"{self._path} was set back to an older copy: another member saw node {own} at"
                 f" term {acknowledged.term} and log index {acknowledged.index}, but the directory"
                 f" has term {core.current_term} and last index {core.last_index}. The node cannot"

@@ -168,6 +168,7 @@ MARKS: Final = (
     "a node ends while it starts",
     "a node starts after its disk was lost",
     "a node detects that its disk is outdated, and ends",
+    "a node with an outdated disk refuses to start again",
     "a stopping leader transfers leadership",
     "running replicas compare as equal",
 )

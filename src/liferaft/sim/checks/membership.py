@@ -29,6 +29,7 @@ MEMBER_MARKS: Final = (
     "leadership is transferred",
     "a leadership transfer fails",
     "a removed node is notified, and ends",
+    "a removed node refuses to start again",
     "a removed node restarts, and is notified",
     "a removed node never restarts",
     "a removed node knows no current member",

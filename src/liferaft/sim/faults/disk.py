@@ -10,7 +10,8 @@ the damage after a short time.
 A voter whose disk is lost or replaced by an old copy forgets its votes and entries. The voter
 detects the loss and stops when it gets a message from a node that remembers its acknowledgements.
 But nodes forget those acknowledgements when they restart. So these faults are injected only while
-all other nodes have every entry that the voter had acknowledged.
+all other nodes have every entry that the voter had acknowledged. A voter that has detected the loss
+must refuse its next start, also when the other nodes have restarted meanwhile.
 """
 
 import asyncio
