@@ -81,7 +81,7 @@ def test_a_node_starts_from_a_directory_that_was_stopped_gracefully(
 def test_a_node_executes_the_log_of_a_killed_node(
     release: Path, program: Any, tmp_path: Path
 ) -> None:
-    """With other recipes or another Python, the operator must allow this, so the test does."""
+    """With a new version of a recipe or another Python, the operator must allow this."""
     data = shutil.copytree(release / "killed", tmp_path / "data")
 
     with node_of(program, data, accept_changed_code=True) as node:

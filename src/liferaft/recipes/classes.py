@@ -1,4 +1,8 @@
-"""The classes that a node hosts as the recipes."""
+"""The classes that a node hosts as the recipes.
+
+Nodes identify a recipe by its name and its `liferaft_version`, not by its source. Raise the version
+with each change of its state, or of the effect or the result of a command.
+"""
 
 from typing import Final
 

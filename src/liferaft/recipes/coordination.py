@@ -85,6 +85,8 @@ class _Session(Struct):
 class Coordination:
     """Sessions and their claims. `session` is the result of `open`."""
 
+    liferaft_version = 1
+
     def __init__(self) -> None:
         self._sessions: dict[int, _Session] = {}
         self._names: table.Table[_Name] = []

@@ -19,6 +19,8 @@ class _Count(Struct, frozen=True, gc=False, array_like=True):
 class Counter:
     """Integers of 64 bits. Each begins at 0, and a counter at 0 needs no memory."""
 
+    liferaft_version = 1
+
     def __init__(self) -> None:
         self._counts: table.Table[_Count] = []
 

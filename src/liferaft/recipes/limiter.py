@@ -38,6 +38,8 @@ class Share(Struct, frozen=True):
 class RateLimiter:
     """Named token buckets."""
 
+    liferaft_version = 1
+
     def __init__(self) -> None:
         self._full_at: dict[str, float] = {}
 

@@ -144,6 +144,8 @@ class _Due(Struct, frozen=True, gc=False, array_like=True):
 class JobQueue:
     """Queues with priorities, delays, retries and dead letters. A queue needs no creation."""
 
+    liferaft_version = 1
+
     def __init__(self) -> None:
         self._jobs: table.Table[Job] = []
         self._places: table.Table[_Place] = []

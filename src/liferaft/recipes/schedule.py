@@ -51,6 +51,8 @@ class _Schedule(Struct):
 class Schedule:
     """The claimed run times of named schedules."""
 
+    liferaft_version = 1
+
     def __init__(self) -> None:
         self._schedules: dict[str, _Schedule] = {}
         self._last_token: int = 0

@@ -48,6 +48,8 @@ class Todo(Protocol):
 class TodoList:
     """The object that is served or replicated."""
 
+    liferaft_version = 1
+
     def __init__(self) -> None:
         self._items: dict[int, Item] = {}
 

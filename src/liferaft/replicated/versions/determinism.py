@@ -15,6 +15,7 @@ import enum
 import functools
 import importlib.metadata
 import inspect
+import itertools
 import os
 import random
 import re
@@ -31,6 +32,7 @@ from liferaft.replicated.versions.fingerprint import (
     Scope,
     Walk,
     dotted,
+    is_recipe,
     nodes_of,
     registered,
     walk_of,
@@ -73,10 +75,11 @@ def environment_of(classes: Iterable[type]) -> dict[str, str]:
     """Return the versions of Python and of the libraries, and the constants that the classes use.
 
     A constant is given as a checksum, because it may be a secret. Constants that only queries use
-    are left out, such as the time at which the process started.
+    are left out, such as the time at which the process started. A recipe adds nothing, because its
+    declared version stands for its behaviour with all libraries that liferaft accepts.
     """
     found = {"python": "{}.{}".format(*sys.version_info)}
-    for cls in classes:
+    for cls in itertools.filterfalse(is_recipe, classes):
         for package in sorted(walk_of(cls).libraries - sys.stdlib_module_names - {"", "liferaft"}):
             found |= _distributions_of(package)
         found |= _constants_of(cls)

@@ -15,9 +15,10 @@ If it is unclear whether a statement affects the class, the fingerprint includes
 change of the fingerprint only causes a pause during an upgrade. A code change that the fingerprint
 misses could alter results that clients have already received.
 
-Code of liferaft is excluded, except that a recipe's fingerprint covers `liferaft.recipes`, and that
-of another class of liferaft covers its module. Otherwise each new release of liferaft would change
-the fingerprint of every class.
+Code of liferaft is excluded, or each new release of liferaft would change the fingerprint of every
+class. A recipe is identified by its name and its `liferaft_version` instead, also as a part of a
+user's class. `tests/releases` forces a decision about the version at each edit of a recipe.
+The fingerprint of another class of liferaft, such as one of the simulator, covers its module.
 """
 
 import ast
@@ -72,7 +73,21 @@ def walk_of(cls: type) -> "Walk":
 
 def class_fingerprint(cls: type) -> str:
     """Return the fingerprint of one class, as hexadecimal digits."""
-    return walk_of(cls).fingerprint
+    return _digest(_name_and_version(cls)) if is_recipe(cls) else walk_of(cls).fingerprint
+
+
+def is_recipe(found: object) -> bool:
+    """Return whether this is a replicated class that ships with liferaft."""
+    is_shipped = isinstance(found, type) and _is_inside(found.__module__ or "", _RECIPES)
+    return is_shipped and "liferaft_version" in vars(found)
+
+
+def _name_and_version(recipe: type | types.FunctionType) -> str:
+    return f"recipe {recipe.__qualname__} {vars(recipe)['liferaft_version']}"
+
+
+def _digest(text: str) -> str:
+    return hashlib.blake2b(text.encode(), digest_size=FINGERPRINT_BYTES).hexdigest()
 
 
 class Walk:
@@ -100,9 +115,7 @@ class Walk:
             self._describe(self._waiting.pop())
         # Sort the descriptions, so that the traversal order has no effect.
         text = "\n".join(f"{name} {text}" for name, text in sorted(self._described.items()))
-        self.fingerprint: Final = hashlib.blake2b(
-            text.encode(), digest_size=FINGERPRINT_BYTES
-        ).hexdigest()
+        self.fingerprint: Final = _digest(text)
 
     def is_covered(self, module_name: str) -> bool:
         """Return whether a module is part of the application."""
@@ -135,9 +148,12 @@ class Walk:
 
     def _find(self, found: type | types.FunctionType) -> None:
         """Queue a class or function, unless it was seen or is not application code."""
-        if id(found) not in self._seen and self.is_covered(found.__module__ or ""):
-            self._seen.add(id(found))
-            self._waiting.append(found)
+        if self.is_covered(found.__module__ or ""):
+            if id(found) not in self._seen:
+                self._seen.add(id(found))
+                self._waiting.append(found)
+        elif is_recipe(found):
+            self._described[_name_and_version(found)] = ""
 
     def _describe(self, found: type | types.FunctionType) -> None:
         name = f"{found.__module__}.{found.__qualname__}"
