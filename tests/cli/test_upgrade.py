@@ -1,6 +1,7 @@
 """`liferaft upgrade --check`. The test of docs/guides/upgrades.md runs the other options."""
 
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
@@ -8,8 +9,10 @@ import pytest
 
 import liferaft
 from liferaft.cli.main import run
+from liferaft.ops.local_cluster import free_addresses
 from tests.docs.pages import wait_until
 from tests.replicated.tills import Printing, Second, Till
+from tests.running import output_of, running
 
 ROOT = Path(__file__).parents[2]
 
@@ -64,6 +67,86 @@ def test_a_class_without_a_declaration_may_have_other_results(
 ) -> None:
     assert 0 == check(name, data)
     assert "loads and migrates the state" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "last_line"),
+    [
+        ("Edited", "you can go back to the old class"),
+        (
+            "Extended",
+            (
+                "you can go back to the old class as long as Till.limit keeps its default and"
+                " Till.sum fits its old type"
+            ),
+        ),
+        (
+            "Undeclared",
+            (
+                "this change cannot be undone: once version 2 of Till is active, version 1 does"
+                " not start. See Going back in docs/guides/upgrades.md"
+            ),
+        ),
+    ],
+)
+def test_the_check_says_whether_a_change_can_be_undone(
+    data: Path, capsys: pytest.CaptureFixture[str], name: str, last_line: str
+) -> None:
+    assert 0 == check(name, data)
+    assert last_line == capsys.readouterr().out.splitlines()[-1]
+
+
+SHOP = """
+import os
+from typing import NamedTuple
+
+LIMIT = int(os.environ.get("SHOP_LIMIT", "5"))
+
+class Sale(NamedTuple):
+    price: int
+    {field}
+
+class Shop:
+    def __init__(self) -> None:
+        self.sales: list[Sale] = []
+        {attribute}
+
+    def sell(self, price: int) -> int:
+        self.sales.append(Sale(min(price, LIMIT)))
+        return len(self.sales)
+"""
+
+
+@pytest.mark.slow
+def test_a_class_beside_the_recipes_is_checked_upgraded_and_undone(tmp_path: Path) -> None:
+    versions = {"old": ("", ""), "new": ("", "self.fee = 3"), "final": ("note: str = 'a'", "")}
+    for name, (field, attribute) in versions.items():
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "shop.py").write_text(SHOP.format(field=field, attribute=attribute))
+    (address,) = free_addresses(1)
+    data = f"--data={tmp_path / 'data'}"
+
+    def output(version: str, *arguments: str) -> str:
+        command = [sys.executable, "-m", "liferaft", *arguments]
+        return subprocess.check_output(command, cwd=tmp_path / version, text=True, timeout=60)
+
+    def sell_with(version: str) -> str:
+        command = [sys.executable, "-m", "liferaft", "node", "--id=n1", f"--peers=n1={address}"]
+        command += [data, "--recipes", "--object=shop:Shop"]
+        with running(*command, cwd=tmp_path / version) as node:
+            assert "listens on" in output_of(node).readline()
+            count = output(version, "call", address, "Shop.sell", "1")
+            node.terminate()
+            assert 0 == node.wait(60)
+        return count.strip()
+
+    assert "1" == sell_with("old")
+    options = ["upgrade", "--check=shop:Shop", data, "--old=../old"]
+    assert "as long as Shop.fee keeps its default" in output("new", *options)
+    # A named tuple is stored by position, so its old class cannot drop a field.
+    assert "cannot be undone: the snapshot's Shop.sales" in output("final", *options)
+    assert ("2", "3") == (sell_with("new"), sell_with("old"))
 
 
 @pytest.mark.slow

@@ -301,7 +301,9 @@ def test_an_attribute_added_to_the_class_after_the_snapshot_has_its_initial_valu
 
 
 def test_an_attribute_that_was_removed_from_the_class_is_named() -> None:
-    machine, other = (ReplicatedMachine({"it": each}) for each in (PlainWithMore(), Plain()))
+    larger = PlainWithMore()
+    machine, other = (ReplicatedMachine({"it": each}) for each in (larger, Plain()))
+    larger.more.append(2)
 
     with pytest.raises(ConfigurationError, match=r"the snapshot has Plain\.more, and the class"):
         other.prepare(machine.snapshot())

@@ -100,6 +100,14 @@ class Retyped(Till):
         self.sum = ""
 
 
+class Extended(Till):
+    """Adds an attribute, and allows more values for another one."""
+
+    def __init__(self) -> None:
+        self.sum: int | None = 0  # type: ignore[assignment] # no command sets it to None
+        self.limit = 10
+
+
 class Hasty(Second):
     """Changes its new attribute before the version rises."""
 

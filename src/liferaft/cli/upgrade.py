@@ -41,7 +41,7 @@ def upgrade(
         A new class as module:Class or NAME=module:Class; may be repeated. Compares its interface
         with the active one, and loads and migrates a copy of the state in --data. A class with
         `liferaft_behaves_like` must also give the same results for the commands in the log. The
-        exit status is 1 if there is a problem.
+        exit status is 1 if there is a problem. The output also says whether you can go back.
     data
         For --check: the data directory of a node, which may be running.
     old
@@ -79,26 +79,23 @@ def _check(classes: list[str], data: Path, old: Path, *, is_json: bool) -> int:
     if found.problem:
         report(is_json, found, found.problem)
         return ExitStatus.NEGATIVE
+    status = ExitStatus.OK
     if found.command_count is None:
-        report(
-            is_json,
-            found,
+        text = (
             f"the new class loads and migrates the state after entry {found.last_index}, and"
-            " serves the old clients",
+            " serves the old clients"
         )
-        return ExitStatus.OK
-    if not found.command_count:
-        report(
-            is_json,
-            found,
+    elif not found.command_count:
+        status = ExitStatus.UNDECIDED
+        text = (
             "the new class can load the state, but the log has no commands to replay: repeat the"
-            " check after clients have sent some",
+            " check after clients have sent some"
         )
-        return ExitStatus.UNDECIDED
-    report(
-        is_json,
-        found,
-        f"replayed {found.command_count} command{'s' * (found.command_count != 1)} (entries"
-        f" {found.first_index} to {found.last_index}): all results and the final state are equal",
-    )
-    return ExitStatus.OK
+    else:
+        text = (
+            f"replayed {found.command_count} command{'s' * (found.command_count != 1)} (entries"
+            f" {found.first_index} to {found.last_index}): all results and the final state are"
+            " equal"
+        )
+    report(is_json, found, f"{text}\n{found.going_back}")
+    return status

@@ -2,7 +2,8 @@
 
 The check compares the interfaces, loads the present state into the new classes, and runs
 `liferaft_upgrade`. For classes that declare `liferaft_behaves_like`, it also replays the log with
-the new classes and with the active ones, and compares the outcomes.
+the new classes and with the active ones, and compares the outcomes. Finally it finds out whether
+the active classes could take over again.
 
 The log has commands but no results, so the active classes must compute the results and the present
 state again. An active class usually has the same module name as the new class. Therefore the active
@@ -19,7 +20,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -33,6 +34,7 @@ from liferaft.raft.types import COMMAND, Entry
 from liferaft.replicated.command import NO_SESSION, CommandKind, pack, unpack
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.snapshot import read_machine_head
+from liferaft.replicated.state.old_layout import OldLayout
 from liferaft.replicated.versions.gate import change_in
 from liferaft.rpc.schema.compatibility import adapters_for
 from liferaft.rpc.schema.description import Description
@@ -58,20 +60,29 @@ class Report(msgspec.Struct, frozen=True):
 
     `command_count` is the number of commands whose results were compared, or None if the new
     classes do not claim to behave like the active ones.
+
+    `can_be_undone` is whether the active classes could be started again right after the upgrade,
+    and `going_back` says why not, or for how long.
     """
 
     command_count: int | None
     first_index: int
     last_index: int
     problem: str
+    can_be_undone: bool = False
+    going_back: str = ""
 
 
 class _Outcome(msgspec.Struct, frozen=True):
-    """The reply to each command by its index, the final state's digest, and its snapshot."""
+    """The reply to each command by its index, the final state's digest, and its snapshot.
+
+    `shapes` has a hash of the type of each attribute, by object and attribute.
+    """
 
     results: dict[int, bytes]
     parts: Digest = {}
     snapshot: list[bytes] = []
+    shapes: dict[str, dict[str, str]] = {}
 
 
 class _Recording:
@@ -179,7 +190,48 @@ def check_upgrade(
                 problem = _try_upgrade(machine, recording.last + 1)
         except (ConfigurationError, InvariantViolated) as error:
             problem = str(error)
-        return replace(report, problem=problem)
+        if problem:
+            return replace(report, problem=problem)
+        on_step("trying to go back to the old code")
+        if obstacle := _obstacle_to_going_back(machine, recording.active, copy, old_code):
+            return replace(report, going_back=f"this change cannot be undone: {obstacle}")
+        conditions = _conditions_for_going_back(machine, recording.active, expected)
+        text = " as long as ".join(filter(None, ["you can go back to the old class", conditions]))
+        return replace(report, can_be_undone=True, going_back=text)
+
+
+def _obstacle_to_going_back(
+    upgraded: ReplicatedMachine, old: ActiveCode, copy: Path, old_code: Path
+) -> str:
+    """Return why the old classes could not continue with the state of `upgraded`, or ""."""
+    for name, each in old.classes.items():
+        if (version := upgraded.versions.own[name].id.version) > each.id.version:
+            return (
+                f"once version {version} of {name} is active, version {each.id.version} does not"
+                " start. See Going back in docs/guides/upgrades.md"
+            )
+    file = copy.with_name("upgraded")
+    with file.open("wb") as output:
+        output.writelines(upgraded.snapshot())
+    return _run_old_code("load", copy, old_code, file)
+
+
+def _conditions_for_going_back(upgraded: ReplicatedMachine, old: ActiveCode, was: _Outcome) -> str:
+    """Describe the values that the new classes could store later, and the old ones not load."""
+    added, retyped = list[str](), list[str]()
+    for name, old_class in old.classes.items():
+        state = upgraded.objects[name].state
+        layout = OldLayout(old_class, upgraded.versions.own[name])
+        added += [f"{name}.{attribute}" for attribute in layout.new_attributes]
+        for attribute, hint in state.hints.items():
+            shape = state.shapes[attribute]
+            if fields := layout.new_fields_in(hint):
+                added += fields
+            elif was.shapes[name].get(attribute, shape) != shape:
+                retyped.append(f"{name}.{attribute}")
+    conditions = [f"{each} keeps its default" for each in dict.fromkeys(added)]
+    conditions += [f"{each} fits its old type" for each in retyped]
+    return " and ".join(conditions)
 
 
 def _interface_problems(machine: ReplicatedMachine, active: ActiveCode) -> str:
@@ -242,15 +294,7 @@ def _named(objects: Mapping[str, object], active: ActiveCode) -> Mapping[str, ob
 def _replay_old_code(copy: Path, old_code: Path, *, is_compared: bool) -> _Outcome:
     # The outcome is passed in a file, because the class may print to the standard output.
     file = copy.with_name("outcome")
-    ended = subprocess.run(  # noqa: S603 - this interpreter, without a shell
-        [sys.executable, "-m", __name__, copy, old_code.absolute(), file, str(is_compared)],
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.PIPE,
-        text=True,
-        check=False,
-    )
-    if ended.returncode:
-        reason = ended.stderr.strip().rpartition("\n")[2] or f"exit status {ended.returncode}"
+    if reason := _run_old_code("compare" if is_compared else "replay", copy, old_code, file):
         raise ConfigurationError(
             f"the log could not be replayed with the old code in {old_code.absolute()}: {reason}."
             " The check needs the code that the cluster runs now: pass its directory with --old"
@@ -258,7 +302,24 @@ def _replay_old_code(copy: Path, old_code: Path, *, is_compared: bool) -> _Outco
     return msgspec.msgpack.decode(file.read_bytes(), type=_Outcome)
 
 
-def _write_old_outcome(copy: Path, old_code: Path, file: Path, *, is_compared: bool) -> None:
+def _run_old_code(
+    task: Literal["compare", "replay", "load"], copy: Path, old_code: Path, file: Path
+) -> str:
+    """Run `_with_old_code` in a second process; return why it failed, or ""."""
+    ended = subprocess.run(  # noqa: S603 - this interpreter, without a shell
+        [sys.executable, "-m", __name__, task, copy, old_code.absolute(), file],
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+    if not ended.returncode:
+        return ""
+    return ended.stderr.strip().rpartition("\n")[2] or f"exit status {ended.returncode}"
+
+
+def _with_old_code(task: str, copy: Path, old_code: Path, file: Path) -> None:
+    """Load the snapshot in `file` for the task "load". Otherwise write an `_Outcome` to `file`."""
     sys.path.insert(0, str(old_code))
     recording = _Recording(copy)
     machine = recording.load({})
@@ -266,10 +327,14 @@ def _write_old_outcome(copy: Path, old_code: Path, file: Path, *, is_compared: b
     for name, active in recording.active.classes.items():
         if own[name] != active.id:
             raise ConfigurationError(f"{active.path} there is not the class that wrote the log")
-    outcome = recording.replay(machine, is_compared=is_compared)
-    if not is_compared:
+    if task == "load":
+        machine.prepare([file.read_bytes()]).install()
+        return
+    outcome = recording.replay(machine, is_compared=task == "compare")
+    if task != "compare":
         outcome = _Outcome({}, snapshot=list(machine.snapshot()))
-    file.write_bytes(msgspec.msgpack.encode(outcome))
+    shapes = {name: each.state.shapes for name, each in machine.objects.items()}
+    file.write_bytes(msgspec.msgpack.encode(replace(outcome, shapes=shapes)))
 
 
 def _apply(machine: ReplicatedMachine, entry: Entry) -> bytes:
@@ -355,6 +420,6 @@ def _shortened(text: str) -> str:
 
 if __name__ == "__main__":
     try:
-        _write_old_outcome(*map(Path, sys.argv[1:4]), is_compared=sys.argv[4] == "True")
+        _with_old_code(sys.argv[1], *map(Path, sys.argv[2:]))
     except LiferaftError as failed:
         sys.exit(str(failed))

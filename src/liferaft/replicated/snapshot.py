@@ -17,7 +17,7 @@ The kinds of sections, with bodies in MessagePack:
     MACHINE    once, first: the index of the last applied entry, log time, and the active code
     SESSIONS   any number: some sessions with their replies, the longest idle first
     TIMERS     any number: some pending timers, in the order in which they run
-    OBJECT     the name of an object, and the names of the pieces that follow
+    OBJECT     the name of an object, the names of the pieces that follow, and its defaults
     PIECE      one piece of the object's state, in the order of the names; see `state.encoding`.
                Pieces with the same name are the parts of one large dict or list
     END        once, last; the body is empty
@@ -42,6 +42,7 @@ from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.sessions import Session
 from liferaft.replicated.state.encoding import ObjectState, Pieces
 from liferaft.replicated.state.encoding_check import EncodingCheck
+from liferaft.replicated.state.field_check import default_digest
 from liferaft.replicated.timers import StoredTimer, TimerQueue
 from liferaft.storage.checksum import checksum
 
@@ -190,11 +191,16 @@ class MachineHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _ObjectHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The head of an object. `absent` names declared attributes that did not exist."""
+    """The head of an object. `absent` names declared attributes that did not exist.
+
+    With `defaults`, a class that lacks an attribute or a field can tell whether it would lose data:
+    see `state.field_check`.
+    """
 
     name: str
     pieces: tuple[str, ...]
     absent: tuple[str, ...]
+    defaults: tuple[bytes, ...] = ()
 
 
 class Contents(msgspec.Struct, frozen=True):
@@ -268,7 +274,8 @@ def _sections(
         yield SectionKind.TIMERS, batch
     encoding_check = EncodingCheck()
     for name, state in objects.items():
-        yield SectionKind.OBJECT, _encode(_ObjectHead(name, state.names(), state.absent()))
+        head = _ObjectHead(name, state.names(), state.absent(), state.defaults)
+        yield SectionKind.OBJECT, _encode(head)
         for piece in state.pieces(encoding_check):
             yield SectionKind.PIECE, piece
 
@@ -307,6 +314,7 @@ class _Reader:
         # The object that is being read, "" if it is removed, and the names of its remaining pieces.
         self._name = ""
         self._missing: deque[str] = deque()
+        self._defaults: frozenset[bytes] = frozenset()
 
     def take(self, kind: SectionKind, body: bytes) -> None:
         """Decode the next section."""
@@ -338,7 +346,7 @@ class _Reader:
 
     def _begin_object(self, head: _ObjectHead) -> None:
         name = self._name = self._former_names.get(head.name, head.name)
-        self._missing = deque(head.pieces)
+        self._missing, self._defaults = deque(head.pieces), frozenset(head.defaults)
         if name in self._objects:
             raise DamagedSnapshot(f"the object {name!r} is in the snapshot twice")
         if name in self._hosted:
@@ -353,7 +361,10 @@ class _Reader:
     def _take_piece(self, name: str, body: bytes) -> None:
         if not self._name:
             return
-        pieces, value = self._objects[self._name], self._hosted[self._name].decode(name, body)
+        state = self._hosted[self._name]
+        if name not in state.shapes and default_digest(name, body) in self._defaults:
+            return  # The class lacks this attribute, which still had its initial value.
+        pieces, value = self._objects[self._name], state.decode(name, body, self._defaults)
         if name not in pieces:
             pieces[name] = value
         elif isinstance(value, list | tuple):

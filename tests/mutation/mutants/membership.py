@@ -148,6 +148,11 @@ MUTANTS = (
         test="test_only_a_recovery_lets_an_excluded_directory_start",
     ),
     Mutant(
+        "execute_entries_with_a_removed_object",
+        Edit("VersionGate.activate", "self._unused -= self._renamed(active).keys()", "pass"),
+        test="test_a_node_with_a_removed_object_executes_no_entry",
+    ),
+    Mutant(
         "join_with_another_disk",
         Edit(
             "ClusterDiscovery._join_if_member",

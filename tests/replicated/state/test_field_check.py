@@ -1,6 +1,7 @@
 """A changed record class loses no data, and no node fills in a field differently."""
 
 import dataclasses
+import enum
 import uuid
 from typing import Any
 
@@ -80,6 +81,64 @@ def test_empty_fields_can_be_removed(kind: str) -> None:
     book = book_of(old, jobs=[old(title="a", owner=each, tags=[]) for each in (None, "")])
 
     assert [new(title="a")] * 2 == load(book, book_of(new))
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("hint", "default", "same", "other"),
+    [
+        (int, lambda: 3, 3, 0),
+        (bool, lambda: False, False, True),
+        (str, lambda: "normal", "normal", "urgent"),
+        (float, lambda: 0, 0.0, 0.5),
+        (list[int], lambda: [1], [1], [1, 1]),
+    ],
+)
+def test_a_field_can_be_removed_while_it_has_its_default(
+    kind: str, hint: Any, default: Any, same: Any, other: Any
+) -> None:
+    old = job_class(kind, {"title": str})
+    new = job_class(kind, {"title": str, "added": hint}, added=default)
+    jobs = [new(title="a"), new(title="a", added=same)]
+    assert [old(title="a")] * 2 == load(book_of(new, jobs=jobs), book_of(old))
+
+    jobs.append(new(title="b", added=other))
+    with pytest.raises(ConfigurationError, match=r"Job\.added has data.*add the field"):
+        load(book_of(new, jobs=jobs), book_of(old))
+
+
+def test_a_field_with_a_plain_default_can_be_removed() -> None:
+    class Level(enum.Enum):
+        LOW = 1
+
+    old: Any = dataclasses.make_dataclass("Job", [("title", str)])
+    new: Any = dataclasses.make_dataclass("Job", [("title", str), ("level", Level, Level.LOW)])
+
+    assert [old("a")] == load(book_of(new, jobs=[new("a")]), book_of(old))
+
+
+def test_an_attribute_can_be_removed_while_it_has_its_initial_value() -> None:
+    class Old:
+        def __init__(self) -> None:
+            self.jobs: list[int] = []
+
+        def add(self) -> None: ...
+
+    class New(Old):
+        def __init__(self) -> None:
+            super().__init__()
+            self.limit = 10
+            self.tags: dict[str, int] = {}
+
+    new, old = New(), Old()
+    machine = ReplicatedMachine({"Book": new})
+    new.jobs.append(1)
+    ReplicatedMachine({"Book": old}).prepare(machine.snapshot()).install()
+    assert {"jobs": [1]} == vars(old)
+
+    new.limit = 0
+    with pytest.raises(ConfigurationError, match=r"Old\.limit.*add the attribute"):
+        ReplicatedMachine({"Book": Old()}).prepare(machine.snapshot())
 
 
 @pytest.mark.parametrize("kind", KINDS)

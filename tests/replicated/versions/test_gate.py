@@ -251,6 +251,37 @@ def test_a_node_with_an_object_that_is_not_active_yet_takes_no_snapshot() -> Non
     assert not larger.can_snapshot
 
 
+def test_a_node_with_a_further_object_executes_the_entries_of_the_others() -> None:
+    history, till = History(), Till()
+    history.call("sell", 100)
+    history.call("sell_later", 0.0, 5)
+    history.call("sell", 1, clock=101.0)
+    larger = history.apply(ReplicatedMachine({"Till": till, "Other": Till()}))
+
+    assert (106, True) == (till.sum, larger.versions.is_inactive)
+    with pytest.raises(CannotApply, match="other code"):
+        history.apply(ReplicatedMachine({"Till": Edited(), "Other": Till()}))
+
+
+def test_a_node_with_a_removed_object_executes_no_entry() -> None:
+    """It still has the state of that object, which would return if the object were added again."""
+    history = History()
+    machine = history.apply(ReplicatedMachine({"Till": Till(), "Other": Till()}))
+    history.write(with_classes(history.active, machine.versions.own, may_rise=True))
+    history.change(Till)
+    history.call("sell", 100)
+
+    with pytest.raises(CannotApply, match="other code"):
+        history.apply(machine)
+
+
+def test_the_order_of_the_objects_and_of_the_environment_has_no_effect() -> None:
+    first = ReplicatedMachine({"a": Till(), "b": Second()}, environment={"x": "1", "y": "2"})
+    second = ReplicatedMachine({"b": Second(), "a": Till()}, environment={"y": "2", "x": "1"})
+
+    assert first.versions.first_code() == second.versions.first_code()
+
+
 def test_the_replaced_class_may_still_store_the_state_that_it_has_computed() -> None:
     """A node with the new class may need that state, if the leader fails."""
     history = History()

@@ -8,6 +8,8 @@ compares each of its own classes with the active one:
   version.
 - Any other class executes no entries. It gets the state from a node that has executed them.
 
+A node that only has further objects executes the entries too, but takes no commands as a leader.
+
 The active code also lists the environments of the members, and a node whose environment is not
 listed executes no entries. A new environment is listed from a later entry on. So it never replays
 an entry that was executed before it existed.
@@ -121,7 +123,8 @@ def check_not_lower(own: ClassIds, active: ClassIds) -> None:
             raise ConfigurationError(
                 f"the cluster runs version {each.version} of {name}, and the class on this node has"
                 f" version {own[name].version}. A version cannot be lowered: start the node with"
-                f" the class that has liferaft_version = {each.version}"
+                f" the class that has liferaft_version = {each.version}. To go back to the old"
+                f" code, give it liferaft_version = {each.version + 1}"
             )
 
 

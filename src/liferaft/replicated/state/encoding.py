@@ -12,7 +12,7 @@ import functools
 import inspect
 import sys
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias, get_origin
@@ -28,7 +28,7 @@ from liferaft.replicated.state.attribute_types import (
 )
 from liferaft.replicated.state.digest import encoded_state, has_custom_state
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
-from liferaft.replicated.state.field_check import FieldCheck
+from liferaft.replicated.state.field_check import FieldCheck, default_digest, field_defaults
 from liferaft.replicated.state.old_layout import OldLayout
 from liferaft.rpc.schema.interface import annotation_text
 from liferaft.rpc.wire.converters import Mismatch, encode
@@ -78,11 +78,13 @@ class PlainState:
             self._codecs[name] = self._codec(name)
         self.shapes: Final = {name: _shape(self._hints[name]) for name in self._codecs}
         """Maps each attribute name to a short hash of its type."""
-        self.hints: Final = tuple(self._hints.values())
+        self.hints: Final[Mapping[str, object]] = self._hints
         self.old_layout: OldLayout | None = None
         """Set while this node's class imitates the cluster's active class. It keeps this node's
         snapshots readable for nodes that run the active class."""
         self.first: Final = _encode_initial_state(self)
+        self.defaults: Final = _defaults(self.first, self._codecs.values())
+        """The digests of the initial values of the attributes, and of the defaults of fields."""
 
     def names(self, items_max: int = PIECE_ITEMS) -> tuple[str, ...]:
         """Return the names of the pieces, in their order; see `PIECE_ITEMS`."""
@@ -154,15 +156,19 @@ class PlainState:
                 yield _in_old_layout(self.old_layout, body, part, codec, at)
                 del body  # Free this piece before the next one is encoded.
 
-    def decode(self, name: str, body: bytes) -> object:
-        """Return a decoded piece; raises `ConfigurationError` if the class has no such piece."""
+    def decode(self, name: str, body: bytes, defaults: Collection[bytes] = ()) -> object:
+        """Return a decoded piece; raises `ConfigurationError` if the class has no such piece.
+
+        `defaults` are those of the class that encoded the piece.
+        """
         codec = self._codecs.get(name)
         if codec is None:
             raise ConfigurationError(
                 f"the snapshot has {self.class_name}.{name}, and the class has no such attribute "
-                "here: start the node with the class that the snapshot was made with"
+                "here: add the attribute to this class, or start the node with the class that the "
+                "snapshot was made with. An attribute can be dropped only at its initial value"
             )
-        return _decode(codec, body, f"{self.class_name}.{name}")
+        return _decode(codec, body, f"{self.class_name}.{name}", defaults)
 
     def install(self, pieces: Pieces) -> None:
         """Replace the attributes. The object itself stays the same."""
@@ -194,10 +200,11 @@ class CustomState:
         restored = _restored_type(type(instance))
         self._codec: Final = _codec_for(self._where, restored)
         self.shapes: Final = {CUSTOM_STATE: _shape(restored)}
-        self.hints: Final = (restored,)
+        self.hints: Final[Mapping[str, object]] = {CUSTOM_STATE: restored}
         self.old_layout: OldLayout | None = None
         self.new_attributes: Final = ()
         self.first: Final = _encode_initial_state(self)
+        self.defaults: Final = _defaults(self.first, [self._codec])
         self._try_to_restore()
 
     def names(self, _items_max: int = 0) -> tuple[str, ...]:
@@ -226,14 +233,14 @@ class CustomState:
         body = _encode_checked(state, self._codec, self._where, EncodingCheck(may_share=True))
         yield _in_old_layout(self.old_layout, body, state, self._codec, self._where)
 
-    def decode(self, name: str, body: bytes) -> object:
+    def decode(self, name: str, body: bytes, defaults: Collection[bytes] = ()) -> object:
         """Return the decoded piece; raises `ConfigurationError` for an unexpected `name`."""
         if name != CUSTOM_STATE:
             raise ConfigurationError(
                 f"the snapshot has {self.class_name}.{name}, and the class has {CUSTOM_STATE} "
                 "here: start the node with the class that the snapshot was made with"
             )
-        return _decode(self._codec, body, self._where)
+        return _decode(self._codec, body, self._where, defaults)
 
     def install(self, pieces: Pieces) -> None:
         """Call `restore(state)`.
@@ -274,6 +281,16 @@ def state_of(instance: object) -> ObjectState:
 def _encode_initial_state(state: ObjectState) -> dict[str, bytes]:
     whole = sys.maxsize
     return dict(zip(state.names(whole), state.pieces(EncodingCheck(), whole), strict=True))
+
+
+def _defaults(first: dict[str, bytes], codecs: Iterable[ValueCodec]) -> tuple[bytes, ...]:
+    digests = {default_digest(name, body) for name, body in first.items()}
+    return tuple(sorted(digests.union(*map(_field_defaults, codecs))))
+
+
+@functools.lru_cache
+def _field_defaults(codec: ValueCodec) -> frozenset[bytes]:
+    return field_defaults(codec.hint)
 
 
 def _parts(value: Any, where: str, check: EncodingCheck) -> Iterator[tuple[object, str]]:
@@ -370,14 +387,14 @@ def _field_check(codec: ValueCodec) -> FieldCheck:
     return FieldCheck(codec.hint, is_snapshot=True)
 
 
-def _decode(codec: ValueCodec, body: bytes, where: str) -> object:
+def _decode(codec: ValueCodec, body: bytes, where: str, defaults: Collection[bytes]) -> object:
     try:
-        _field_check(codec).check(body)
+        _field_check(codec).check(body, defaults)
         return restore_ints(*codec.decode(body))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise ConfigurationError(
-            f"the snapshot's {where} does not fit the class: {error}; start the node with the "
-            "class that the snapshot was made with"
+            f"the snapshot's {where} does not fit the class: {error}. Change this class, or start "
+            "the node with the class that the snapshot was made with"
         ) from error
 
 

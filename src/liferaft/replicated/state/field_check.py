@@ -4,8 +4,13 @@ A decoder skips unknown fields, so a snapshot would lose the data of a renamed f
 the default factory of a missing field, so `uuid4` would give each node a different value.
 `FieldCheck` detects both problems: it decodes the data into stricter subclasses of the records'
 wire types.
+
+A class may lack a field or an attribute whose stored values all equal its default. That lets a user
+go back to the class from before it was added. The old class cannot know the default, so each
+snapshot has digests of the defaults of the class that wrote it (`default_digest`).
 """
 
+import hashlib
 import re
 from collections.abc import Collection
 from typing import Any, Final
@@ -15,11 +20,47 @@ from msgspec import UNSET, Raw
 
 from liferaft.rpc.wire.converters import Compiler, encode, make_decoder
 from liferaft.rpc.wire.frames import NOTHING
-from liferaft.rpc.wire.records import Layout
+from liferaft.rpc.wire.records import Field, Layout
+from liferaft.rpc.wire.values import ENCODING_ERRORS
 
 _CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, bytearray, int, float)
 _EMPTY: Final = frozenset(map(encode, (None, "", b"", [], {})))
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `([^`]*)`")
+
+
+def default_digest(name: str, encoded: bytes) -> bytes:
+    """Return the digest of the encoded default of an attribute, or of a `Record.field`."""
+    return hashlib.blake2b(f"{name}=".encode() + encoded, digest_size=8).digest()
+
+
+def field_defaults(hint: Any) -> frozenset[bytes]:
+    """Return the digests of the constant defaults of all record fields in a type."""
+    fields: list[tuple[str, Field]] = []
+
+    def note(struct: Any, layout: Layout) -> Any:
+        names = (f"{struct.__name__}.{key}" for key in struct.__struct_encode_fields__)
+        fields.extend(zip(names, layout.fields, strict=True))
+        return struct
+
+    Compiler(is_exact=True, adapt=note).compile(hint)
+    return frozenset(
+        default_digest(name, each) for name, field in fields for each in _encoded_defaults(field)
+    )
+
+
+def _encoded_defaults(field: Field) -> list[bytes]:
+    """Return the forms in which a snapshot may have the default of a field."""
+    factory: Any = field.factory
+    is_constant = factory is None or factory in _CONSTANT_FACTORIES or _returns_literal(factory)
+    if field.is_required or not is_constant:
+        return []
+    default = field.default if factory is None else factory()
+    try:
+        packed = Compiler(is_exact=True).compile(field.hint).pack(default)
+        # In `price: float = 0`, the default becomes 0.0 when the record passes through a call.
+        return [encode(packed), *([encode(float(packed))] if type(packed) is int else [])]
+    except ENCODING_ERRORS:
+        return []  # The default does not fit the annotation, so no snapshot can contain it.
 
 
 class FieldCheck:
@@ -36,10 +77,13 @@ class FieldCheck:
         self._allowed = (None, *_CONSTANT_FACTORIES, *deterministic)
         self.is_needed = False
         """Whether the checked type contains a record class that can fail the check."""
-        self._decoder = self._make_decoder(())
+        self._decoder = self._make_decoder((), ())
 
-    def check(self, data: Raw | bytes) -> None:
-        """Raise `msgspec.ValidationError` if a record in `data` does not fit its class."""
+    def check(self, data: Raw | bytes, defaults: Collection[bytes] = ()) -> None:
+        """Raise `msgspec.ValidationError` if a record in `data` does not fit its class.
+
+        `defaults` has the digests of the defaults of the classes that encoded `data`.
+        """
         decoder, removed = self._decoder, list[str]()
         while self.is_needed:
             try:
@@ -51,17 +95,22 @@ class FieldCheck:
                 # The error names the unknown field but not its values. Decode again with that field
                 # added, to find out whether it holds any data.
                 removed.append(unknown[1])
-                decoder = self._make_decoder(removed)
+                decoder = self._make_decoder(removed, defaults)
             else:
                 return
 
-    def _make_decoder(self, removed: Collection[str]) -> msgspec.msgpack.Decoder[Any]:
+    def _make_decoder(
+        self, removed: Collection[str], defaults: Collection[bytes]
+    ) -> msgspec.msgpack.Decoder[Any]:
         compiler = Compiler(
-            is_exact=True, adapt=lambda struct, layout: self._stricter(struct, layout, removed)
+            is_exact=True,
+            adapt=lambda struct, layout: self._stricter(struct, layout, removed, defaults),
         )
         return make_decoder(compiler.compile(self._hint).wire_type())
 
-    def _stricter(self, struct: Any, layout: Layout, removed: Collection[str]) -> Any:
+    def _stricter(
+        self, struct: Any, layout: Layout, removed: Collection[str], defaults: Collection[bytes]
+    ) -> Any:
         name, config, slots = struct.__name__, struct.__struct_config__, struct.__struct_fields__
         needed = {
             slot: field.name
@@ -79,10 +128,12 @@ class FieldCheck:
 
         def check(record: object) -> None:
             for slot, key in dropped.items():
-                if bytes(getattr(record, slot)) not in _EMPTY:
+                value = bytes(getattr(record, slot))
+                if value not in _EMPTY and default_digest(f"{name}.{key}", value) not in defaults:
                     raise ValueError(
-                        f"{name}.{key} has data, and the class has no such field here: keep the"
-                        " field until a command has set all its values to None"
+                        f"{name}.{key} has data, and the class has no such field here: add the"
+                        " field to this class, or first let a command set all its values to their"
+                        " default or to None"
                     )
             for slot, key in needed.items():
                 if getattr(record, slot) is UNSET:

@@ -3,7 +3,8 @@
 `VersionGate` compares the classes of this node with the active code (`cluster.upgrades`), and
 tells the machine whether it may execute an entry. A class that declares `liferaft_behaves_like` may
 execute the entries of that version. Until the version rises, its new commands are refused and its
-new attributes stay out of snapshots, so nodes with the old class keep the same state.
+new attributes stay out of snapshots, so nodes with the old class keep the same state. A node that
+only has further objects executes the entries too, although its code is not active.
 
 Invariant: the arguments in an entry are valid for the active class, and have all its parameters. A
 leader converts them to that form (`for_log`), and a node with a newer class converts them to its
@@ -24,6 +25,7 @@ from liferaft.cluster.upgrades.active_code import (
     ActiveCode,
     ClassCode,
     ClassId,
+    ClassIds,
     CodeReport,
     can_execute,
     check_not_lower,
@@ -164,7 +166,7 @@ def _code_of(name: str, hosted: HostedObject) -> ClassCode:
             if method not in hosted.queries
         },
         attributes=attributes,
-        records=record_fields(hosted.state.hints),
+        records=record_fields(hosted.state.hints.values()),
         description=encoded_description(hosted.interface),
     )
 
@@ -206,7 +208,7 @@ class VersionGate:
     not listed. Otherwise entries are applied without a compatibility check."""
 
     is_inactive: bool
-    """Whether this node may not execute the entries of the cluster's active code. The node then
+    """Whether this node's code has a `difference` from the cluster's active code. The node then
     answers no queries, and its objects are not compared with those of other nodes."""
 
     def __init__(
@@ -221,8 +223,11 @@ class VersionGate:
             name: _code_of(name, objects[name]) for name in sorted(objects)
         }
         if environment is None:
-            environment = environment_of([type(each.instance) for each in objects.values()])
-        self.environment = environment
+            environment = environment_of([type(objects[name].instance) for name in self.own])
+        # Sort it, or its checksum would depend on the order in which the objects were named.
+        self.environment = dict(sorted(environment.items()))
+        # The objects that no active code has named yet, and that are therefore unchanged.
+        self._unused = set(objects)
         self.latest = CodeReport()
         """The report with the most recent active code, from this node or another member."""
         self.on_change: Callable[[], None] = lambda: None
@@ -233,6 +238,7 @@ class VersionGate:
     def activate(self, active: ActiveCode) -> None:
         """Set the active code, from an entry or a snapshot."""
         self.active = active
+        self._unused -= self._renamed(active).keys()
         self.report = CodeReport(
             own=ids_of(self.own),
             environment=zlib.crc32(msgspec.msgpack.encode(self.environment)),
@@ -261,6 +267,7 @@ class VersionGate:
         if report.revision > self.latest.revision:
             self.latest = report
         self.is_inactive = self.differs and bool(self.difference(self.active))
+        self._can_execute = not (self.is_inactive and self._difference_in_use(self.active))
 
     def check_not_lower(self, active: ActiveCode) -> None:
         """Raise `ConfigurationError` if a class of this node is older than that in `active`."""
@@ -297,8 +304,21 @@ class VersionGate:
     # Which entries this node may execute.
 
     def difference(self, active: ActiveCode) -> str:
-        """Return how `active` differs from this node's code, or "" if this node may execute it."""
-        if not self._behaves_like(active):
+        """Return how `active` differs from this node's code, or "" if it may lead with it."""
+        return self._difference(self.report.own, active)
+
+    def _difference_in_use(self, active: ActiveCode) -> str:
+        """Return the `difference` without the objects that this node adds to those in `active`.
+
+        No entry calls such an object, and objects share no state. So a release with a further
+        recipe can continue from the log of a cluster whose nodes have all crashed.
+        """
+        added = self._unused - active.classes.keys()
+        own = {name: each for name, each in self.report.own.items() if name not in added}
+        return self._difference(own, active)
+
+    def _difference(self, own: ClassIds, active: ActiveCode) -> str:
+        if not self._behaves_like(own, active):
             needed = ", ".join(f"{n} version {e.id.version}" for n, e in active.classes.items())
             return f"other code of the hosted classes than this node has (it needs {needed})"
         if self.report.environment not in active.environments:
@@ -306,9 +326,9 @@ class VersionGate:
             return f"another environment than this node has (it differs in {', '.join(names)})"
         return ""
 
-    def _behaves_like(self, active: ActiveCode) -> bool:
-        """Return whether this node's classes behave like the classes in `active`."""
-        own, classes, latest = self.report.own, ids_of(active.classes), self.latest
+    def _behaves_like(self, own: ClassIds, active: ActiveCode) -> bool:
+        """Return whether the classes `own` behave like the classes in `active`."""
+        classes, latest = ids_of(active.classes), self.latest
         if not can_execute(own, classes):
             return False
         if latest.revision <= active.revision:
@@ -334,8 +354,9 @@ class VersionGate:
             or hasattr(hosted.instance, method)
         ):
             return "which this node does not have: it needs the class that the other nodes run"
-        if self.is_inactive if active is self.active else self.difference(active):
-            return f"and was written for {self.difference(active)}"
+        is_known_to_fit = active is self.active and self._can_execute
+        if not is_known_to_fit and (difference := self._difference_in_use(active)):
+            return f"and was written for {difference}"
         if is_initial and not all(
             each.id == self.own[key].id
             or each.attributes.items() <= self.own[key].attributes.items()
