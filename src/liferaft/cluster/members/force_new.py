@@ -25,7 +25,7 @@ class Survivor(msgspec.Struct, frozen=True):
     """A summary of a surviving node's disk. `last` identifies the last entry of its log.
 
     `others` are the other members in the last configuration on the disk. `exclusion` says why
-    the old cluster no longer accepted this node, if the node was told.
+    the old cluster no longer accepted this node, if the directory records that.
     """
 
     identity: Identity
