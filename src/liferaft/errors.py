@@ -274,7 +274,11 @@ class RemoteError(LiferaftError):
 
 
 class ProtocolError(LiferaftError):
-    """The other process sent invalid data. Only the connection to that process was closed."""
+    """The other process sent invalid data. Only the connection to that process was closed.
+
+    `connect` raises this error, and so does a call whose result does not fit the interface. Other
+    calls are sent again over a new connection, as after any loss of the connection.
+    """
 
 
 class StorageError(LiferaftError, OSError):

@@ -7,8 +7,16 @@ from typing import Any
 import pytest
 
 import liferaft
+from liferaft.recipes import AsyncStore, KeyValue
 from liferaft.replicated.serving.waiting import WaitingQueries
+from liferaft.rpc.client.router import Router
+from liferaft.rpc.client.watch import Watch
 from liferaft.rpc.context.reads import Reads
+from liferaft.rpc.runtime.stub import borrowing_stub
+from liferaft.rpc.schema.interface import Interface
+from liferaft.rpc.server.server import ServedConnection
+from liferaft.rpc.wire import frames as wire
+from liferaft.rpc.wire.codec import encode
 from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
@@ -70,6 +78,64 @@ def test_a_watch_outlasts_the_timeout_and_an_outage(cluster: SimulatedCluster, b
     cluster.sleep(70.0)
     cluster.run(cluster.restart("n1"))
     cluster.run(board.put("b", "x"))
+
+    assert "x" == cluster.run(step)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [b"\xc1", encode(wire.Goodbye("no", is_final=True)), encode(wire.Welcome(99, b"", 1000))],
+    ids=["invalid frame", "final goodbye", "other version"],
+)
+@pytest.mark.parametrize("has_helper", [False, True])
+def test_a_watch_outlasts_a_node_that_violates_the_protocol(
+    answer: bytes, has_helper: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked = []
+
+    def count(watch: Any, *arguments: Any) -> Any:
+        asked.append(cluster.now)
+        return ask(watch, *arguments)
+
+    ask = Watch._ask
+    with SimulatedCluster(KeyValue, size=1) as cluster:
+        store, stub = AsyncStore(cluster.client()), cluster.stub(KeyValue)
+        changes: Any = store.watch(b"a") if has_helper else liferaft.watch(stub.get, b"a")
+        cluster.run(stub.put(b"a", b"old"))
+        cluster.run(anext(changes))
+        with monkeypatch.context() as broken:
+            broken.setattr(Watch, "_ask", count)
+            broken.setattr(ServedConnection, "frames_received", lambda self, _: self.send(answer))
+            (step,) = start(cluster, anext(changes))
+            cluster.sleep(100.0)
+        cluster.sleep(2.0)
+        cluster.run(stub.put(b"a", b"new"))
+        result = cluster.run(step)
+        cluster.run(store.close())
+
+    assert b"new" == (result.value if has_helper else result)
+    assert len(asked) <= 200, "it pauses between its attempts"
+
+
+def test_a_watch_with_several_connections_outlasts_invalid_frames(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def watch_through_router() -> Any:
+        connection = cluster.world.connection(
+            "app", Interface.of(Board), object_name="Board", timeout=10.0
+        )
+        router = Router(connection.addresses, lambda _: connection, "round-robin")
+        router.open()
+        try:
+            return await anext(liferaft.watch(borrowing_stub(router).text, "a"))
+        finally:
+            await router.aclose()
+
+    cluster.run(cluster.stub(Board).put("a", "x"))
+    with monkeypatch.context() as broken:
+        broken.setattr(ServedConnection, "frames_received", lambda self, _: self.send(b"\xc1"))
+        (step,) = start(cluster, watch_through_router())
+        cluster.sleep(100.0)
 
     assert "x" == cluster.run(step)
 

@@ -480,3 +480,22 @@ def test_a_refused_call_does_not_count_as_unacknowledged() -> None:
     client.protocol.cancel(first)
 
     assert 1 == client.protocol.session.count_unacknowledged()
+
+
+def test_a_call_that_is_resent_after_its_deadline_has_no_negative_time() -> None:
+    client = ManualClient()
+    client.bind()
+    client.call(deadline=1.0)
+    client.protocol.connection_lost(Unreachable("gone"))
+    client.now = 1.5  # The handshake ends before the timer of the deadline fires.
+
+    assert [0.0] == [call.time_left for call in client.bind() if isinstance(call, wire.Call)]
+
+
+def test_a_call_that_invalid_frames_kept_from_being_sent_is_unreachable() -> None:
+    client = ManualClient()
+    client.call(deadline=1.0)
+    client.protocol.connection_lost(ProtocolError("an invalid frame"))
+    client.pass_time(1.0)
+
+    assert [Unreachable] == [type(outcome) for outcome in client.outcomes()]

@@ -12,12 +12,12 @@ from typing import Any, Literal
 
 from typing_extensions import override
 
-from liferaft.errors import OutcomeUnknown, Refused, Unreachable
+from liferaft.errors import OutcomeUnknown, ProtocolError, Refused, Unreachable
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.client.thread_calls import ThreadCall
 from liferaft.rpc.context import call_chain
 from liferaft.rpc.context import deadline as ambient
-from liferaft.rpc.protocol.outgoing import Reassignable
+from liferaft.rpc.protocol.outgoing import Reassignable, unsent_error
 from liferaft.rpc.protocol.session import PendingCall
 from liferaft.rpc.runtime.bridge import LoopRunner
 from liferaft.rpc.runtime.connection import CallRequest, Connection
@@ -72,8 +72,11 @@ class Router(Connection):
         clock = asyncio.get_running_loop().time
         while not (connection := self._pick()).is_bound and not self.is_closed:
             began, left = clock(), request.time_left
-            with contextlib.nullcontext() if left is None else ambient.deadline(left):
-                await self.wait_bound()
+            try:
+                with contextlib.nullcontext() if left is None else ambient.deadline(left):
+                    await self.wait_bound()
+            except ProtocolError as error:
+                raise unsent_error(error) from None
             request.time_left = None if left is None else left - (clock() - began)
         return connection
 

@@ -9,6 +9,7 @@ ended.
 
 import asyncio
 import copy
+import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, overload
 
@@ -36,6 +37,11 @@ Params = ParamSpec("Params")
 RENEW_INTERVAL: Final = 30.0
 """Seconds after which a watch repeats its query. If a command forgets to call `liferaft.changed`,
 the watch still sees the new result within this time."""
+
+PAUSE: Final = 0.5
+"""Seconds after which a watch asks again if its connection cannot send calls."""
+
+logger = logging.getLogger("liferaft.rpc")
 
 
 class Watch(Generic[ResultT]):
@@ -85,7 +91,7 @@ class Watch(Generic[ResultT]):
         """Return the next result. Runs on the event loop of the connection."""
         clock = asyncio.get_running_loop().time
         deadline = float("inf") if time_left is None else clock() + time_left
-        seen = self._returned
+        seen, has_warned = self._returned, False
         while True:
             asked_at = clock()
             try:
@@ -101,7 +107,13 @@ class Watch(Generic[ResultT]):
                 # raise any of the errors caught here, so recognize it by the elapsed time. An error
                 # that arrives much earlier is a real failure of the node or the query.
                 is_early = clock() - asked_at < RENEW_INTERVAL / 2
-                if is_early or deadline - asked_at <= RENEW_INTERVAL:
+                if is_early and isinstance(error, Unreachable) and clock() + PAUSE < deadline:
+                    # Calls fail at once while the node speaks another version of the protocol.
+                    if not has_warned:
+                        has_warned, name = True, self._core.connection.interface.name
+                        logger.warning("a watch of %s reaches no node: %s", name, error)
+                    await asyncio.sleep(PAUSE)
+                elif is_early or deadline - asked_at <= RENEW_INTERVAL:
                     raise
             else:
                 if not self._is_repeated():
@@ -168,9 +180,10 @@ def watch(method: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Watch[Any
     results. The watch yields nothing while the query raises `NotYet`. Any other exception of the
     query is raised by the iteration.
 
-    The watch keeps running through elections and outages. The stub's `timeout` does not limit the
-    wait for the next result, but an enclosing `liferaft.deadline` does. If the stub is closed
-    during the wait, the iteration raises `StubClosed`.
+    The watch keeps running through elections, outages and each failure of its connection. The
+    stub's `timeout` does not limit the wait for the next result, but an enclosing
+    `liferaft.deadline` does. If the stub is closed during the wait, the iteration raises
+    `StubClosed`.
 
     Raises `UsageError` if `method` is not a method of a stub. Requesting the first result raises
     `UsageError` if the method is a command, the object is not replicated, or the stub reads stale

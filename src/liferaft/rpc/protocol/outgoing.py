@@ -123,8 +123,12 @@ def is_refusal(frame: wire.Failure) -> bool:
 
 
 def unsent_error(failure: LiferaftError) -> LiferaftError:
-    """Return the error for a call that was never sent. It implies that nothing was executed."""
-    if type(failure) is ConnectionLost:
+    """Return the error for a call that was never sent. It implies that nothing was executed.
+
+    A connection that ended, for whatever reason, gives `Unreachable`. So code that waits through
+    outages needs no other case, and a call raises `ProtocolError` only for its own result.
+    """
+    if type(failure) in (ConnectionLost, ProtocolError):
         failure = Unreachable(str(failure))
     return copy_error(failure)
 
@@ -242,7 +246,7 @@ class OutgoingCalls(Generic[WaiterT]):
         already sent the call: see `try_lend`.
         """
         if self.is_failure_permanent:
-            raise copy_error(self.failure)
+            raise unsent_error(self.failure)
         if self._is_cluster_replaced:
             self._is_cluster_replaced = False
             raise copy_error(ClusterReplaced(_CLUSTER_REPLACED))
@@ -468,7 +472,8 @@ class OutgoingCalls(Generic[WaiterT]):
 
     def _send_call(self, call: PendingCall[WaiterT], interval: float, now: float) -> None:
         """Send a call with its present number and deadline; fail it if it does not fit."""
-        left = None if call.deadline is None else call.deadline - now
+        # The deadline may have passed before its timer fires. A negative time is invalid.
+        left = None if call.deadline is None else max(0.0, call.deadline - now)
         earlier = decode_frame(outline_of(call.frame))
         assert isinstance(earlier, wire.Call)
         outline = encode(
@@ -887,7 +892,7 @@ class OutgoingCalls(Generic[WaiterT]):
         if effect.is_permanent:
             for call in list(self.session.pending.values()):
                 if not call.sent_count:
-                    self.answer(call, copy_error(effect.reason))
+                    self.answer(call, unsent_error(effect.reason))
         self._effects.append(effect)
 
 
