@@ -306,3 +306,30 @@ def test_an_item_that_waited_for_room_is_dropped_when_the_reader_closes() -> Non
     sender.offer(msgspec.Raw(b"1"))
 
     assert sender.is_drained
+
+
+@pytest.mark.parametrize("order", [(2, 0, 1), (2, 1, 0)])
+def test_a_large_item_may_overtake_small_ones(order: tuple[int, ...]) -> None:
+    items = [raw(10), raw(20), raw(2 * WINDOW)]
+    receiver = Receiver()
+    for sequence in (*order, 1):  # The sender repeats a chunk for which there was no room.
+        receiver.take_chunk(Chunk(1, CHANNEL, sequence, [items[sequence]], is_last=False))
+
+    assert items == [receiver.pop() for _ in items]
+
+
+def test_chunks_behind_a_gap_are_kept_only_up_to_the_credit() -> None:
+    receiver = Receiver()
+    for sequence in range(1, 100):
+        receiver.take_chunk(Chunk(1, CHANNEL, sequence, [raw(10_000)], is_last=False))
+    receiver.take_chunk(Chunk(1, CHANNEL, 0, [raw(1)], is_last=False))
+
+    assert 8 == receiver.credit(1, CHANNEL).received
+
+
+def test_a_chunk_that_came_early_must_not_exceed_the_credit_either() -> None:
+    receiver = Receiver()
+    receiver.take_chunk(Chunk(1, CHANNEL, 1, [raw(1)], is_last=False))
+
+    with pytest.raises(ProtocolError, match="exceeds its credit"):
+        receiver.take_chunk(Chunk(1, CHANNEL, 0, [raw(WINDOW)], is_last=False))

@@ -41,6 +41,8 @@ RESEND_FIRST: Final = 0.1
 """Seconds until an unacknowledged chunk is resent for the first time."""
 LARGE_CHUNK_BYTES: Final = 2 * CHUNK_BYTES
 """A chunk above this size contains a large item, which takes longer to arrive."""
+EARLY_CHUNKS_MAX: Final = 64 * 1024
+"""Maximum number of chunks that a receiver keeps while an earlier one is missing."""
 
 
 class _Sent:
@@ -179,6 +181,8 @@ class Sender:
         items: list[msgspec.Raw] = []
         size_bytes = 0
         while self._offered and (not items or size_bytes < CHUNK_BYTES):
+            if items and len(self._offered[0]) > CHUNK_BYTES:
+                break  # A large item may need a whole frame.
             item = self._offered.popleft()
             items.append(item)
             size_bytes += len(memoryview(item))
@@ -224,12 +228,17 @@ class Receiver:
             return  # a repetition whose acknowledgement was lost, or the reader has stopped
         self._check_allowed(chunk)
         if chunk.sequence > self._received:
-            self._early[chunk.sequence] = chunk
-            self._early_bytes += _size(chunk)
+            # A chunk for which there is no room is not a fault of the sender: a later chunk may
+            # have overtaken it, and have used up the credit. The sender repeats it.
+            has_room = self._last_item_at(chunk) + self._early_bytes < self._until
+            if has_room and len(self._early) < EARLY_CHUNKS_MAX:
+                self._early[chunk.sequence] = chunk
+                self._early_bytes += _size(chunk)
             return
         self._append(chunk)
         while (following := self._early.pop(self._received, None)) is not None:
             self._early_bytes -= _size(following)
+            self._check_allowed(following)
             self._append(following)
 
     def pop(self) -> msgspec.Raw:
@@ -260,12 +269,15 @@ class Receiver:
         self._is_whole = self._is_whole or chunk.is_last
 
     def _check_allowed(self, chunk: Chunk) -> None:
-        last_bytes = len(memoryview(chunk.items[-1])) if chunk.items else 0
-        begun_below = self._arrived_bytes + self._early_bytes + _size(chunk) - last_bytes
-        if chunk.items and begun_below >= self._until:
+        if chunk.items and self._last_item_at(chunk) >= self._until:
             raise ProtocolError(f"a stream exceeds its credit of {self._until} bytes")
-        if self._is_whole or not (chunk.items or chunk.is_last) or len(self._early) > CHUNK_BYTES:
+        if self._is_whole or not (chunk.items or chunk.is_last):
             raise ProtocolError("a chunk has no items, or follows the end of its stream")
+
+    def _last_item_at(self, chunk: Chunk) -> int:
+        """Return how many bytes of the stream are at least before the chunk's last item."""
+        last_bytes = len(memoryview(chunk.items[-1])) if chunk.items else 0
+        return self._arrived_bytes + _size(chunk) - last_bytes
 
 
 class CallStreams:
