@@ -25,6 +25,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_failure, decode_frame, encode
 from liferaft.rpc.wire.frames import Call, Failure, Reply
+from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.frames import joined
 from tests.rpc.objects import Counter, CounterObject
 
@@ -52,6 +53,7 @@ class FakeRequest:
         self.peer = "somebody"
         self.roles = EVERYTHING
         self.frame = encode(self.call)
+        self.frame_bytes_max = FRAME_BYTES_MAX
         self.deadline = deadline
         self.answered: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.workings = 0

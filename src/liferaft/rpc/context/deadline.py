@@ -7,11 +7,14 @@ or thread with a different clock, only the remaining time is passed.
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar, Token
 
 import msgspec
+
+from liferaft.errors import ConfigurationError
 
 
 class _Deadline(msgspec.Struct, frozen=True):
@@ -29,13 +32,32 @@ def deadline(seconds: float) -> Iterator[None]:
     If an enclosing block has an earlier deadline, the earlier deadline applies.
 
     A call that is not answered in time raises `DeadlineExceeded`. Code that makes no call is not
-    interrupted.
+    interrupted. Raises `ConfigurationError` if `seconds` is not a number.
     """
-    token = set_time_left(seconds)
+    token = set_time_left(checked_seconds("the deadline", seconds))
     try:
         yield
     finally:
         _current.reset(token)
+
+
+def checked_seconds(subject: str, seconds: float | None) -> float | None:
+    """Return a user's time as a `float`, the only type that a frame may have for it.
+
+    Raises `ConfigurationError` for NaN, and for a value that is not a number.
+    """
+    if seconds is None:
+        return None
+    try:
+        if not math.isnan(seconds):
+            return float(seconds)
+    except OverflowError:
+        return math.inf if seconds > 0 else -math.inf
+    except TypeError:
+        pass  # It is refused below, like NaN.
+    raise ConfigurationError(
+        f"{subject} is {seconds!r}: give a number of seconds, or math.inf for no limit"
+    )
 
 
 def time_left() -> float | None:

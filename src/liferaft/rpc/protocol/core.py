@@ -276,6 +276,10 @@ class _Request(msgspec.Struct, eq=False):
     def roles(self) -> Roles:
         return self.protocol.roles
 
+    @property
+    def frame_bytes_max(self) -> int:
+        return self.protocol.frame_bytes_max
+
     def answer(self, frame: CallFrame) -> None:
         if self.is_answered:
             return

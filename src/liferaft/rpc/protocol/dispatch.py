@@ -87,6 +87,10 @@ class Request(Protocol):
         """The roles of the client's token."""
 
     @property
+    def frame_bytes_max(self) -> int:
+        """The size limit of the reply."""
+
+    @property
     def deadline(self) -> float | None:
         """The time at which the client stops waiting, on the event loop's clock."""
 

@@ -2,7 +2,14 @@
 
 from typing import Final
 
-from liferaft.errors import InterfaceMismatch, NoSuchObject, ProtocolError, Refused, Unauthenticated
+from liferaft.errors import (
+    ConfigurationError,
+    InterfaceMismatch,
+    NoSuchObject,
+    ProtocolError,
+    Refused,
+    Unauthenticated,
+)
 from liferaft.rpc.protocol.effects import Disconnect
 from liferaft.rpc.protocol.retransmission import BACKOFF_MAX
 from liferaft.rpc.schema.compatibility import Adapters, adapters_for
@@ -10,14 +17,20 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import encode, error_by_name
 
+_TOKEN_CHARACTERS_MAX: Final = wire.RECEIVED_BYTES_MIN // 8
+"""A `Hello` with such a token fits into a frame, also with four bytes for each character."""
+
 
 class Handshake:
     """Makes the frames of the handshake, and remembers what the servers have answered.
 
-    `asked` is the name of the object. `token` authenticates the client.
+    `asked` is the name of the object. `token` authenticates the client. Raises `ConfigurationError`
+    if a server would close the connection because of either.
     """
 
     def __init__(self, interface: Interface, asked: str, token: str = "") -> None:
+        _check_text("the name of the object", asked, wire.NAME_CHARACTERS_MAX)
+        _check_text("the token", token, _TOKEN_CHARACTERS_MAX)
         self.asked: Final = asked
         self.object_name = asked
         """The full name of the object, once a server has answered."""
@@ -83,6 +96,20 @@ class Handshake:
     def reset(self) -> None:
         """Record that the client has begun a new session."""
         self._bound = None
+
+
+def _check_text(subject: str, text: object, characters_max: int) -> None:
+    # The messages do not show the text, which may be a secret.
+    if not isinstance(text, str):
+        raise ConfigurationError(f"{subject} has the type {type(text).__name__}: give a str")
+    if len(text) > characters_max:
+        raise ConfigurationError(
+            f"{subject} has {len(text)} characters; {characters_max} are allowed"
+        )
+    try:
+        encode(text)
+    except (TypeError, UnicodeEncodeError):
+        raise ConfigurationError(f"{subject} is not a plain str of valid Unicode") from None
 
 
 def check_version(frame: wire.Welcome) -> Disconnect | None:

@@ -37,6 +37,7 @@ from liferaft.rpc.runtime.streams import StreamedCall
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
+from liferaft.rpc.wire.call_limits import check_metadata
 from liferaft.rpc.wire.codec import decode_failure, mark_as_call_error
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
@@ -70,7 +71,7 @@ class CallDriver(Connection):
     ) -> None:
         """Create the driver. `interceptors` apply to the calls of referenced objects."""
         self.interface = interface
-        self.timeout = timeout
+        self.timeout = ambient.checked_seconds("timeout", timeout)
         self.is_draining = False
         """Whether new calls to the main object must go to another connection."""
         self._interceptors = interceptors
@@ -157,9 +158,14 @@ class CallDriver(Connection):
 
     @override
     def start_streaming(self, request: CallRequest) -> StreamedCall:
-        self._check_open(request)
+        self._check_callable(request)
         assert isinstance(request.arguments, tuple), "streams cannot be encoded in advance"
-        streamed = StreamedCall(request.method, flush=self._send_streams, cancel=self.cancel)
+        streamed = StreamedCall(
+            request.method,
+            flush=self._send_streams,
+            cancel=self.cancel,
+            frame_bytes_max=lambda: self._calls.frame_bytes_max,
+        )
         rest = msgspec.structs.replace(request, arguments=streamed.write(request.arguments))
         try:
             streamed.call = self.start(
@@ -258,6 +264,8 @@ class CallDriver(Connection):
         self._flush()
 
     def _metadata(self, request: CallRequest, chain: call_chain.Chain) -> dict[str, str] | None:
+        if request.metadata:
+            check_metadata(request.method.name, request.metadata)
         # Do not send the call chain to a replicated object. Such an object makes no nested calls,
         # so the chain would only enlarge its log.
         if chain and not self._calls.handshake.is_durable:

@@ -291,7 +291,16 @@ class ObjectDispatcher:
         execution = self._running(session, frame.number)
         if execution is not None and execution.streams is not None:
             execution.session.active_at = self._clock()
-            execution.streams.take(frame)
+            signature = execution.signature
+            if type(frame) is Chunk and frame.channel not in signature.argument_items:
+                # A client without the interface may have its named arguments in another order.
+                text = (
+                    f"{signature.name} has begun, but its parameter {frame.channel} is not a"
+                    " stream: give the arguments in the order of the parameters"
+                )
+                self._interrupt(execution, InvalidArgument(text))
+            else:
+                execution.streams.take(frame)
 
     def acknowledge(self, session: bytes, acked_below: int) -> None:
         """See `SessionDispatcher`."""

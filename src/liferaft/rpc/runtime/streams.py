@@ -171,6 +171,7 @@ class StreamedCall:
     """The client's side of a running call with streams. Used only on the connection's loop.
 
     `flush` sends the pending chunks and credit of the streams. `cancel` cancels the call.
+    `frame_bytes_max` returns the limit of the server that got the call.
     """
 
     def __init__(
@@ -179,6 +180,7 @@ class StreamedCall:
         *,
         flush: Callable[[PendingCall[Any]], None],
         cancel: Callable[[PendingCall[Any]], None],
+        frame_bytes_max: Callable[[], int],
     ) -> None:
         has_result = method.result_items is not None
         self.streams = CallStreams(
@@ -192,6 +194,7 @@ class StreamedCall:
         self._loop = asyncio.get_running_loop()
         self._flush_now = flush
         self._cancel_call = cancel
+        self._frame_bytes_max = frame_bytes_max
         self._is_flush_due = False
         self._writers: list[asyncio.Task[None]] = []
         self._failure: BaseException | None = None
@@ -256,9 +259,13 @@ class StreamedCall:
         raise outcome
 
     async def _write(self, place: int, items: AsyncIterator[Any]) -> None:
+        codec = self.method.argument_items[place]
+
         def encode(item: Any) -> msgspec.Raw:
-            data, adapter = self.method.argument_items[place].encode(item), self.call.adapter
-            return data if adapter is None else adapter.convert_item[place](data)
+            data, adapter = codec.encode(item), self.call.adapter
+            if adapter is not None:
+                data = adapter.convert_item[place](data)
+            return codec.checked(data, self._frame_bytes_max())
 
         sender = self.streams.senders[place]
         try:
@@ -469,11 +476,12 @@ class ServedStreams:
 
     async def send_result(self, items: AsyncIterator[Any]) -> None:
         """Send the items of the result, and return when the client has received all of them."""
-        sender = self._streams.senders[RESULT]
+        sender, codec = self._streams.senders[RESULT], self.result_codec
+        frame_bytes_max = self._request().frame_bytes_max
         try:
             await send_all(
                 items,
-                self.result_codec.encode,
+                lambda item: codec.checked(codec.encode(item), frame_bytes_max),
                 sender,
                 progress=self._progress,
                 flush=self._flush_soon,

@@ -36,6 +36,7 @@ from liferaft.rpc.schema.reference_types import (
     walk_of,
 )
 from liferaft.rpc.wire.buffers import may_be_large
+from liferaft.rpc.wire.call_limits import check_item
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as_call_error
 from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.exceptions import ExceptionCodec
@@ -116,11 +117,21 @@ class ItemCodec:
         try:
             return msgspec.Raw(encode(self._codec.pack(item)))
         except ENCODING_ERRORS as error:
-            if self._is_result:
-                text = f"{self._method} was executed, but yielded an invalid item: {error}"
-                raise TypeError(text) from error
-            text = f"{self.where}: an item: {error}; the method may have received earlier items"
-            raise mark_as_call_error(InvalidArgument(text)) from error
+            raise self._invalid(error) from error
+
+    def checked(self, item: msgspec.Raw, frame_bytes_max: int) -> msgspec.Raw:
+        """Return an encoded item; raises `TypeError` if the other end would not accept it."""
+        try:
+            check_item(item, frame_bytes_max)
+        except ValueError as error:
+            raise self._invalid(error) from None
+        return item
+
+    def _invalid(self, error: Exception) -> TypeError:
+        if self._is_result:
+            return TypeError(f"{self._method} was executed, but yielded an invalid item: {error}")
+        text = f"{self.where}: an item: {error}; the method may have received earlier items"
+        return mark_as_call_error(InvalidArgument(text))
 
 
 class MethodSignature:

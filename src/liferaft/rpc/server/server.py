@@ -71,8 +71,6 @@ SWEEP_INTERVAL: Final = 5.0
 END_SESSION_AFTER: Final = (3.0, 1.0)
 """Seconds after which a session without a connection loses its streams and references. A server
 that was blocked during the first wait reads the waiting connections during the second."""
-RECEIVED_BYTES_MIN: Final = 1024 * 1024
-"""Frames up to this size are always received: handshakes and chunks of streams need that."""
 
 TOO_MANY: Final = "it has too many connections"
 REJECT_WITHIN: Final = 0.1
@@ -420,7 +418,7 @@ class Server:
             self.warn(transport.peer, "there are too many connections")
             self._reject(transport)
             return
-        transport.limit_frames(max(self.frame_bytes_max, RECEIVED_BYTES_MIN))
+        transport.limit_frames(max(self.frame_bytes_max, wire.RECEIVED_BYTES_MIN))
         served = ServedConnection(self, transport)
         self._transports[served] = self._greeting[served] = None
         transport.start(served)
@@ -468,10 +466,6 @@ async def _wait_at_most(event: asyncio.Event, seconds: float) -> None:
         async with asyncio.timeout(seconds):
             await event.wait()
 
-
-NAME_CHARACTERS_MAX: Final = 255
-"""Maximum length of the object name in a `Bind`. The server echoes the name in its answer, so the
-length must be limited."""
 
 LEND_AGAIN_AFTER: Final = 100
 """The number of calls after which a connection tries again to lend its socket."""
@@ -623,7 +617,7 @@ class ServedConnection:
         self.send(encode(wire.Welcome(frame.version, server.incarnation, server.frame_bytes_max)))
 
     def _bind(self, frame: wire.Bind) -> None:
-        if len(frame.object) > NAME_CHARACTERS_MAX:
+        if len(frame.object) > wire.NAME_CHARACTERS_MAX:
             raise ProtocolError(f"the name of an object with {len(frame.object)} characters")
         if frame.object in self._binding:
             return  # a duplicate `Bind`; the original is still being processed
@@ -703,7 +697,7 @@ def _description_for(frame: wire.Bind, dispatcher: Dispatcher) -> bytes:
     if asked.items() <= interface.signatures.items():
         return b""
     if asked.keys().isdisjoint(interface.signatures):
-        theirs = ", ".join(asked)[:NAME_CHARACTERS_MAX]
+        theirs = ", ".join(asked)[: wire.NAME_CHARACTERS_MAX]
         raise InterfaceMismatch(
             f"{interface.name} has no method {theirs}: it has {', '.join(interface.methods)}. Check"
             " the address and the name of the object"

@@ -17,6 +17,13 @@ SESSION_BYTES: Final = 16
 NOTHING: Final = msgspec.Raw(b"\xc0")
 """The encoded None, for unused fields of a frame."""
 
+RECEIVED_BYTES_MIN: Final = 1024 * 1024
+"""Frames up to this size are always received: handshakes and chunks of streams need that."""
+
+NAME_CHARACTERS_MAX: Final = 255
+"""Maximum length of the object name in a `Bind`. The server echoes the name in its answer, so the
+length must be limited."""
+
 WAITING_MAX: Final = 16_384
 """The maximum number of waiting queries on one connection."""
 
