@@ -20,8 +20,18 @@ import {
   Unreachable,
 } from "./errors.mjs";
 import { openSocket } from "./transport.mjs";
-import { checkChunk, Incoming, Outgoing, Stream } from "./streams.mjs";
-import { decodeFrame, framed, KIND, prepared, Splitter } from "./wire.mjs";
+import { Incoming, Outgoing, Stream } from "./streams.mjs";
+import {
+  answeredNumber,
+  decodeFrame,
+  FRAME_BYTES_MAX,
+  framed,
+  KIND,
+  prepared,
+  RECEIVED_BYTES_MIN,
+  Splitter,
+  WAITING_MAX,
+} from "./wire.mjs";
 
 export * from "./errors.mjs";
 export { NdArray } from "./msgpack.mjs";
@@ -40,11 +50,15 @@ const BYTES_PER_MS_MIN = 128; // the lowest assumed transfer rate of a large cal
 // If the session is unknown, a call more recent than this was not executed: servers keep a session
 // for 60 s after its last call.
 const CERTAIN_WITHIN_MS = 50_000;
+const NAME_CHARACTERS_MAX = 255;
+const TOKEN_CHARACTERS_MAX = RECEIVED_BYTES_MIN / 8; // the Hello must fit into a frame
 
 /** A connection to one object. It reconnects until it is closed. */
 export class Connection {
   #addresses;
   #socket = null;
+  #splitter = null;
+  #frameBytesMax = FRAME_BYTES_MAX; // the server's limit for a call
   #connectDeadline = 0;
   #isGone = true;
   #state = "down";
@@ -67,7 +81,8 @@ export class Connection {
 
   /**
    * Options: object, timeout (seconds), token, tls (see openSocket),
-   * metadata {text: text} that goes with every call.
+   * metadata {text: text} that goes with every call. Throws TypeError or RangeError for an
+   * invalid option.
    */
   constructor(addresses, {
     object = "",
@@ -76,6 +91,10 @@ export class Connection {
     tls = null,
     metadata = null,
   } = {}) {
+    checkText("the name of the object", object, NAME_CHARACTERS_MAX);
+    checkText("the token", token, TOKEN_CHARACTERS_MAX);
+    checkTimeout(timeout);
+    checkMetadata(metadata);
     this.#addresses = new Addresses(addresses.split(","));
     this.object = object;
     this.timeout = timeout;
@@ -117,8 +136,10 @@ export class Connection {
 
   /** Call a one-way method: sent once, never answered, maybe lost. */
   notify(method, args = []) {
+    checkText("the name of the method", method);
+    checkMetadata(this.metadata);
     const frame = [KIND.NOTIFY, this.#name, method, withoutStreams(args), this.metadata];
-    if (this.#state === "bound") this.#send(frame);
+    if (this.#state === "bound") this.#send(frame, this.#frameBytesMax);
   }
 
   /** End the connection; pending calls fail with StubClosed. */
@@ -137,6 +158,9 @@ export class Connection {
 
   #begin(method, args, { timeout = this.timeout, signal, idempotent = false }, streams = false) {
     if (this.#isClosed) throw new StubClosed("the connection was closed");
+    checkText("the name of the method", method);
+    checkTimeout(timeout);
+    checkMetadata(this.metadata);
     const outgoing = Object.values(args).flatMap((each, place) =>
       each instanceof Stream ? [new Outgoing(place + 1, each.items)] : []
     );
@@ -149,18 +173,16 @@ export class Connection {
     call.outcome = new Promise((resolve, reject) => {
       Object.assign(call, { resolve, reject });
     });
+    call.send = (frame) => this.#sendOfStream(call, frame);
     if (streams) {
-      const cancel = () => this.#cancel(call, null);
-      call.incoming = new Incoming(number, { send: (frame) => this.#sendIfBound(frame), cancel });
+      call.incoming = new Incoming({ send: call.send, cancel: () => this.#cancel(call, null) });
     }
     this.#pending.set(number, call);
     signal?.addEventListener("abort", () => this.#cancel(call, signal.reason), { once: true });
     if (this.#pending.size === 1) this.#expectResponse();
     if (this.#state === "bound") this.#sendCall(call, RESEND_FIRST_MS);
     for (const stream of outgoing) {
-      stream.run(number, (frame) => this.#sendIfBound(frame)).catch((error) =>
-        this.#cancel(call, error)
-      );
+      stream.run(call.send).catch((error) => this.#cancel(call, error));
     }
     return call;
   }
@@ -183,21 +205,30 @@ export class Connection {
 
   #sendCall(call, interval) {
     const left = call.until === Infinity ? null : Math.max(0, (call.until - Date.now()) / 1000);
+    const head = [KIND.CALL, call.number, this.#ackedBelow(), this.#name, call.method, left];
+    try {
+      const size = this.#send([...head, call.args, this.metadata], this.#frameBytesMax);
+      if (size > LARGE_BYTES) call.arrivesAt ||= Date.now() + size / BYTES_PER_MS_MIN;
+    } catch (error) {
+      if (!(error instanceof RangeError)) throw error;
+      const text = `${call.method} may have been executed, and cannot be sent again`;
+      this.#cancel(call, call.sent ? new OutcomeUnknown(`${text}: ${error.message}`) : error);
+      return;
+    }
     call.sent += 1;
     call.interval = interval;
     call.resendAt = Date.now() + interval;
-    const { number, method, args } = call;
-    const size = this.#send([
-      KIND.CALL,
-      number,
-      this.#ackedBelow(),
-      this.#name,
-      method,
-      left,
-      args,
-      this.metadata,
-    ]);
-    if (size > LARGE_BYTES) call.arrivesAt ||= Date.now() + size / BYTES_PER_MS_MIN;
+  }
+
+  #sendOfStream(call, [kind, ...fields]) {
+    const isBound = this.#state === "bound" || this.#state === "leaving";
+    if (!isBound || this.#pending.get(call.number) !== call) return;
+    try {
+      this.#send([kind, call.number, ...fields], Math.max(this.#frameBytesMax, RECEIVED_BYTES_MIN));
+    } catch (error) {
+      if (!(error instanceof RangeError)) throw error;
+      this.#cancel(call, error);
+    }
   }
 
   #settle(call, error, result) {
@@ -208,7 +239,7 @@ export class Connection {
   }
 
   #cancel(call, error) {
-    if (!this.#pending.has(call.number)) return;
+    if (this.#pending.get(call.number) !== call) return;
     if (call.sent) this.#send([KIND.CANCEL, call.number]);
     this.#settle(call, error);
   }
@@ -230,9 +261,7 @@ export class Connection {
         else if (call.resendAt <= now) {
           this.#sendCall(call, Math.min(2 * call.interval, BACKOFF_MAX_MS));
         }
-        for (const stream of call.outgoing) {
-          stream.repeat(call.number, (frame) => this.#sendIfBound(frame), now);
-        }
+        for (const stream of call.outgoing) stream.repeat(call.send, now);
       }
     }
     if (this.#state === "down") {
@@ -267,7 +296,7 @@ export class Connection {
       const waiting = [...this.#pending.values()].filter((call) => call.isWaiting).map((call) =>
         call.number
       );
-      this.#send([KIND.PING, this.#ackedBelow(), waiting]);
+      this.#send([KIND.PING, this.#ackedBelow(), waiting.slice(0, WAITING_MAX)]);
     }
   }
 
@@ -281,7 +310,7 @@ export class Connection {
       this.#lastReceivedAt = this.#pingedAt = Date.now();
       this.#sendHandshake();
     });
-    const splitter = new Splitter();
+    this.#splitter = new Splitter();
     this.#socket = socket;
     this.#isGone = true;
     this.#connectDeadline = Date.now() + this.#addresses.connectTimeout;
@@ -289,11 +318,11 @@ export class Connection {
       if (socket !== this.#socket) return;
       try {
         this.#lastReceivedAt = Date.now();
-        const frames = splitter.feed(data);
+        const frames = this.#splitter.feed(data);
         if (!frames.length) this.#partReceivedAt = this.#lastReceivedAt;
         for (const bytes of frames) {
           if (socket.destroyed) break; // the remaining frames may belong to an ended session
-          this.#receive(decodeFrame(bytes), bytes);
+          this.#receive(bytes);
         }
       } catch (error) {
         if (!(error instanceof ProtocolError)) throw error;
@@ -326,15 +355,11 @@ export class Connection {
     this.#socket?.destroy();
   }
 
-  #send(frame) {
+  #send(frame, bytesMax = Infinity) {
     if (!this.#socket?.writable) return 0;
-    const bytes = framed(frame);
+    const bytes = framed(frame, bytesMax);
     this.#socket.write(bytes);
     return bytes.length;
-  }
-
-  #sendIfBound(frame) {
-    if (this.#state === "bound" || this.#state === "leaving") this.#send(frame);
   }
 
   #sendHandshake() {
@@ -348,7 +373,18 @@ export class Connection {
 
   // Frames.
 
-  #receive(frame, bytes) {
+  #receive(bytes) {
+    let frame;
+    try {
+      frame = decodeFrame(bytes);
+    } catch (error) {
+      // A result that JavaScript cannot read would arrive again over a new connection.
+      const number = answeredNumber(bytes);
+      if (number === null) throw error;
+      const call = this.#pending.get(number);
+      const text = `${call?.method} was executed, but it returned ${error.message}`;
+      return call && this.#cancel(call, new ProtocolError(text));
+    }
     switch (frame[0]) {
       case KIND.WELCOME:
         return this.#welcome(frame);
@@ -381,10 +417,12 @@ export class Connection {
     }
   }
 
-  #welcome([, version, incarnation]) {
+  #welcome([, version, incarnation, frameBytesMax]) {
     if (this.#state !== "greeting") return;
     if (version !== 1) throw new ProtocolError(`the server speaks version ${version}`);
     this.#incarnation = Buffer.from(incarnation);
+    this.#frameBytesMax = frameBytesMax;
+    this.#splitter.bytesMax = Math.max(frameBytesMax, FRAME_BYTES_MAX);
     if (this.#bound && !this.#bound.equals(this.#incarnation) && !this.#isDurable) {
       this.#giveUp(new OutcomeUnknown("the server restarted; the call may have been executed"));
     }
@@ -469,7 +507,10 @@ export class Connection {
   #chunk(frame, bytes) {
     const call = this.#pending.get(frame[1]);
     if (!call) return this.#send([KIND.CANCEL, frame[1]]);
-    checkChunk(call);
+    if (!call.incoming) {
+      const text = `${call.method} has begun, but it returns a stream: call it with stream()`;
+      return this.#cancel(call, new TypeError(text));
+    }
     this.#working(frame[1]);
     return call.incoming.take(frame, bytes);
   }
@@ -488,6 +529,33 @@ export class Connection {
     socket?.end(() => {
       if (socket === this.#socket) this.#leave(new Unreachable("the server stops"));
     });
+  }
+}
+
+// The server closes the connection if a frame has a field that these functions refuse.
+
+function checkText(subject, text, charactersMax = Infinity) {
+  if (typeof text !== "string") throw new TypeError(`${subject} must be a string`);
+  if (text.length > charactersMax) {
+    throw new RangeError(`${subject} has ${text.length} characters; ${charactersMax} are allowed`);
+  }
+}
+
+function checkTimeout(seconds) {
+  if (typeof seconds !== "number" || Number.isNaN(seconds)) {
+    throw new TypeError(`timeout is ${seconds}: give a number of seconds, or Infinity`);
+  }
+}
+
+function checkMetadata(metadata) {
+  if (metadata === null) return;
+  const isMap = metadata instanceof Map;
+  if (!isMap && Object.prototype.toString.call(metadata) !== "[object Object]") {
+    throw new TypeError("metadata must be an object with strings");
+  }
+  for (const [key, value] of isMap ? metadata : Object.entries(metadata)) {
+    checkText("a key of the metadata", key);
+    checkText(`the metadata ${key}`, value);
   }
 }
 

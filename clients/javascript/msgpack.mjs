@@ -5,10 +5,12 @@
 const text = new TextEncoder();
 const fatal = new TextDecoder("utf-8", { fatal: true });
 
-/** An already encoded value. */
+const NESTING_MAX = 256;
+
+/** An already encoded value, which will be inside `depth` arrays. */
 export class Encoded {
-  constructor(value) {
-    this.bytes = encode(value);
+  constructor(value, depth = 0) {
+    this.bytes = encode(value, depth);
   }
 }
 
@@ -26,13 +28,13 @@ export class NdArray {
  * Encode `value`; throws RangeError or TypeError if it is unsupported. A BigInt or a whole Number is
  * encoded as an integer, and a Date as a string.
  */
-export function encode(value) {
+export function encode(value, depth = 0) {
   const parts = [];
-  write(value, parts);
+  write(value, parts, depth);
   return Buffer.concat(parts);
 }
 
-function write(value, parts) {
+function write(value, parts, depth) {
   if (value === null || value === undefined) parts.push(Buffer.from([0xc0]));
   else if (typeof value === "boolean") parts.push(Buffer.from([value ? 0xc3 : 0xc2]));
   else if (typeof value === "number") parts.push(number(value));
@@ -42,15 +44,17 @@ function write(value, parts) {
   else if (value instanceof Encoded) parts.push(value.bytes);
   else if (value instanceof NdArray) writeArray(value, parts);
   else if (value instanceof Date) writeText(value.toISOString(), parts);
-  else if (Array.isArray(value)) {
+  else if (typeof value === "object" && depth >= NESTING_MAX) {
+    throw new RangeError(`the value is nested more than ${NESTING_MAX} deep, or contains itself`);
+  } else if (Array.isArray(value)) {
     parts.push(head(value.length, [0x90, 15], null, 0xdc, 0xdd));
-    for (const item of value) write(item, parts);
+    for (const item of value) write(item, parts, depth + 1);
   } else if (typeof value === "object") {
     const entries = value instanceof Map ? [...value] : Object.entries(value);
     parts.push(head(entries.length, [0x80, 15], null, 0xde, 0xdf));
     for (const [key, item] of entries) {
-      write(key, parts);
-      write(item, parts);
+      write(key, parts, depth + 1);
+      write(item, parts, depth + 1);
     }
   } else throw new TypeError(`a ${typeof value} cannot be sent`);
 }
@@ -113,7 +117,6 @@ export function decode(bytes) {
   return value;
 }
 
-const NESTING_MAX = 256;
 const TIMESTAMP = -1;
 const ARRAY = 1;
 const PADDING_MAX = 15;

@@ -1,6 +1,6 @@
 // The streams of one call: flow control for incoming items, and retransmission of outgoing ones.
+// Their `send` takes a frame without the number of the call, which changes in a new session.
 
-import { ProtocolError } from "./errors.mjs";
 import { chunkItems, decodeValue, KIND, prepared } from "./wire.mjs";
 
 const WINDOW = 65_536;
@@ -23,8 +23,7 @@ export class Incoming {
   #ended = false;
   #error = null;
 
-  constructor(number, { send, cancel }) {
-    this.number = number;
+  constructor({ send, cancel }) {
     this.send = send;
     this.cancel = cancel;
   }
@@ -47,7 +46,7 @@ export class Incoming {
 
   #credit() {
     const until = this.#consumedBytes + WINDOW;
-    this.send([KIND.CREDIT, this.number, 0, this.#received, until, false]);
+    this.send([KIND.CREDIT, 0, this.#received, until, false]);
   }
 
   [Symbol.asyncIterator]() {
@@ -108,7 +107,7 @@ export class Outgoing {
   }
 
   /** Send the iterator's items as credit allows, until it ends or the server closes the stream. */
-  async run(number, send) {
+  async run(send) {
     let chunk = [];
     let chunkBytes = 0;
     const flush = (isLast) => {
@@ -117,7 +116,7 @@ export class Outgoing {
       this.#sent.push(entry);
       this.#sentItems += chunk.length + (isLast ? 1 : 0);
       [chunk, chunkBytes] = [[], 0];
-      this.#send(number, send, entry);
+      this.#send(send, entry);
     };
     for await (const item of this.items) {
       while (this.#sentBytes >= this.#until && !this.#closed) {
@@ -139,20 +138,16 @@ export class Outgoing {
     flush(true);
   }
 
-  repeat(number, send, now) {
+  repeat(send, now) {
     if (now - this.#sentAt < REPEAT_MS || this.#closed) return;
-    for (const entry of this.#sent) this.#send(number, send, entry);
+    for (const entry of this.#sent) this.#send(send, entry);
     // The credit frame may have been lost. An empty chunk asks the server to send it again.
     const isHeld = this.#sentBytes >= this.#until && this.#sentItems > 0;
-    if (!this.#sent.length && isHeld) this.#send(number, send, [this.#sentItems - 1, [], false]);
+    if (!this.#sent.length && isHeld) this.#send(send, [this.#sentItems - 1, [], false]);
   }
 
-  #send(number, send, [sequence, items, isLast]) {
+  #send(send, [sequence, items, isLast]) {
     this.#sentAt = Date.now();
-    send([KIND.CHUNK, number, this.channel, sequence, items, isLast]);
+    send([KIND.CHUNK, this.channel, sequence, items, isLast]);
   }
-}
-
-export function checkChunk(call) {
-  if (!call.incoming) throw new ProtocolError("a chunk for a call that has no stream");
 }

@@ -4,6 +4,8 @@ import { ProtocolError } from "./errors.mjs";
 import { decode, encode, Encoded } from "./msgpack.mjs";
 
 export const FRAME_BYTES_MAX = 64 * 1024 * 1024;
+export const RECEIVED_BYTES_MIN = 1024 * 1024; // a server accepts such chunks with any limit
+export const WAITING_MAX = 16_384;
 export const KIND = {
   HELLO: 1,
   WELCOME: 2,
@@ -46,18 +48,11 @@ const FIELDS_MIN = {
   18: 5,
   19: 5,
 };
-const HEAD_BYTES_MAX = 64 * 1024; // the size of a frame without its arguments or items
 export const encodeValue = encode;
 
 /** Encode a value in advance, so that an unsupported value fails before anything is sent. */
 export function prepared(value) {
-  const encoded = new Encoded(value);
-  if (encoded.bytes.length > FRAME_BYTES_MAX - HEAD_BYTES_MAX) {
-    throw new RangeError(
-      `${encoded.bytes.length} bytes are more than a frame holds (${FRAME_BYTES_MAX})`,
-    );
-  }
-  return encoded;
+  return new Encoded(value, 2); // An item of a stream is inside a list inside the frame.
 }
 
 export function decodeValue(bytes) {
@@ -77,9 +72,21 @@ export function decodeFrame(bytes) {
   return frame;
 }
 
-/** Encode a frame with its length prefix. */
-export function framed(frame) {
+/** The number of the call that a frame answers, even if its values cannot be read; else null. */
+export function answeredNumber(bytes) {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  const isArray = bytes.length > 2 && bytes[0] >= 0x93 && bytes[0] <= 0x9f;
+  if (!isArray || ![KIND.REPLY, KIND.FAILURE, KIND.CHUNK].includes(bytes[1])) return null;
+  const isInteger = bytes[2] <= 0x7f || (bytes[2] >= 0xcc && bytes[2] <= 0xcf);
+  return isInteger ? decodeValue(bytes.subarray(2, skip(view, 2))) : null;
+}
+
+/** Encode a frame with its length prefix; throws RangeError if it has more than `bytesMax` bytes. */
+export function framed(frame, bytesMax = Infinity) {
   const body = encodeValue(frame);
+  if (body.length > bytesMax) {
+    throw new RangeError(`${body.length} bytes are more than a frame holds (${bytesMax})`);
+  }
   const bytes = Buffer.allocUnsafe(4 + body.length);
   bytes.writeUInt32BE(body.length, 0);
   bytes.set(body, 4);
@@ -88,6 +95,7 @@ export function framed(frame) {
 
 /** Splits the bytes from a socket into frames. */
 export class Splitter {
+  bytesMax = FRAME_BYTES_MAX;
   #held = Buffer.alloc(0);
 
   feed(data) {
@@ -95,7 +103,7 @@ export class Splitter {
     const frames = [];
     while (this.#held.length >= 4) {
       const length = this.#held.readUInt32BE(0);
-      if (length === 0 || length > FRAME_BYTES_MAX) {
+      if (length === 0 || length > this.bytesMax) {
         throw new ProtocolError(`a frame of ${length} bytes was announced`);
       }
       if (this.#held.length < 4 + length) break;

@@ -12,6 +12,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Protocol
 
+import msgspec
 import numpy as np
 import pytest
 
@@ -320,6 +321,37 @@ async def test_the_client_makes_commands_while_its_query_waits(
 ) -> None:
     async with local_cluster.on_loop(Board, size=1) as cluster:
         await run(package, "waiting.test.mjs", LIFERAFT_ADDRESSES=cluster.address)
+
+
+class Limited(ThingsObject):
+    async def depths(self, items: AsyncIterator[Any]) -> int:
+        return len([item async for item in items])
+
+    async def scaled(self, factor: int, numbers: AsyncIterator[int]) -> int:
+        return factor * await self.sum(numbers)
+
+    async def unreadable(self) -> msgspec.msgpack.Ext:
+        return msgspec.msgpack.Ext(99, b"")
+
+    async def client(self) -> str:
+        raise AssertionError("an interceptor answers")
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+async def test_a_value_that_would_close_the_connection_fails_only_its_call(
+    package: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def tell_peer(call: Invocation, proceed: Proceed) -> object:
+        return call.peer if call.method == "client" else await proceed(call)
+
+    limits = liferaft.Limits(frame_bytes_max=2_000_000)
+    async with await liferaft.aserve(
+        Limited(), "127.0.0.1:0", limits=limits, interceptors=[tell_peer]
+    ) as server:
+        await run(package, "limits.test.mjs", LIFERAFT_ADDRESS=server.address)
+
+    assert "connection is closed" not in caplog.text
 
 
 class NewerThings:

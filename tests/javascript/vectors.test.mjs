@@ -28,7 +28,7 @@ for (const { name, hex } of read("invalid.json")) {
 }
 
 test("frames are split wherever the stream was cut", () => {
-  const frames = [[13, 1], [14], [10, 70000]].map(framed);
+  const frames = [[13, 1], [14], [10, 70000]].map((frame) => framed(frame));
   const splitter = new Splitter();
   const seen = [];
   for (const byte of Buffer.concat(frames)) seen.push(...splitter.feed(Buffer.from([byte])));
