@@ -1,13 +1,18 @@
 """A cluster of real processes for the tests of several commands."""
 
+import asyncio
 import json
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
+import pytest
+
+from liferaft.cli import run_node
 from liferaft.ops.local_cluster import free_addresses
 from tests.running import output_of, running
 
@@ -86,3 +91,17 @@ class Cluster:
 
 def leader_of(kinds: dict[str, str]) -> str:
     return next(node for node, kind in kinds.items() if kind == "leader")
+
+
+def run_nodes_in_this_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `main.run(["node", ...])` leave signals and logging alone, for a node that fails."""
+
+    class NodeInThisThread:
+        def __init__(self, serve: Callable[[asyncio.Event], Coroutine[Any, Any, None]]) -> None:
+            self._serve = serve
+
+        def run_until_stopped(self) -> None:
+            asyncio.run(self._serve(asyncio.Event()))
+
+    monkeypatch.setattr(run_node, "NodeThread", NodeInThisThread)
+    monkeypatch.setattr(run_node, "log_to_stderr", lambda *_: None)

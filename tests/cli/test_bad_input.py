@@ -100,7 +100,7 @@ def test_a_node_whose_port_is_in_use(tmp_path: Path, taken_port: int) -> None:
     options = {**NODE, "--peers": f"n1={address}", "--data": str(tmp_path)}
     words = [word for option in options.items() for word in option]
 
-    assert_one_line(liferaft("node", *words), 2, f"{address} is in use")
+    assert_one_line(liferaft("node", *words), 75, f"{address} is in use")
 
 
 @pytest.mark.slow

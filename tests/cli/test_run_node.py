@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from liferaft.ops.local_cluster import free_addresses
@@ -61,6 +62,34 @@ def test_a_signal_stops_a_node(tmp_path: Path, number: signal.Signals) -> None:
         _, errors = process.communicate(timeout=TIMEOUT)
 
     assert (0, "") == (process.returncode, errors)
+
+
+@pytest.mark.slow
+def test_a_node_logs_the_signals_that_ask_for_a_reload_and_continues(tmp_path: Path) -> None:
+    (address,) = free_addresses(1)
+    with running_node(tmp_path, address=address) as (process, _):
+        assert process.stderr is not None
+        for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM):
+            process.send_signal(number)
+            assert any(f"{number.name}: the node continues" in line for line in process.stderr)
+        assert 0 == main.run(["call", address, "add", "milk"])
+        process.terminate()
+
+        assert "received SIGTERM: the node stops" in process.stderr.read()
+        assert 0 == process.wait(TIMEOUT)
+
+
+@pytest.mark.slow
+def test_a_node_in_a_terminal_stops_cleanly_at_sighup(tmp_path: Path) -> None:
+    window, terminal = os.openpty()
+    command = ["node", "--id=n1", f"--peers=n1={free_addresses(1)[0]}", f"--data={tmp_path}"]
+    with running(sys.executable, "-m", "liferaft", *command, stderr=terminal) as process:
+        os.close(terminal)
+        assert "listens on" in output_of(process).readline()
+        os.close(window)
+        process.send_signal(signal.SIGHUP)
+
+        assert 0 == process.wait(TIMEOUT)
 
 
 def test_a_second_signal_kills_a_node(tmp_path: Path) -> None:
@@ -139,7 +168,7 @@ def test_a_second_node_on_the_same_directory_is_refused(tmp_path: Path) -> None:
     with running_node(tmp_path), running_node(tmp_path) as (second, line):
         _, errors = second.communicate(timeout=TIMEOUT)
 
-    assert ("", 2, 1) == (line, second.returncode, len(errors.splitlines()))
+    assert ("", 75, 1) == (line, second.returncode, len(errors.splitlines()))
     assert "is in use by process" in errors
 
 

@@ -40,7 +40,7 @@ def test_up_ends_if_a_node_cannot_start_and_its_nodes_end_with_it(tmp_path: Path
         second = up.run("up", "--data", "other")
         assert "Start the nodes with --recipes" in up.run("kv", "list").stderr
 
-    assert (2, True) == (second.returncode, "n1 ended with status 2" in second.stderr)
+    assert (2, True) == (second.returncode, "n1 ended with status 75" in second.stderr)
     assert wait_until(lambda: not is_alive(pid))
 
 

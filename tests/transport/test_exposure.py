@@ -1,22 +1,22 @@
 """Every listener follows the one rule for addresses that other machines can reach."""
 
 import ast
-import asyncio
 import logging
 import re
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import liferaft
-from liferaft.cli import main, run_node
+from liferaft.cli import main
 from liferaft.recipes import Counter
 from liferaft.transport.address import parse_address
 from liferaft.transport.exposure import Exposure
 from liferaft.transport.tcp import open_listener
+from tests.cli.harness import run_nodes_in_this_thread
 
 SOURCE = Path(liferaft.__file__).parent
 REFUSAL = "can be reached from other machines"
@@ -42,18 +42,6 @@ HOSTS = ["0.0.0.0", "[::]", "192.0.2.1", "[::ffff:192.0.2.1]", "0", "localhost.e
 Run = Callable[[str], str]
 
 
-class NodeInThisThread:
-    """Replaces `NodeThread`, which would take over the signals of the test process."""
-
-    def __init__(self, serve: Callable[[asyncio.Event], Coroutine[Any, Any, None]]) -> None:
-        self._serve = serve
-
-    def run_until_stopped(self) -> None:
-        stop = asyncio.Event()
-        stop.set()
-        asyncio.run(self._serve(stop))
-
-
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
     """Return a function that runs a failing command and returns its errors.
@@ -71,8 +59,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)  # This restores what the commands add to the path.
     monkeypatch.setattr(socket, "create_server", create_server)
-    monkeypatch.setattr(run_node, "NodeThread", NodeInThisThread)
-    monkeypatch.setattr(run_node, "log_to_stderr", lambda *_: None)
+    run_nodes_in_this_thread(monkeypatch)
     logger = logging.getLogger("liferaft")
     monkeypatch.setattr(logger, "setLevel", lambda _: None)  # The playground silences it.
     return run_command

@@ -10,8 +10,12 @@ from liferaft.errors import (
     AddressError,
     ConfigurationError,
     ConnectionLost,
+    DamagedLog,
+    DamagedSnapshot,
     DataDirectoryError,
     DeadlineExceeded,
+    DiskFailed,
+    DiskFull,
     InterfaceError,
     InterfaceMismatch,
     InvalidArgument,
@@ -22,6 +26,7 @@ from liferaft.errors import (
     ProtocolError,
     Refused,
     RemoteError,
+    Removed,
     StorageError,
 )
 from liferaft.recipes.errors import BadInput, LimitReached, Lost, NotGranted
@@ -45,6 +50,10 @@ class ExitStatus(IntEnum):
     """The server refused the request. Nothing was executed."""
     DAMAGED = 6
     """The data on disk is damaged, or the disk failed."""
+    CRASHED = 70
+    """A node ended with an unexpected error, such as a lack of memory or a bug."""
+    TRY_AGAIN = 75
+    """A node lacks something of its machine, such as its address, its files or a working disk."""
     BUSY = 75
     """The lock or a job was not available in time. sysexits.h calls it a temporary failure."""
     LOST = 76
@@ -82,6 +91,30 @@ STATUS_BY_ERROR: Final[tuple[tuple[type[LiferaftError], ExitStatus], ...]] = (
 def status_of(error: LiferaftError) -> ExitStatus:
     """Return the exit status for an exception."""
     return next(status for kind, status in STATUS_BY_ERROR if isinstance(error, kind))
+
+
+def node_status_of(error: Exception) -> ExitStatus:
+    """Return the exit status of a node, from which its supervisor decides whether to restart it.
+
+    The statuses 1, 2 and 6 keep a node down, so they are only for causes that no restart can cure.
+    An error that the operating system has reported is never one of these: an address may be
+    assigned later, a name may resolve, a port or a lock may be released, and a disk may be mounted.
+    """
+    if isinstance(error, Removed | DamagedLog | DamagedSnapshot):
+        return status_of(error)
+    if isinstance(error, DiskFailed | DiskFull | Refused) or _is_from_system(error):
+        return ExitStatus.TRY_AGAIN
+    if isinstance(error, LiferaftError) and status_of(error) == ExitStatus.USAGE:
+        return ExitStatus.USAGE
+    return ExitStatus.CRASHED
+
+
+def _is_from_system(error: BaseException | None) -> bool:
+    while error is not None:
+        if isinstance(error, OSError) and not isinstance(error, LiferaftError):
+            return True
+        error = error.__cause__ or error.__context__
+    return False
 
 
 def message_of(error: Exception) -> str:

@@ -10,11 +10,12 @@ module and the function have the name of the subcommand, unless `MODULES` names 
 import difflib
 import os
 import sys
+import traceback
 from collections.abc import Sequence
 from importlib.metadata import version
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from liferaft.cli.exits import ExitStatus, message_of, status_of
+from liferaft.cli.exits import ExitStatus, message_of, node_status_of, status_of
 from liferaft.errors import LiferaftError
 
 if TYPE_CHECKING:
@@ -84,8 +85,8 @@ EPILOGUE: Final = """\
 `liferaft COMMAND --help` describes a command and its options.
 
 Exit status: 0 success, 1 negative result, 2 invalid arguments, 3 no server or no leader, 4 outcome
-unknown, 5 refused, 6 damaged data, 75 not available in time, 76 lock lost, 130 interrupted, 141
-output closed."""
+unknown, 5 refused, 6 damaged data, 70 node crashed, 75 not available now, 76 lock lost, 130
+interrupted, 141 output closed."""
 
 
 def main() -> NoReturn:
@@ -107,24 +108,35 @@ def main() -> NoReturn:
 
 def run(arguments: Sequence[str]) -> int:
     """Run a command line and return its exit status. An error is printed as one line to stderr."""
+    is_node = list(arguments[:1]) == ["node"]
     try:
         return _run(arguments)
     except LiferaftError as error:
-        return _fail(message_of(error), status_of(error))
+        return _fail(message_of(error), node_status_of(error) if is_node else status_of(error))
     except ImportError as error:
         # cyclopts wraps the error if it occurs while a subcommand is imported.
         cause = error.__cause__ if isinstance(error.__cause__, ImportError) else error
         package = (cause.name or "").partition(".")[0]
         if package not in EXTRAS:
-            raise
+            return _crash(error, is_node=is_node)
         advice = f"pip install 'liferaft[{EXTRAS[package]}]'"
         return _fail(f"this command needs the package {package}: {advice}", ExitStatus.USAGE)
     except BrokenPipeError:
         raise
     except OSError as error:
-        return _fail(message_of(error), ExitStatus.USAGE)
+        return _fail(message_of(error), node_status_of(error) if is_node else ExitStatus.USAGE)
     except KeyboardInterrupt:
         return ExitStatus.INTERRUPTED
+    except Exception as error:  # noqa: BLE001 - `_crash` raises or prints it
+        return _crash(error, is_node=is_node)
+
+
+def _crash(error: Exception, *, is_node: bool) -> int:
+    if not is_node:
+        raise error
+    # Python's own status, 1, would tell a supervisor that the node was removed.
+    traceback.print_exception(error)
+    return ExitStatus.CRASHED
 
 
 def create_app(command: str) -> "App":

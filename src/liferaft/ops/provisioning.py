@@ -42,6 +42,7 @@ _UNIT: Final = """\
 Description=liferaft node {node} of cluster {cluster}
 After=network-online.target
 Wants=network-online.target
+RequiresMountsFor=/var/lib/liferaft/data
 StartLimitIntervalSec=0
 
 [Service]
@@ -50,7 +51,7 @@ User=liferaft
 WorkingDirectory=/var/lib/liferaft
 Environment=PATH=/opt/liferaft/bin:/usr/local/bin:/usr/bin
 ExecStart=/usr/bin/env liferaft node --config liferaft.toml
-Restart=on-failure
+Restart=always
 RestartSec=1
 # A restart cannot help a node that was removed (1), is misconfigured (2) or has damaged data (6).
 RestartPreventExitStatus=1 2 6

@@ -1,6 +1,7 @@
 """Runs one node in this process until it is stopped or fails."""
 
 import asyncio
+import faulthandler
 import getpass
 import logging
 import os
@@ -26,7 +27,7 @@ from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.tasks import cancel_and_wait
-from liferaft.errors import ConfigurationError
+from liferaft.errors import ConfigurationError, OutdatedDirectory, Refused
 from liferaft.operating_system import new_event_loop
 from liferaft.ops.auto_join import AutoJoin
 from liferaft.ops.backups import BackupPolicy, Backups
@@ -48,6 +49,8 @@ from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
+
+_STDERR: Final = 2
 
 _log: Final = logging.getLogger("liferaft.node")
 
@@ -163,7 +166,16 @@ async def serve_node(
             f"node {config.node_id} of cluster {config.cluster_id} "
             f"listens on {config.address}, data in {config.data}"
         )
-        await _wait_stopped_or_failed(node, stop)
+        try:
+            await _wait_stopped_or_failed(node, stop)
+        except OutdatedDirectory as error:
+            if joining is None or node.is_in_cluster:
+                raise
+            # No member answered when the node chose its name. Now a restart helps.
+            raise Refused(
+                f"the cluster knows node {config.node_id} with another data directory: start the"
+                " node again, and it joins under a new name"
+            ) from error
         service.is_stopping = True
         await node.prepare_stop()
 
@@ -253,12 +265,14 @@ def check_directory(data: Path) -> None:
     reason = f"user {_user_name()} cannot write to {existing}, which belongs to {_owner(existing)}"
     if os.statvfs(existing).f_flag & os.ST_RDONLY:
         reason = f"{existing} is on a file system that is mounted read-only"
+    # This cause makes a supervisor try again: the disk may not be mounted yet.
+    cause = PermissionError(reason)
     if data.exists():
         raise ConfigurationError(
             f"--data is {data}, but {reason}. Correct this, and do not start the node with another"
             " directory: this one contains its votes and its log"
-        )
-    raise ConfigurationError(f"--data is {data}, which cannot be created: {reason}")
+        ) from cause
+    raise ConfigurationError(f"--data is {data}, which cannot be created: {reason}") from cause
 
 
 def _user_name() -> str:
@@ -290,6 +304,7 @@ class NodeThread(threading.Thread):
         self._watchdog = Watchdog()
         self._is_stop_requested = False
         self._was_signalled = False
+        self._received: list[tuple[str, int]] = []  # log lines, which a handler must not write
         self._loop: asyncio.AbstractEventLoop | None = None
         self._must_stop: asyncio.Event | None = None
         self._error: BaseException | None = None
@@ -300,11 +315,7 @@ class NodeThread(threading.Thread):
 
     def run_until_stopped(self) -> None:
         """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
-        for number in signal.valid_signals():
-            if callable(handler := signal.getsignal(number)):
-                signal.signal(number, partial(self._call_handler, handler))
-        for number in (signal.SIGINT, signal.SIGTERM):
-            signal.signal(number, self._signalled)
+        self._handle_signals()
         # The system may deliver a signal to any thread. A signal for a different thread would not
         # interrupt join(), so the main thread waits on this socket, to which Python writes at every
         # signal.
@@ -314,6 +325,9 @@ class NodeThread(threading.Thread):
         while not self._has_ended:
             select.select([self._wakeup_reader], [], [])
             self._wakeup_reader.recv(4096)
+            while self._received:
+                text, number = self._received.pop(0)
+                _log.info(text, signal.Signals(number).name)
             for error in list(self._handler_errors.values())[logged:]:
                 logged += 1
                 _log.error(
@@ -326,6 +340,23 @@ class NodeThread(threading.Thread):
         if self._error is not None:
             raise self._error
 
+    def _handle_signals(self) -> None:
+        """Let no signal end the node silently, and keep the handlers of the application."""
+        for number in signal.valid_signals():
+            if callable(handler := signal.getsignal(number)):
+                signal.signal(number, partial(self._call_handler, handler))
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, self._signalled)
+        # Tools send these to ask a service to reload or to reopen its log. A node needs neither.
+        for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM):
+            if signal.getsignal(number) == signal.SIG_DFL:
+                # In a terminal, SIGHUP means that its window was closed.
+                is_hang_up = number == signal.SIGHUP and os.isatty(_STDERR)
+                signal.signal(number, self._hung_up if is_hang_up else self._ignored)
+        # SIGQUIT and crashes, such as SIGSEGV, still end the process at once, but leave the stacks.
+        faulthandler.enable(_STDERR)
+        faulthandler.register(signal.SIGQUIT, _STDERR, chain=True)
+
     @override
     def run(self) -> None:
         try:
@@ -335,8 +366,7 @@ class NodeThread(threading.Thread):
             self._error = error
         finally:
             self._has_ended = True
-            with suppress(BlockingIOError):  # the socket is full, so the main thread wakes up
-                self._wakeup_writer.send(b"\0")
+            self._wake_main_thread()
 
     async def _host(self) -> None:
         self._must_stop = asyncio.Event()
@@ -362,12 +392,32 @@ class NodeThread(threading.Thread):
         except BaseException as error:  # noqa: BLE001 - `run_until_stopped` logs it
             self._handler_errors.setdefault(number, error)
 
-    def _signalled(self, _number: int, _frame: FrameType | None) -> None:
+    def _signalled(self, number: int, _frame: FrameType | None) -> None:
         """Stop the node at the first signal, and exit at once at the second or if it is stuck."""
         if self._was_signalled or self._watchdog.is_stuck:
+            name = signal.Signals(number).name
+            with suppress(OSError):  # The terminal may be closed.
+                os.write(_STDERR, f"liferaft: {name} ends the node without a clean stop\n".encode())
             os._exit(128 + signal.SIGINT)
         self._was_signalled = True
+        self._note("received %s: the node stops", number)
         self.request_stop()
+
+    def _hung_up(self, number: int, frame: FrameType | None) -> None:
+        # Both the shell and the system may send it.
+        if not self._was_signalled:
+            self._signalled(number, frame)
+
+    def _ignored(self, number: int, _frame: FrameType | None) -> None:
+        self._note("received %s: the node continues. SIGTERM stops it", number)
+
+    def _note(self, text: str, number: int) -> None:
+        self._received.append((text, number))
+        self._wake_main_thread()
+
+    def _wake_main_thread(self) -> None:
+        with suppress(BlockingIOError):  # the socket is full, so the main thread wakes up
+            self._wakeup_writer.send(b"\0")
 
     def request_stop(self) -> None:
         """Make the node stop gracefully. Any thread may call this."""

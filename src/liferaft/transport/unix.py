@@ -128,7 +128,9 @@ def _remove_stale(address: Address) -> None:
         except BlockingIOError:
             # A process listens, but its queue of new connections is full.
             pass
-    raise AddressError(f"{address} is in use by another process: stop it or choose another path")
+    raise AddressError(
+        f"{address} is in use by another process: stop it or choose another path"
+    ) from OSError(errno.EADDRINUSE, "address already in use")
 
 
 def _identity(path: str) -> tuple[int, int] | None:

@@ -18,7 +18,10 @@ HIT_TIMEOUT: Final = 20.0
 """Seconds in which a node must make the affected system call or run out of space."""
 
 DAMAGED_STATUS: Final = 6
-"""`liferaft.cli.exits.ExitStatus.DAMAGED`, the exit status of a node whose disk failed."""
+"""`liferaft.cli.exits.ExitStatus.DAMAGED`, the exit status of a node whose data are damaged."""
+
+TRY_AGAIN_STATUS: Final = 75
+"""`liferaft.cli.exits.ExitStatus.TRY_AGAIN`, the exit status of a node whose disk failed."""
 
 KILLED: Final = -9
 
@@ -77,7 +80,7 @@ async def _fail_sync(context: FaultContext) -> bool:
             return False
         context.log(f"a sync of {node} failed with EIO")
         words = context.cluster.last_log_line(node)
-        if status != DAMAGED_STATUS or not words.startswith("liferaft: "):
+        if status != TRY_AGAIN_STATUS or not words.startswith("liferaft: "):
             context.add_violation(f"{node} ended with status {status} after a failed sync: {words}")
         await context.start(node)
     return True

@@ -13,7 +13,7 @@ from typing import Final, Literal, get_args
 
 from liferaft.cluster.members.founding import replacement_advice
 from liferaft.errors import LiferaftError, OutdatedDirectory, Removed
-from liferaft.storage.directory import DataDirectory
+from liferaft.storage.directory import EXCLUDED_PREFIX, DataDirectory
 from liferaft.storage.disk import Disk, sync_directory
 
 Exclusion = Literal["outdated", "removed"]
@@ -24,7 +24,7 @@ _log: Final = logging.getLogger("liferaft.cluster")
 
 def exclusion_path(directory: str, exclusion: Exclusion) -> str:
     """Return the path of the file that records an exclusion."""
-    return f"{directory}/excluded-{exclusion}"
+    return f"{directory}/{EXCLUDED_PREFIX}{exclusion}"
 
 
 def exclusion_for(failure: LiferaftError | None) -> Exclusion | None:

@@ -12,7 +12,7 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
 from tools.chaos.__main__ import chaos
 from tools.chaos.faults import schedule
-from tools.chaos.faults.disk import DAMAGED_STATUS
+from tools.chaos.faults.disk import DAMAGED_STATUS, TRY_AGAIN_STATUS
 from tools.chaos.faults.schedule import FAULTS, chosen, shuffled_rounds, skipped
 from tools.chaos.requirements import Requirement
 
@@ -64,3 +64,4 @@ def test_without_faults_the_schedule_is_empty() -> None:
 
 def test_a_failed_sync_must_end_a_node_with_the_exit_status_for_damage() -> None:
     assert int(ExitStatus.DAMAGED) == DAMAGED_STATUS
+    assert int(ExitStatus.TRY_AGAIN) == TRY_AGAIN_STATUS
