@@ -164,5 +164,6 @@ def test_the_receiver_copies_a_large_array_only_once() -> None:
     )
     sent, taken, given, fetched = map(int, done.stdout.split())
 
-    assert max(sent, given) < GROWTH_MAX_BYTES, "nothing is copied"
+    assert sent < GROWTH_MAX_BYTES, "an argument is not copied"
+    assert given < ARRAY_BYTES + GROWTH_MAX_BYTES, "a result is copied once"
     assert max(taken, fetched) < 2 * ARRAY_BYTES + GROWTH_MAX_BYTES

@@ -131,9 +131,6 @@ class Store(Protocol):
     async def put(self, values: Array) -> float: ...
     async def count(self, data: bytes) -> int: ...
     async def nested(self, values: list[Any], array: Array) -> int: ...
-    async def fresh(self) -> Array: ...
-    async def shaped(self) -> Array: ...
-    async def part(self) -> Array: ...
     async def kept(self) -> Array: ...
     async def part_of_kept(self) -> Array: ...
     async def lent(self) -> Array: ...
@@ -164,15 +161,6 @@ class StoreObject:
 
     def nested(self, values: list[Any], array: Array) -> int:
         return len(values) + len(array)
-
-    def fresh(self) -> Array:
-        return self._at(np.arange(COUNT, dtype=np.float64))
-
-    def shaped(self) -> Array:
-        return self._at(np.arange(COUNT, dtype=np.float64).reshape(-1, 4))
-
-    def part(self) -> Array:
-        return self._at(np.arange(2 * COUNT, dtype=np.float64)[:COUNT])
 
     def kept(self) -> Array:
         self.mine = np.arange(COUNT, dtype=np.float64)
@@ -229,13 +217,7 @@ class StoreObject:
 class AsyncStoreObject(StoreObject):
     """The same store with async methods."""
 
-    async def fresh(self) -> Array:  # type: ignore[override] # the interface has it so, too
-        return super().fresh()
-
-    async def shaped(self) -> Array:  # type: ignore[override]
-        return super().shaped()
-
-    async def kept(self) -> Array:  # type: ignore[override]
+    async def kept(self) -> Array:  # type: ignore[override] # the interface has it so, too
         return super().kept()
 
     async def part_of_kept(self) -> Array:  # type: ignore[override]
@@ -291,18 +273,6 @@ WAYS: dict[str, tuple[type[StoreObject], dict[str, Any]]] = {
     "intercepted": (StoreObject, {"interceptors": [_passing]}),
     "intercepted tasks": (AsyncStoreObject, {"interceptors": [_passing]}),
 }
-
-
-@pytest.mark.parametrize("way", [way for way in WAYS if way != "intercepted"])  # kept by a future
-@pytest.mark.parametrize("method", ["fresh", "shaped"])
-async def test_a_result_without_other_references_is_not_copied(way: str, method: str) -> None:
-    kind, options = WAYS[way]
-    implementation = kind()
-    async with stored(implementation, **options) as (store, network):
-        result = await getattr(store, method)()
-
-    assert np.array_equal(np.arange(COUNT, dtype=np.float64), result.reshape(-1))
-    assert implementation.address == address(network.sent[0].buffers[1])
 
 
 @pytest.mark.parametrize("way", WAYS)

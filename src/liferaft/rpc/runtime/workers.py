@@ -79,10 +79,7 @@ class Job(msgspec.Struct, eq=False, weakref=True):
     id: str = ""
 
     def encode(self, result: Any) -> CallFrame:
-        """Encode the result in the method's thread. If this raises, the job fails.
-
-        The code that calls this keeps no reference to the result: see `buffers.encode_reply`.
-        """
+        """Encode the result in the method's thread. If this raises, the job fails."""
         raise NotImplementedError
 
     def done(self, outcome: CallFrame | BaseException) -> None:
@@ -414,12 +411,10 @@ def _run_blocking(job: Job, loop: asyncio.AbstractEventLoop) -> _Outcome:
     ambient.set_deadline(loop.time, job.deadline)
     cancellation.executing(job)
     try:
-        # Keep the result in a list and pop it, so that `encode` gets the only reference to it.
-        # `buffers.encode_reply` can then avoid a copy.
-        result = [job.function()]
-        if hasattr(type(result[0]), "__await__"):
-            return _Unfinished(result[0])
-        return job.encode(result.pop())
+        result = job.function()
+        if hasattr(type(result), "__await__"):
+            return _Unfinished(result)
+        return job.encode(result)
     except BaseException as error:  # noqa: BLE001 - a method must not end a worker or the loop
         return error
 

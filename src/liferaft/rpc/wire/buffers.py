@@ -5,12 +5,12 @@ outline. The frame consists of the pieces of the outline and the buffers between
 sees the same bytes as if the buffers had been copied.
 
 An argument must not change until the call has its reply. The server stores each result to answer
-resent calls, so the result must not change either. Therefore only two kinds of results are sent
-without a copy: `bytes`, and arrays to which no other code refers.
+resent calls, so the result must not change either. Therefore only immutable results are sent
+without a copy: `bytes`, and arrays that are views of `bytes`. Copying any other array once takes
+less than a fifth of the call's CPU time.
 """
 
 import itertools
-import sys
 import types
 import typing
 from collections.abc import Sequence
@@ -155,7 +155,7 @@ def encode_reply(number: int, result: Any) -> CallFrame:
     if is_small or not _is_large(result := _contiguous(result)):
         return encode(Reply(number, result))
     if is_array(result):
-        if not _is_unshared(result):
+        if not _is_immutable(result):
             result = result.copy()
     elif type(result) is not bytes:
         result = bytes(result)
@@ -210,44 +210,11 @@ def _is_large(value: Any) -> bool:
     return _is_large_bytes(value) or (is_array(value) and value.nbytes >= LARGE_BYTES)
 
 
-def _is_unshared(array: Any) -> bool:
-    """Return whether no other code refers to the result, so that it cannot change.
-
-    Called only by `encode_reply`, which a job's `encode` calls with the result of its method. If
-    the array has more references than these calls account for, the method has kept a reference.
-    """
+def _is_immutable(array: Any) -> bool:
+    """Return whether the data of an array cannot change, like that of a received argument."""
     owner = array
     while is_array(owner) and owner.base is not None:
         owner = owner.base
     if isinstance(owner, memoryview):
         owner = owner.obj
-    if isinstance(owner, bytes | msgspec.Raw):
-        return True  # the data is immutable, like that of a received argument
-    if not is_array(owner) or not owner.flags.owndata:
-        return False
-    owns_data = owner is array
-    del owner
-    if sys.getrefcount(array) > _REFERENCES:
-        return False
-    return owns_data or (
-        array.base.base is None and sys.getrefcount(array.base) <= _REFERENCES_OF_BASE
-    )
-
-
-def _count_references() -> int:
-    """Measure the reference count that `_is_unshared` sees for an unshared result."""
-
-    def is_unshared(value: object) -> int:
-        return sys.getrefcount(value)
-
-    def encode_reply(value: object) -> int:
-        return is_unshared(value)
-
-    def encode(value: object) -> int:
-        return encode_reply(value)
-
-    return encode(object())
-
-
-_REFERENCES: Final = _count_references()
-_REFERENCES_OF_BASE: Final = 2  # held by the view and by the argument of `getrefcount`
+    return isinstance(owner, bytes | msgspec.Raw)
