@@ -15,7 +15,8 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final, NoReturn
 
@@ -52,6 +53,17 @@ def after_fork(callback: Callable[[], object]) -> None:
 def is_root() -> bool:
     """Return whether this process runs as the superuser."""
     return hasattr(os, "geteuid") and os.geteuid() == 0
+
+
+@contextlib.contextmanager
+def without_fork_warning() -> Iterator[None]:
+    """Hide Python's warning of a fork in a process with threads, whose locks the child avoids.
+
+    Where warnings are errors, Python 3.15 raises it in the parent after the child has started.
+    """
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", r".*use of fork\(\)", DeprecationWarning)
+        yield
 
 
 def end_descriptor(pid: int) -> int | None:

@@ -14,6 +14,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import StubClosed
+from liferaft.operating_system import without_fork_warning
 from liferaft.rpc.context import deadline
 from liferaft.rpc.runtime.bridge import Bridge
 from liferaft.rpc.runtime.stub import StubCore
@@ -38,7 +39,8 @@ class AdderObject:
 def in_a_forked_child(work: Callable[[], str]) -> str:
     """Run `work` in a forked child, and return what it returned or how it failed."""
     reader, writer = os.pipe()
-    child = os.fork()
+    with without_fork_warning():
+        child = os.fork()
     if child == 0:
         try:
             os.close(reader)

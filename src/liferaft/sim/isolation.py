@@ -13,7 +13,7 @@ from multiprocessing.connection import Connection
 from typing import Final
 
 from liferaft.errors import LiferaftError
-from liferaft.operating_system import CAN_FORK
+from liferaft.operating_system import CAN_FORK, without_fork_warning
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.report.events import TurnObserver
@@ -64,7 +64,7 @@ def _run_in_process(seed: int, options: SimulationOptions) -> SimulationResult |
     receiver, sender = context.Pipe(duplex=False)
     process = context.Process(target=_run_and_report, args=(seed, options, sender))
     with receiver:
-        with sender:
+        with sender, without_fork_warning():
             process.start()
         try:
             outcome = receiver.recv()

@@ -36,6 +36,7 @@ from typing import Final, NoReturn
 import msgspec
 
 from liferaft.errors import DiskFailed
+from liferaft.operating_system import without_fork_warning
 
 _log = logging.getLogger("liferaft.storage")
 
@@ -119,7 +120,8 @@ def run_forked(work: Callable[[], bytes], progress: Progress | None = None) -> A
     began = time.monotonic()
     _shared_objects.share()
     try:
-        child = os.fork()
+        with without_fork_warning():
+            child = os.fork()
     except OSError:
         _shared_objects.release()
         os.close(reader)
