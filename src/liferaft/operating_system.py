@@ -30,6 +30,13 @@ CAN_FORK: Final = hasattr(os, "fork")
 HAS_UNIX_SOCKETS: Final = hasattr(socket, "AF_UNIX")
 CAN_LEND_SOCKETS: Final = sys.platform != "win32"
 """On Windows, the event loop keeps a read pending on each socket, even while reading is paused."""
+TCP_NOTSENT_LOWAT: Final[int | None] = getattr(
+    socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None
+)
+"""The socket option that limits unsent bytes. Some builds of Python for Linux lack its name."""
+
+_PIDFD_OPEN: Final = 434
+"""The number of this system call of Linux, on x86, Arm, PowerPC, RISC-V and s390."""
 
 
 def check_can_run_node() -> None:
@@ -68,8 +75,13 @@ def without_fork_warning() -> Iterator[None]:
 
 def end_descriptor(pid: int) -> int | None:
     """Return a descriptor that becomes readable when a process ends; None where there is none."""
-    with contextlib.suppress(AttributeError, OSError):  # not Linux, or older than 5.3
-        return os.pidfd_open(pid)
+    if sys.platform == "linux":
+        import ctypes  # noqa: PLC0415 - few programs need it
+
+        # Builds of Python for old systems, such as those of conda-forge, lack `os.pidfd_open`.
+        descriptor: int = ctypes.CDLL(None).syscall(*map(ctypes.c_long, (_PIDFD_OPEN, pid, 0)))
+        if descriptor >= 0:  # otherwise the process has ended, or Linux is older than 5.3
+            return descriptor
     return None
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from liferaft.operating_system import end_descriptor
 from liferaft.ops.child import ChildProcess
 
 pytestmark = pytest.mark.processes
@@ -86,12 +87,13 @@ async def test_the_stderr_of_a_child_is_appended_to_its_log(tmp_path: Path) -> N
     assert ["one", "two"] == log.read_text().splitlines()
 
 
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="Linux tells when a stranger ends")
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux tells when a stranger ends")
 @pytest.mark.parametrize("is_paused", [False, True], ids=["running", "paused"])
 async def test_no_child_outlives_a_parent_that_is_killed(is_paused: bool) -> None:
     code = PARENT.replace("CHILD", repr(ECHO)).replace("IS_PAUSED", repr(is_paused))
     parent = await ChildProcess.start((sys.executable, "-c", code))
-    pidfd = os.pidfd_open(int(await parent.read_line()))
+    pidfd = end_descriptor(int(await parent.read_line()))
+    assert pidfd is not None
     ended = asyncio.Event()
     asyncio.get_running_loop().add_reader(pidfd, ended.set)
     await parent.kill()

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import socket
+import sys
 from contextlib import closing
 
 import pytest
@@ -52,7 +53,7 @@ async def test_nagles_algorithm_is_off_at_both_ends() -> None:
     assert all(options)
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_NOTSENT_LOWAT"), reason="the system has no such limit")
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such limit")
 async def test_the_kernel_buffers_little_for_a_client_that_does_not_read() -> None:
     """Otherwise a server would send megabytes before it notices that the client never reads."""
     acceptor, frame, count = Acceptor(), bytes(64 * 1024), 64

@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from liferaft.errors import AddressError, Unreachable
+from liferaft.operating_system import TCP_NOTSENT_LOWAT
 from liferaft.transport.address import Address
 from liferaft.transport.base import Transport
 from liferaft.transport.exposure import Exposure, check_exposure
@@ -170,9 +171,8 @@ def _bind(address: Address, ips: list[str]) -> list[socket.socket]:
 
 def _limit_kernel_buffer(listening: socket.socket) -> None:
     """Limit the unsent bytes in the kernel; accepted sockets inherit the option."""
-    option: int | None = getattr(socket, "TCP_NOTSENT_LOWAT", None)
-    if option is not None:
-        listening.setsockopt(socket.IPPROTO_TCP, option, KERNEL_UNSENT_BYTES_MAX)
+    if TCP_NOTSENT_LOWAT is not None:
+        listening.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
 
 
 def is_connected_to_itself(stream: asyncio.BaseTransport) -> bool:

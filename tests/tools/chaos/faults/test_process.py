@@ -13,6 +13,7 @@ import pytest
 
 from liferaft import api
 from liferaft.errors import LiferaftError
+from liferaft.operating_system import end_descriptor
 from liferaft.ops.local_cluster import LocalCluster
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.options import ChaosOptions
@@ -63,7 +64,8 @@ async def writing(cluster: LocalCluster) -> AsyncIterator[None]:
 @contextmanager
 def watched(pid: int) -> Iterator[int]:
     """Return a descriptor that becomes readable when the process ends."""
-    descriptor = os.pidfd_open(pid)
+    descriptor = end_descriptor(pid)
+    assert descriptor is not None
     try:
         yield descriptor
     finally:
@@ -93,7 +95,6 @@ async def delayed_copy(cluster: LocalCluster, place: Path) -> tuple[int, list[st
 
 
 @pytest.mark.usefixtures("strace")
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python has no os.pidfd_open")
 async def test_an_orphaned_snapshot_process_holds_no_resources_of_its_node_and_exits(
     tmp_path: Path,
 ) -> None:
