@@ -122,7 +122,7 @@ class ReferenceTable:
         self._next = first_number
         self._exports: dict[int, Target] = {}
         self._numbers: dict[object, int] = {}
-        self._imports: dict[_ImportKey, weakref.ref[Any]] = {}
+        self._imports: weakref.WeakValueDictionary[_ImportKey, Any] = weakref.WeakValueDictionary()
         self._stub_numbers: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
         self._counts: dict[int, _Count] = {}
         self._released: list[_Count] = []
@@ -303,7 +303,7 @@ class ReferenceTable:
             if count is None:
                 return
             for key in [key for key in self._imports if key[0] == number]:
-                stub = self._imports.pop(key)()
+                stub = self._imports.pop(key, None)
                 if stub is not None:
                     self._stub_numbers.pop(stub, None)
             self._dropped(count)
@@ -338,8 +338,7 @@ class ReferenceTable:
                 raise mark_as_call_error(InvalidArgument(str(error))) from error
         key = number, target, is_async
         with self._lock:
-            held = self._imports.get(key)
-            stub = None if held is None else held()
+            stub = self._imports.get(key)
             count = self._counts.get(number)
             if count is None:
                 count = self._counts[number] = _Count(number)
@@ -348,17 +347,14 @@ class ReferenceTable:
                 return stub
             stub = self._make_stub(number, Interface.of_target(target), is_async)
             count.stubs += 1
-            self._imports[key] = weakref.ref(stub)
+            self._imports[key] = stub
             self._stub_numbers[stub] = number
-            weakref.finalize(stub, self._collected, count, key).atexit = False
+            weakref.finalize(stub, self._collected, count).atexit = False
             return stub
 
-    def _collected(self, count: "_Count", key: _ImportKey) -> None:
+    def _collected(self, count: "_Count") -> None:
         """Record that a stub was deleted; called by the garbage collector, in any thread."""
         with self._lock:
-            held = self._imports.get(key)
-            if held is not None and held() is None:
-                del self._imports[key]
             count.stubs -= 1
             if not count.stubs:
                 self._dropped(count)
