@@ -78,7 +78,8 @@ def test_annotations_can_use_names_from_enclosing_functions() -> None:
 
     class Holder:
         def __init__(self) -> None:
-            self.it: list[Local] = []
+            # Since Python 3.14, a name that only an annotation uses is not in the closure.
+            self.it: list[Local] = [Local()]
 
     assert {"it": list[Local]} == declared_types(Holder)
 

@@ -11,6 +11,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.custom import CODECS
 from liferaft.rpc.wire.values import ValueCodec
+from liferaft.transport.memory import MemoryNetwork
 from tests.rpc.modules import module_of, run_cell
 
 ALIAS = """
@@ -105,6 +106,46 @@ def test_a_name_under_type_checking_gets_advice(hint: str) -> None:
 
     with pytest.raises(InterfaceError, match=r"Shop\.use.*'Path'.*outside of `if TYPE_CHECKING:`"):
         Interface.of(module.Shop)
+
+
+PATH = "Path" if sys.version_info >= (3, 14) else "'Path'"
+"""A name that only type checkers know. Since Python 3.14, it needs no quotes."""
+
+
+def test_an_unknown_name_in_an_interface_gets_advice_also_without_quotes() -> None:
+    module = module_of(f"""
+        class Shop:
+            def use(self, value: {PATH}) -> None: ...
+        class Promise(Protocol):
+            place: {PATH}
+    """)
+
+    with pytest.raises(InterfaceError, match=r"Shop\.use.*'Path'.*outside of `if TYPE_CHECKING:`"):
+        Interface.of(module.Shop)
+    with pytest.raises(InterfaceError, match=r"Promise\.place is an attribute"):
+        Interface.of(module.Promise)
+
+
+async def test_annotations_that_a_call_does_not_need_may_have_unknown_names() -> None:
+    module = module_of(f"""
+        class Missing(Exception):
+            place: {PATH}
+            code: int
+        class Shop(Protocol):
+            @liferaft.raises(Missing)
+            async def use(self, value: int) -> int: ...
+        class ShopObject:
+            place: {PATH}
+            def use(self, value: int, place: {PATH} = None) -> int:
+                return value + 1
+    """)
+    network = MemoryNetwork()
+    async with await liferaft.aserve(
+        module.ShopObject(), module.Shop, "memory:shop", network=network
+    ):
+        shop = await liferaft.aconnect(module.Shop, "memory:shop", network=network)
+        assert 2 == await shop.use(1)
+        await liferaft.aclose(shop)
 
 
 def test_a_class_that_is_defined_again_has_the_new_quoted_types() -> None:

@@ -33,7 +33,7 @@ from liferaft.replicated.state.old_layout import OldLayout
 from liferaft.rpc.schema.interface import annotation_text
 from liferaft.rpc.wire.converters import Mismatch, encode
 from liferaft.rpc.wire.custom import CODECS
-from liferaft.rpc.wire.generics import hints_of
+from liferaft.rpc.wire.generics import hints_of, signature_of
 from liferaft.rpc.wire.values import ValueCodec
 
 Pieces: TypeAlias = dict[str, object]
@@ -403,7 +403,7 @@ def _restored_type(cls: type) -> object:
     where = f"{cls.__qualname__}.restore"
     restore = inspect.getattr_static(cls, "restore")
     try:
-        _, parameter = inspect.signature(restore).parameters.values()
+        _, parameter = signature_of(restore).parameters.values()
         return hints_of(restore, owner=cls)[parameter.name]
     except (TypeError, ValueError, KeyError, NameError) as error:
         raise ConfigurationError(

@@ -50,6 +50,7 @@ from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.schema.members import UPGRADE_METHOD
 from liferaft.rpc.wire.codec import is_by_name
 from liferaft.rpc.wire.frames import Call
+from liferaft.rpc.wire.generics import signature_of
 
 VERSION_MAX: Final = 10_000
 """The highest `liferaft_version`. The limit is needed because a single log entry calls
@@ -142,7 +143,7 @@ def _check_upgrade_method(instance: object) -> None:
         f" `def {UPGRADE_METHOD}(self, version: int) -> None`"
     )
     try:
-        inspect.signature(method).bind(2)
+        signature_of(method).bind(2)
     except TypeError as error:
         raise InterfaceError(advice) from error
     if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):

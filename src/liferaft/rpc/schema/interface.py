@@ -40,7 +40,7 @@ from liferaft.rpc.wire.call_limits import check_item
 from liferaft.rpc.wire.codec import ArgumentsCodec, ResultCodec, encode, mark_as_call_error
 from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.exceptions import ExceptionCodec
-from liferaft.rpc.wire.generics import hints_of, without_aliases
+from liferaft.rpc.wire.generics import annotations_of, hints_of, signature_of, without_aliases
 from liferaft.rpc.wire.values import ENCODING_ERRORS, ValueCodec
 
 DecoratedT = TypeVar("DecoratedT", bound=Callable[..., Any] | type)
@@ -357,7 +357,7 @@ class Interface:
             if function is not None and function is self._checked.get(method.name):
                 continue
             try:
-                signature = inspect.signature(found)
+                signature = signature_of(found)
             except ValueError:
                 continue  # A compiled method may have no signature.
             placeholders = (None,) * len(method.signature.parameters)
@@ -430,7 +430,7 @@ def _outline(describer: TypeDescriber, where: str, name: str, found: Method) -> 
 
 def _parameters(where: str, method: Method) -> list[inspect.Parameter]:
     """Return the parameters without `self`, each with its resolved annotation."""
-    found, hints = list(inspect.signature(method.function).parameters.values()), method.hints
+    found, hints = list(signature_of(method.function).parameters.values()), method.hints
     if not found or found[0].kind in (found[0].VAR_KEYWORD, found[0].KEYWORD_ONLY):
         raise InterfaceError(f"{where} has no self parameter")
     if found[0].kind is found[0].VAR_POSITIONAL:
@@ -491,7 +491,7 @@ def _exception_fields(where: str, exception: Any) -> dict[str, Any]:
         )
     hints: dict[str, Any] = {}
     for owner in reversed(exception.__mro__):
-        for name, hint in getattr(owner, "__annotations__", {}).items():
+        for name, hint in annotations_of(owner).items():
             single = type("Single", (), {"__annotations__": {name: hint}})
             names = {**vars(owner), **getattr(inspect.getmodule(owner), "__dict__", {})}
             # The annotation may use a name that is imported only under `TYPE_CHECKING`. In that

@@ -15,7 +15,15 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from liferaft.errors import InterfaceError
-from liferaft.rpc.wire.generics import Bindings, bindings_by_class, hints_of, is_alias, substitute
+from liferaft.rpc.wire.generics import (
+    Bindings,
+    annotations_of,
+    bindings_by_class,
+    hints_of,
+    is_alias,
+    signature_of,
+    substitute,
+)
 
 SPECIAL_METHODS: Final = frozenset(
     f"__{name}__"
@@ -105,7 +113,7 @@ def has_methods(cls: type) -> bool:
 
 
 def _has_result(function: object) -> bool:
-    return "return" in getattr(layers_of(function)[-1], "__annotations__", ())
+    return "return" in annotations_of(layers_of(function)[-1])
 
 
 def methods_of(cls: type, arguments: tuple[Any, ...] = ()) -> dict[str, Method]:
@@ -177,7 +185,7 @@ def _refuse_protocol_attributes(cls: type) -> None:
     if typing.Protocol not in typing.cast("tuple[object, ...]", cls.__bases__):
         return
     for owner in cls.__mro__:
-        for name in getattr(owner, "__annotations__", ()):
+        for name in annotations_of(owner):
             if not name.startswith("_"):
                 raise InterfaceError(
                     f"{cls.__name__}.{name} is an attribute, which a stub cannot have: declare it"
@@ -249,7 +257,7 @@ def _read_property(
         return {name: getter}
     setter = _read_method(where, member.fset, owner, bindings)
     # A setter needs no annotations, because it takes what the getter returns.
-    hints = dict.fromkeys(inspect.signature(setter.function).parameters, getter.hints["return"])
+    hints = dict.fromkeys(signature_of(setter.function).parameters, getter.hints["return"])
     hints |= setter.hints | {"return": type(None)}
     return {name: getter, name + SETTER_MARK: setter._replace(hints=hints, is_property=True)}
 
@@ -275,7 +283,7 @@ def _read_method(where: str, member: Any, owner: type, bindings: Bindings) -> Me
 def _has_annotations(layer: object) -> bool:
     # A layer without `__name__` is a callable instance. Its annotations describe its attributes,
     # not its parameters.
-    return hasattr(layer, "__name__") and bool(getattr(layer, "__annotations__", None))
+    return hasattr(layer, "__name__") and bool(annotations_of(layer))
 
 
 def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[..., Any]:
@@ -290,7 +298,7 @@ def _as_function(where: str, layers: Sequence[Any], annotated: Any) -> Callable[
     ):
         bound = functools.partial(member, None)
     try:
-        signature = inspect.signature(bound)
+        signature = signature_of(bound)
     except (TypeError, ValueError) as error:
         raise InterfaceError(
             f"{where} has no signature that Python can read: declare the method in a Protocol, and"

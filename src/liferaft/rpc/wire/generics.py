@@ -1,5 +1,7 @@
 """Resolves annotations: strings, type aliases and the type variables of generic classes."""
 
+import inspect
+import sys
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -7,6 +9,33 @@ from typing import Any, TypeVar
 
 Bindings = Mapping[Any, Any]
 """The values of a class's type variables."""
+
+
+# Since Python 3.14, an annotation without quotes may use a name that exists only for type checkers,
+# and reading it raises `NameError`. These two functions return a `ForwardRef` for such a name.
+if sys.version_info >= (3, 14):
+    import annotationlib
+
+    def annotations_of(annotated: object) -> Mapping[str, Any]:
+        """Return the annotations as they are written, also those with unknown names."""
+        try:
+            return getattr(annotated, "__annotations__", {})
+        except NameError:
+            return annotationlib.get_annotations(annotated, format=annotationlib.Format.FORWARDREF)
+
+    def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+        """Return the signature, also if its annotations have unknown names."""
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+
+else:
+
+    def annotations_of(annotated: object) -> Mapping[str, Any]:
+        """Return the annotations as they are written."""
+        return getattr(annotated, "__annotations__", {})
+
+    def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+        """Return the signature."""
+        return inspect.signature(function)
 
 
 def hints_of(
