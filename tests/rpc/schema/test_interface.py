@@ -1,7 +1,6 @@
 """Reflection of a class, and the error message for each invalid declaration."""
 
 import abc
-import asyncio
 import dataclasses
 import datetime as dt
 import decimal
@@ -412,5 +411,5 @@ def test_reflection_does_not_modify_the_class() -> None:
     Interface.of(Todo)
 
     assert before == dict(vars(Todo))
-    assert not asyncio.iscoroutinefunction(Todo.add)
+    assert not inspect.iscoroutinefunction(Todo.add)
     assert inspect.signature(Todo.add).parameters.keys() == {"self", "text", "priority"}

@@ -27,6 +27,7 @@ from liferaft.rpc.wire.buffers import (
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.rpc.wire.converters import make_decoder
 from liferaft.rpc.wire.frames import Call, Notify, Reply
+from liferaft.rpc.wire.generics import without_aliases
 from liferaft.transport.frames import Gathered, Sendable, joined
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
@@ -124,7 +125,7 @@ def test_no_suffix_of_the_placeholder_is_also_its_prefix() -> None:
     ],
 )
 def test_annotations_that_allow_large_buffers_are_recognized(hint: Any, expected: bool) -> None:
-    assert expected == may_be_large(hint)
+    assert expected == may_be_large(without_aliases(hint))
 
 
 class Store(Protocol):
