@@ -17,7 +17,7 @@ import sys
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -96,7 +96,8 @@ def _load_module(name: str, file: str) -> ModuleType:
         name = f"{name}_script"  # do not replace a loaded module that has the same name
     # Load the file by its path, because `import` cannot always find scripts and pytest modules.
     loader = SourceFileLoader(name, file)
-    spec = importlib.util.spec_from_file_location(name, file, loader=loader)
+    # The stubs of mypy require `load_module`, which Python 3.15 has removed from all loaders.
+    spec = importlib.util.spec_from_file_location(name, file, loader=cast("Any", loader))
     assert spec is not None
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
     loader.exec_module(module)
