@@ -84,6 +84,16 @@ def test_annotations_can_use_names_from_enclosing_functions() -> None:
     assert {"it": list[Local]} == declared_types(Holder)
 
 
+def test_an_annotation_in_the_class_replaces_one_that_cannot_be_evaluated() -> None:
+    class Holder:
+        price: object
+
+        def __init__(self) -> None:
+            self.price: Decimal | None = None
+
+    assert {"price": object} == declared_types(Holder)
+
+
 def made_without_source() -> type:
     names: dict[str, Any] = {}
     exec("class Made:\n    def __init__(self):\n        self.it: int = 1\n", names)  # noqa: S102 - no source file

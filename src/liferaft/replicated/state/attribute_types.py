@@ -31,12 +31,11 @@ def declared_types(cls: type) -> dict[str, object]:
 
     Raises `ConfigurationError` for an annotation that cannot be evaluated.
     """
+    in_class = _evaluated(cls, cls.__qualname__, None)
     hints: dict[str, object] = {}
     for base in reversed(cls.__mro__):
-        hints.update(_hints_in_init(base))
-    # An annotation in the class body overrides an annotation of the same attribute in `__init__`.
-    hints.update(_evaluated(cls, cls.__qualname__, None))
-    return _only_attributes(hints)
+        hints.update(_hints_in_init(base, in_class))
+    return _only_attributes(hints | in_class)
 
 
 def mutable_class_attributes(cls: type) -> set[str]:
@@ -50,7 +49,8 @@ def mutable_class_attributes(cls: type) -> set[str]:
     }
 
 
-def _hints_in_init(cls: type) -> dict[str, object]:
+def _hints_in_init(cls: type, in_class: dict[str, object]) -> dict[str, object]:
+    """Evaluate the annotations in `__init__`; an annotation in the class body takes precedence."""
     hints: dict[str, object] = {}
     init = inspect.unwrap(vars(cls).get("__init__", object.__init__))
     if not isinstance(init, FunctionType):
@@ -58,8 +58,12 @@ def _hints_in_init(cls: type) -> dict[str, object]:
     names = _names_seen_by(init)
     for attribute, annotation in _annotated_assignments(init):
         name = _mangled(cls, attribute)
-        holder = type(cls.__name__, (), {"__annotations__": {name: annotation}})
-        hints.update(_evaluated(holder, f"{cls.__qualname__}.{attribute}", names))
+        if name in in_class:
+            # Keep the order of `__init__`.
+            hints[name] = in_class[name]
+        else:
+            holder = type(cls.__name__, (), {"__annotations__": {name: annotation}})
+            hints.update(_evaluated(holder, f"{cls.__qualname__}.{attribute}", names))
     return hints
 
 
