@@ -1,10 +1,12 @@
 """Leadership transfer: dissertation, section 3.10."""
 
+import itertools
+
 import pytest
 
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.effects import Rejected, TransferEnded
-from liferaft.raft.events import Received
+from liferaft.raft.events import FitnessChanged, Received
 from liferaft.raft.messages import RequestVoteReply, TimeoutNow
 from liferaft.raft.types import Configuration
 from tests.raft.harness import Cluster
@@ -204,6 +206,49 @@ def test_a_preferred_voter_that_gives_up_leadership_gets_it_back_only_after_a_pa
         leaders += cluster.leaders
 
     assert (["b"] * 5, "a") == (leaders[:5], leaders[-1])
+
+
+def leaders_with_unfit(cluster: Cluster, unfit: str, *, is_fit: bool = False) -> list[str]:
+    """Tell all nodes about the fitness of some, and return the successive leaders of 20 s."""
+    for node_id in ABC:
+        cluster.step(node_id, *(FitnessChanged(each, is_fit) for each in unfit))
+    leaders = []
+    for _ in range(400):
+        cluster.pass_time(0.05)
+        cluster.settle()
+        leaders += cluster.leaders
+    return [leader for leader, _ in itertools.groupby(leaders)]
+
+
+def test_an_unfit_leader_hands_over_to_the_fit_voter() -> None:
+    assert ["c"] == leaders_with_unfit(lead(), "ab")
+
+
+def test_the_leader_stays_if_all_voters_are_unfit() -> None:
+    assert ["a"] == leaders_with_unfit(lead(), "abc")
+
+
+def test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_fit_again() -> None:
+    cluster = lead()
+    cluster.change("a", Configuration(voters=ABC, priorities=(("a", 2), ("b", 1))))
+    cluster.settle()
+
+    assert ["b"] == leaders_with_unfit(cluster, "a")
+    assert ["a"] == leaders_with_unfit(cluster, "a", is_fit=True)
+
+
+def test_an_unfit_leader_passes_over_a_preferred_voter_that_lacks_committed_entries() -> None:
+    cluster = lead()
+    cluster.change("a", Configuration(voters=ABC, priorities=(("a", 2), ("b", 1))))
+    cluster.settle()
+    cluster.propose("a", b"committed")
+    cluster.settle(cut=["b"])
+    cluster.propose("a", b"under way")
+    cluster.step("a", FitnessChanged("a", is_fit=False))
+    cluster.pass_time(0.05)
+    cluster.settle(cut=["b"])
+
+    assert ["c"] == cluster.leaders
 
 
 def test_no_transfer_to_a_preferred_voter_that_is_down() -> None:

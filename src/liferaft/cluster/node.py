@@ -68,7 +68,7 @@ from liferaft.errors import (
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import ConfigurationChanged, RoleChanged
-from liferaft.raft.events import Event, Founded
+from liferaft.raft.events import Event, FitnessChanged, Founded
 from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.rpc.protocol.dispatch import Dispatcher
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
@@ -157,6 +157,7 @@ class ClusterNode:
         self._failure: asyncio.Future[LiferaftError] = self._loop.create_future()
         self.query_counts = QueryCounts()
         self._driver: Driver | None = None
+        self._unfit: set[NodeId] = set()
         self._tasks: list[asyncio.Task[None]] = []
         # The components that `stop` shuts down, in reverse order of their registration.
         self._parts = AsyncExitStack()
@@ -498,6 +499,16 @@ class ClusterNode:
         """Block version upgrades of the hosted classes if `is_held`, or allow them again."""
         await self._upgrades.hold(is_held=is_held)
 
+    def set_fitness(self, *, is_fit: bool) -> None:
+        """Say whether this node should lead. An unfit leader hands over to a fit voter."""
+        self.member_table.announce_fitness(is_fit=is_fit)
+        self._note_fitness(self.config.node_id, is_fit=is_fit)
+
+    def _note_fitness(self, node_id: NodeId, *, is_fit: bool) -> None:
+        if is_fit == (node_id in self._unfit):
+            self._unfit ^= {node_id}
+            self.driver.post(FitnessChanged(node_id, is_fit))
+
     def digest(self) -> StateDigest:
         """Return the digest of the present state of the state machine."""
         return StateDigest(self.driver.applied_index, self.machine.digest())
@@ -515,6 +526,7 @@ class ClusterNode:
     def _note_sender(self, node_id: NodeId, info: NodeInfo) -> None:
         self._upgrades.note_message(node_id, info.code)
         self._shutdown.note_message(node_id, info.boot_id)
+        self._note_fitness(node_id, is_fit=info.is_fit)
 
     def _halted(self, _: Halt) -> None:
         self._state_transfer.begin()

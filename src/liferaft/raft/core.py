@@ -42,6 +42,7 @@ from liferaft.raft.events import (
     ChangeAsked,
     EntriesRead,
     Event,
+    FitnessChanged,
     Founded,
     Proposed,
     ReadAsked,
@@ -108,7 +109,7 @@ from liferaft.raft.state import (
     RaftState,
     statistics_of,
 )
-from liferaft.raft.transfer import begin_transfer, continue_transfer, prefer_higher_priority
+from liferaft.raft.transfer import begin_transfer, continue_transfer, prefer_better_leader
 from liferaft.raft.types import Configuration, HardState, NodeId, Snapshot
 
 
@@ -165,6 +166,7 @@ class RaftCore:
             ReadAsked: self._read_asked,
             ChangeAsked: self._change_asked,
             TransferAsked: self._transfer_asked,
+            FitnessChanged: self._fitness_changed,
             Stored: self._stored,
             EntriesRead: self._entries_read,
             SnapshotStored: self._snapshot_stored,
@@ -477,7 +479,7 @@ class RaftCore:
             become_follower(state, None, self._outbox)
             return
         begin_heartbeats(state, leader)
-        prefer_higher_priority(state, leader, self._outbox)
+        prefer_better_leader(state, leader, self._outbox)
         if leader.departing:
             forget_departed(state, leader)
 
@@ -524,6 +526,10 @@ class RaftCore:
             self._advance(state.role)
         else:
             self._outbox.answer(ChangeRejected(state.leader, "this node does not lead"))
+
+    def _fitness_changed(self, event: FitnessChanged) -> None:
+        unfit = self.state.unfit
+        self.state.unfit = unfit - {event.node_id} if event.is_fit else unfit | {event.node_id}
 
     def _transfer_asked(self, event: TransferAsked) -> None:
         state = self.state

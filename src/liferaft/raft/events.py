@@ -69,6 +69,18 @@ class TransferAsked(msgspec.Struct, frozen=True):
     target: NodeId | None = None
 
 
+class FitnessChanged(msgspec.Struct, frozen=True):
+    """A node, which may be this one, has become unfit to lead, or is fit again.
+
+    An unfit node still votes, and can be elected. As a leader it hands over to a fit voter,
+    whatever their priorities. The driver decides: for example, clients cannot reach a node whose
+    certificate has ended.
+    """
+
+    node_id: NodeId
+    is_fit: bool
+
+
 class Stored(msgspec.Struct, frozen=True):
     """The `Persist` with this mark, and every earlier one, is on stable storage."""
 
@@ -131,6 +143,7 @@ Event = (
     | ReadAsked
     | ChangeAsked
     | TransferAsked
+    | FitnessChanged
     | Stored
     | EntriesRead
     | SnapshotStored

@@ -221,6 +221,9 @@ class RaftState:
     # Whether the state machine cannot apply the entry after `last_applied`.
     is_halted: bool = False
 
+    # The nodes that lead only if no other voter can: see `FitnessChanged`.
+    unfit: frozenset[NodeId] = frozenset()
+
     # The number of received messages that no correct node could have sent to this one.
     invalid_messages: int = 0
 

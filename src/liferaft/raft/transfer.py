@@ -19,7 +19,7 @@ from liferaft.raft.types import NodeId
 
 PREFER_INTERVAL: Final = 20
 """The minimum interval, in election timeouts, between two attempts to transfer leadership to a
-voter of higher priority. Each failed attempt delays proposals by one election timeout. A leader
+voter of higher rank. Each failed attempt delays proposals by one election timeout. A leader
 that was elected by a transfer waits as long before its first attempt."""
 
 
@@ -65,30 +65,40 @@ def end_transfer(leader: Leader, outbox: Outbox, problem: str | None) -> None:
         leader.transfer = None
 
 
-def prefer_higher_priority(state: RaftState, leader: Leader, outbox: Outbox) -> None:
-    """Transfer leadership to a voter of higher priority that has the whole log, if there is one."""
-    if leader.transfer is not None or not is_outranked(state.configuration, state.node_id):
+def prefer_better_leader(state: RaftState, leader: Leader, outbox: Outbox) -> None:
+    """Transfer leadership to a voter of higher rank that has the log, if there is one.
+
+    All nodes rank the voters in the same way, so two of them never keep exchanging leadership.
+    """
+    is_unfit = state.node_id in state.unfit
+    if not (is_unfit or is_outranked(state.configuration, state.node_id)):
         return
-    best = best_target(state, leader)
-    if best is None or state.now < leader.prefer_at:
+    if leader.transfer is not None or state.now < leader.prefer_at:
         return
-    configuration = state.configuration
-    is_better = priority_of(configuration, best) > priority_of(configuration, state.node_id)
-    if is_better and leader.progress[best].match_index == state.log.last_index:
+    # An unfit leader cannot wait for a moment without commands, or for a voter that stays behind.
+    best = best_target(state, leader, match_index_min=state.commit_index if is_unfit else 0)
+    if best is None or _rank(state, best) <= _rank(state, state.node_id):
+        return
+    if is_unfit or leader.progress[best].match_index == state.log.last_index:
         leader.prefer_at = state.now + PREFER_INTERVAL * state.config.election_timeout
         begin_transfer(state, leader, best, outbox)
 
 
-def best_target(state: RaftState, leader: Leader) -> NodeId | None:
-    """Return the most suitable voter: the highest priority, then the longest log.
+def best_target(state: RaftState, leader: Leader, *, match_index_min: int = 0) -> NodeId | None:
+    """Return the most suitable voter: the highest rank, then the longest log.
 
     Only voters that answered within the last election timeout are considered.
     """
     answered_after = state.now - state.config.election_timeout
-    configuration = state.configuration
     able = [
-        (priority_of(configuration, peer), progress.match_index, peer)
+        (_rank(state, peer), progress.match_index, peer)
         for peer, progress in leader.progress.items()
-        if peer in configuration.voters and progress.acked_at > answered_after
+        if peer in state.configuration.voters and progress.acked_at > answered_after
+        if progress.match_index >= match_index_min
     ]
     return max(able, key=lambda each: each[:2])[2] if able else None
+
+
+def _rank(state: RaftState, node_id: NodeId) -> tuple[bool, int]:
+    """Return a value that is higher for a better leader. Fitness counts before priority."""
+    return node_id not in state.unfit, priority_of(state.configuration, node_id)

@@ -225,6 +225,11 @@ MUTANTS = (
         test="test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_same_name",
     ),
     Mutant(
+        "rank_leaders_by_priority_alone",
+        Edit("raft:_rank", "node_id not in state.unfit", "True"),
+        test="test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_fit_again",
+    ),
+    Mutant(
         "restore_over_data_unasked",
         Edit("restore_backup", "has_data and (not may_replace)", "False"),
         test="test_data_is_replaced_only_on_request_and_only_if_its_node_is_stopped",

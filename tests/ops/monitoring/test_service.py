@@ -7,9 +7,11 @@ import signal
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 import liferaft
 from liferaft.ops.certificates import issue_certificate, make_authority
@@ -65,6 +67,36 @@ def test_the_status_the_logs_and_the_probes_explain_each_fault(cluster: Provisio
     lines = [json.loads(line) for node in NODES for line in cluster.log(node).splitlines()]
     for step in ("election timeout", "is a candidate", "voted for n", "voted for this node"):
         assert any(step in line["message"] and line["level"] == "info" for line in lines), step
+
+
+def test_a_leader_whose_certificate_has_ended_hands_over_to_the_voter_with_a_valid_one(
+    cluster: Provisioned, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def install_certificate(node: str) -> None:
+        authority = cluster.directory / "authority"
+        issued = issue_certificate(authority, node, hosts=[cluster.host(node)], days=1, force=True)
+        for each in (issued.with_suffix(".key"), issued):
+            each.replace(cluster.directory / node / each.name)
+
+    def end_certificate(node: str) -> None:
+        with monkeypatch.context() as patch:
+            past = datetime.now(UTC) - timedelta(minutes=1)
+            end_at = x509.CertificateBuilder.not_valid_after
+            patch.setattr(x509.CertificateBuilder, "not_valid_after", lambda b, _: end_at(b, past))
+            install_certificate(node)
+        assert wait_until(lambda: "has ended, so new connections fail" in cluster.log(node))
+
+    cluster.start_all()
+    asyncio.run(liferaft.Admin(cluster.client("admin")).prioritize("n1", 5))
+    cluster.wait_for(lambda s: s.leader == "n1" and s.health == "healthy")
+
+    end_certificate("n2")
+    end_certificate("n1")
+    cluster.wait_for(lambda s: s.leader == "n3")
+    with Store(cluster.client()) as store:
+        store.put("color", "blue")
+    install_certificate("n1")
+    cluster.wait_for(lambda s: s.leader == "n1")
 
 
 def test_a_client_is_told_what_it_lacks_and_the_node_logs_it(tmp_path: Path) -> None:

@@ -82,6 +82,10 @@ class MemberTable:
         """Send this `NodeInfo.code` in all further envelopes."""
         self.own = self._infos[self.node_id] = replace(self.own, code=code)
 
+    def announce_fitness(self, *, is_fit: bool) -> None:
+        """Send this `NodeInfo.is_fit` in all further envelopes."""
+        self.own = self._infos[self.node_id] = replace(self.own, is_fit=is_fit)
+
     def joined(self, founding: Founding) -> None:
         """Store the identity of the node's cluster and the disks of its founders."""
         self._founding = founding

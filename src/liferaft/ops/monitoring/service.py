@@ -171,7 +171,22 @@ class StatusService:
             except (OSError, ConfigurationError) as error:
                 # A file may be replaced at any moment. The node itself reports lasting faults.
                 _log.debug("the files of the node could not be measured: %s", error)
+            self._check_certificate()
             await asyncio.sleep(FILES_INTERVAL)
+
+    def _check_certificate(self) -> None:
+        """Avoid leading with a certificate that has ended: no new client could connect."""
+        node = self._node
+        is_valid = self._expiry_wall is None or time.time() < self._expiry_wall
+        if is_valid != node.member_table.own.is_fit:
+            node.set_fitness(is_fit=is_valid)
+            if not is_valid:
+                node.event_log.line(
+                    "certificate",
+                    logging.ERROR,
+                    "its certificate or that of the authority has ended, so new connections fail."
+                    " It leads only if no voter with a valid one can. Renew the certificate",
+                )
 
     def _measure_files(self) -> None:
         disk, config = self._disk, self._node.config
