@@ -147,6 +147,15 @@ groups:
           summary: "{{ $labels.node_id }} cannot write a backup."
           runbook: docs/guides/troubleshooting.md#a-snapshot-or-backup-fails
 
+      # A node that has never written a backup reports the time 0.
+      - alert: LiferaftBackupTooOld
+        expr: time() - liferaft_backup_timestamp_seconds > 2 * liferaft_backup_interval_seconds
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node_id }} has no backup from the last two intervals."
+          runbook: docs/guides/troubleshooting.md#a-snapshot-or-backup-fails
+
       - alert: LiferaftCertificateEnds
         expr: liferaft_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels: { severity: warning }

@@ -39,3 +39,28 @@ tests:
       - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
         eval_time: 50m
         exp_samples: [{ labels: '{alertname="LiferaftDiskFilling", node_id="n1"}', value: 1 }]
+
+  - name: an old or missing backup raises an alert, and neither a restart nor a long interval does
+    interval: 1m
+    input_series:
+      - { series: 'liferaft_backup_interval_seconds{node_id="regular"}', values: 3600x180 }
+      - series: liferaft_backup_timestamp_seconds{node_id="regular"}
+        values: 1x59 3600x29 stale _x4 3600x24 7200x60
+      - { series: 'liferaft_backup_interval_seconds{node_id="daily"}', values: 86400x180 }
+      - { series: 'liferaft_backup_timestamp_seconds{node_id="daily"}', values: 1x180 }
+      - { series: 'liferaft_backup_interval_seconds{node_id="stopped"}', values: 3600x180 }
+      - series: liferaft_backup_timestamp_seconds{node_id="stopped"}
+        values: 1x89 stale _x4 1x85
+      - { series: 'liferaft_backup_interval_seconds{node_id="never"}', values: 60x180 }
+      - { series: 'liferaft_backup_timestamp_seconds{node_id="never"}', values: 0x180 }
+      - { series: 'liferaft_backup_interval_seconds{node_id="unused"}', values: 60x180 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 10m, exp_samples: [] }
+      - expr: count by (node_id) (ALERTS{alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{ labels: '{node_id="never"}', value: 1 }]
+      - expr: count by (node_id) (ALERTS{alertstate="firing", alertname="LiferaftBackupTooOld"})
+        eval_time: 170m
+        exp_samples:
+          - { labels: '{node_id="never"}', value: 1 }
+          - { labels: '{node_id="stopped"}', value: 1 }

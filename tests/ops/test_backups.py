@@ -1,18 +1,22 @@
 """Scheduled backups of a real node, and `liferaft snapshot dump`."""
 
+import asyncio
 import json
 import re
 import shutil
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 import liferaft
 from liferaft.cli import main
 from liferaft.ops.backups import BackupPolicy, Backups
+from liferaft.ops.monitoring.metrics import exposition
 from liferaft.recipes.todo import TodoList
 from tests.docs.pages import wait_until
+from tests.ops.reports import report_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -130,3 +134,38 @@ def test_a_damaged_copy_replaces_no_backup(tmp_path: Path) -> None:
     with pytest.raises(liferaft.DamagedSnapshot):
         backups._publish(aside, tmp_path / "n1-20200102T000000Z.backup", "n1-")
     assert [aside, old] == sorted(tmp_path.iterdir())
+
+
+async def exported_time(directory: Path, *, is_initial: bool) -> float | None:
+    """Return the metric of a node that has just started, and can write no backup."""
+    node = Mock(driver=Mock(core=Mock(leader=None)), member_table=Mock(cluster="shop-1"))
+    node.machine.is_initial = is_initial
+    backups = Backups(node, "n1", BackupPolicy(str(directory), 3600, 1))
+
+    def samples() -> dict[str, float]:
+        text = exposition(report_of(backups=backups.figures())).decode()
+        families = text_string_to_metric_families(text)
+        return {each.name: each.value for family in families for each in family.samples}
+
+    assert "liferaft_backup_timestamp_seconds" not in samples(), "it has not looked yet"
+    with patch("asyncio.sleep", side_effect=asyncio.CancelledError):
+        await asyncio.wait([asyncio.create_task(backups.run())])
+    assert 3600 == samples()["liferaft_backup_interval_seconds"]
+    return samples().get("liferaft_backup_timestamp_seconds")
+
+
+async def test_the_metric_has_the_time_of_the_newest_backup_also_without_a_leader(
+    tmp_path: Path,
+) -> None:
+    for name in ("shop-1-n1-19700101T010000Z", "shop-1-n1-19700102T000000Z"):
+        (tmp_path / f"{name}.backup").touch()
+
+    assert 86400 == await exported_time(tmp_path, is_initial=True)
+
+
+async def test_the_metric_is_0_if_there_is_a_state_and_no_backup(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+
+    assert await exported_time(tmp_path, is_initial=True) is None
+    assert 0 == await exported_time(tmp_path, is_initial=False)
+    assert 0 == await exported_time(tmp_path / "file" / "unusable", is_initial=False)

@@ -53,10 +53,19 @@ class Backups:
         self._name = name
         self._newest_wall: float | None = None
         self._problem = ""
+        self._has_looked = False  # for the backups from before this start
 
     def figures(self) -> BackupFigures:
         """Return the time of the newest backup, and the last failure."""
-        return BackupFigures(str(self._directory), self._newest_wall, self._problem)
+        is_known = self._has_looked or bool(self._problem)
+        is_missing = is_known and self._newest_wall is None and not self._node.machine.is_initial
+        return BackupFigures(
+            str(self._directory),
+            self._newest_wall,
+            self._problem,
+            interval=self._policy.interval,
+            is_missing=is_missing,
+        )
 
     @property
     def _prefix(self) -> str:
@@ -69,9 +78,11 @@ class Backups:
         while True:
             pause = CHECK_INTERVAL
             try:
-                if self._newest_wall is None and self._is_due():
+                # Look also if no backup can be written now: their age matters most then.
+                if not self._has_looked and self._node.is_in_cluster:
                     existing = await asyncio.to_thread(self._existing, self._prefix)
                     self._newest_wall = max(existing, default=None)
+                    self._has_looked, self._problem = True, ""
                 if self._is_due():
                     await self._back_up()
                     self._problem = ""

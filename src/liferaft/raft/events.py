@@ -73,7 +73,7 @@ class FitnessChanged(msgspec.Struct, frozen=True):
     """A node, which may be this one, has become unfit to lead, or is fit again.
 
     An unfit node still votes, and can be elected. As a leader it hands over to a fit voter,
-    whatever their priorities. The driver decides: for example, clients cannot reach a node whose
+    regardless of priorities. The driver decides: for example, clients cannot reach a node whose
     certificate has ended.
     """
 

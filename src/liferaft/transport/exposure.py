@@ -10,7 +10,7 @@ from liferaft.transport.address import Address
 
 
 class Exposure(msgspec.Struct, frozen=True, kw_only=True):
-    """What a listener offers, how it is protected, and which risks the user has accepted.
+    """The access that a listener gives, its protection, and the risks that the user accepts.
 
     - `name`: the listener in messages, such as "the dashboard". `advice` ends a refusal.
     - `serves_data`: False if it executes nothing, and shows no data of the hosted objects.

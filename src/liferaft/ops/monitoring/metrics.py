@@ -124,7 +124,11 @@ class _ReportCollector(Collector):
         yield gauge("certificate_expiry_timestamp_seconds", "End of the certificate.", expiry)
         backups = figures.backups
         newest = None if backups is None else backups.newest_wall
-        yield gauge("backup_timestamp_seconds", "Time of the newest backup.", newest)
+        if backups is not None and backups.is_missing:
+            newest = 0.0  # An alert cannot compare the age of a series that does not exist.
+        yield gauge("backup_timestamp_seconds", "Time of the newest backup, or 0.", newest)
+        interval = None if backups is None else backups.interval
+        yield gauge("backup_interval_seconds", "Configured time between two backups.", interval)
         is_failing = None if backups is None else bool(backups.problem)
         yield gauge("backup_failed", "Whether the last backup has failed.", is_failing)
 

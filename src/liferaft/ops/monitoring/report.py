@@ -73,11 +73,16 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class BackupFigures(msgspec.Struct, frozen=True):
-    """The scheduled backups of a node. `problem` says why the last attempt has failed."""
+    """The scheduled backups of a node. `problem` says why the last attempt has failed.
+
+    `is_missing` is True if the node has executed a command, and has no backup in its directory.
+    """
 
     directory: str
     newest_wall: float | None = None
     problem: str = ""
+    interval: float | None = None
+    is_missing: bool = False
 
 
 class NodeFigures(msgspec.Struct, frozen=True, kw_only=True):
