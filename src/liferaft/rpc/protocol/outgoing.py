@@ -37,6 +37,7 @@ from liferaft.errors import (
     ProtocolError,
     Refused,
     SessionExpired,
+    Unauthenticated,
     Unreachable,
 )
 from liferaft.rpc.protocol.effects import (
@@ -893,6 +894,11 @@ class OutgoingCalls(Generic[WaiterT]):
             for call in list(self.session.pending.values()):
                 if not call.sent_count:
                     self.answer(call, unsent_error(effect.reason))
+                elif isinstance(effect.reason, Unauthenticated):
+                    # The client was locked out. A stream or a watch would otherwise wait forever.
+                    text = f"{call.method.name} may have been executed, and then {effect.reason}"
+                    error = unsent_error(effect.reason)
+                    self.answer(call, error if call.may_run_twice else OutcomeUnknown(text))
         self._effects.append(effect)
 
 
