@@ -78,7 +78,6 @@ spec:
             - { name: LIFERAFT_TLS_KEY, value: /etc/liferaft/node.key }
             - { name: LIFERAFT_TLS_AUTHORITY, value: /etc/liferaft/authority.crt }
             - { name: LIFERAFT_TOKENS, value: /etc/liferaft/tokens.json }
-            - { name: LIFERAFT_TOKEN_FILE, value: /etc/liferaft/token }
           ports:
             - { name: rpc, containerPort: 7400 }
             - { name: http, containerPort: 7500 }

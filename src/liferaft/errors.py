@@ -23,8 +23,8 @@ library has a class with the same meaning, the exception derives from that class
     |   |-- NoLeader                     the cluster has no leader at present
     |   |-- ChangeRefused                the change of members or leader was rejected
     |   |-- ReadOnly                     a command was called on a stub that can only read
-    |   |-- Unauthenticated (PermissionError)   the token is missing or unknown
-    |   |-- PermissionDenied (PermissionError)  the token's roles do not allow the call
+    |   |-- Unauthenticated (PermissionError)   the credentials are missing, unknown or revoked
+    |   |-- PermissionDenied (PermissionError)  the client's roles do not allow the call
     |   `-- Overloaded                   a limit of the server is reached; try again later
     |-- CannotApply                      this node cannot apply an entry of the log
     |-- NodeExited                       the process of a `liferaft.Node` ended unexpectedly
@@ -230,14 +230,14 @@ class CannotApply(LiferaftError):
 
 
 class Unauthenticated(Refused, PermissionError):
-    """The server requires a token, and the client sent no token or an unknown one.
+    """The client has no token or an unknown one, or its certificate or token was revoked.
 
     Nothing was executed.
     """
 
 
 class PermissionDenied(Refused, PermissionError):
-    """The method requires a role that the client's token does not have. Nothing was executed."""
+    """The method requires a role that the client does not have. Nothing was executed."""
 
 
 class Overloaded(Refused):

@@ -1,6 +1,5 @@
 """`liferaft certs`, and commands that use its certificates and tokens."""
 
-import json
 from pathlib import Path
 from typing import Protocol
 
@@ -26,9 +25,9 @@ def test_commands_connect_with_the_created_certificates_and_tokens(
     directory = str(tmp_path)
     assert 0 == main.run(["certs", "authority", directory])
     assert 0 == main.run(["certs", "issue", directory, "host", "--host", "127.0.0.1"])
-    assert 0 == main.run(["certs", "token"])
+    assert 0 == main.run(["certs", "token", f"--file={tmp_path / 'tokens.json'}", "--name=web"])
     authority, _, token = capsys.readouterr().out.split()
-    (tmp_path / "tokens.json").write_text(json.dumps({token: []}))
+    assert token not in (tmp_path / "tokens.json").read_text()
     (tmp_path / "token").write_text(token)
     tls = liferaft.Tls(certificate=str(tmp_path / "host.crt"), key=str(tmp_path / "host.key"))
     tokens = liferaft.Tokens.from_file(tmp_path / "tokens.json")

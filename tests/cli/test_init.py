@@ -48,7 +48,16 @@ def test_only_the_owner_can_read_secrets_and_each_folder_has_only_its_own() -> N
     keys = {str(path) for path in Path("cluster").rglob("*.key")}
     folders = ("n1", "n2", "n3", "admin", "client", "authority")
     assert {f"cluster/{each}/{each}.key" for each in folders} == keys
-    assert 3 == len({path.read_text() for path in Path("cluster").rglob("token")})
+    assert 6 == len({path.read_text() for path in Path("cluster").rglob("*.key")})
+    assert {
+        "authority.crt",
+        "n1.crt",
+        "n1.key",
+        "liferaft.toml",
+        "liferaft.service",
+        "tokens.json",
+    } == {each.name for each in Path("cluster/n1").iterdir()}
+    assert "[]\n" == Path("cluster/n1/tokens.json").read_text()
     assert not Path("cluster/client/tokens.json").exists()
 
 
@@ -62,6 +71,29 @@ def test_hosts_may_be_names_or_ipv6_addresses_and_may_have_ports() -> None:
     added = settings_of("d")
     assert (["shop:Till"], True, "b") == (added["object"], added["recipes"], added["replaces"])
     assert ["a", "c", "d"] == list(settings_of("client")["peers"])
+
+
+def test_each_client_gets_the_new_addresses_and_keeps_its_own_settings() -> None:
+    assert 0 == init("n1=10.0.0.1 --client web")
+    config = Path("cluster/web/liferaft.toml")
+    config.write_text(f"timeout = 3\n{config.read_text()}")
+    assert 0 == init("n2=10.0.0.2")
+
+    assert (3, ["n1", "n2"]) == (settings_of("web")["timeout"], list(settings_of("web")["peers"]))
+    assert ["n1"] == list(settings_of("n1")["peers"])
+
+
+def test_the_old_authority_stays_until_all_certificates_are_renewed(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    init("n1=10.0.0.1")
+    assert 0 == main.run(["certs", "add-authority"])
+    assert 0 == main.run(["certs", "renew", "n1", "admin"])
+    before = files()
+
+    assert 2 == main.run(["certs", "drop-authority"])
+    assert "client would be locked out" in capsys.readouterr().err
+    assert before == files()
 
 
 @pytest.mark.parametrize(
@@ -82,6 +114,11 @@ def test_hosts_may_be_names_or_ipv6_addresses_and_may_have_ports() -> None:
         ("n4=h --replaces n1 --directory other", "has no cluster"),
         ("n4=h n5=h --directory other", "the same address"),
         ("n4=h --directory .", "is not empty"),
+        ("--client n1", "never used twice"),
+        ("--client web --admin web", "is taken"),
+        ("n4=h --client n4", "is taken"),
+        ("--client ../web", "is no name"),
+        ("--client web --directory other", "name the nodes"),
     ],
 )
 def test_invalid_arguments_change_no_file(

@@ -49,9 +49,12 @@ def test_one_file_configures_the_node_the_commands_and_the_helpers(tmp_path: Pat
     del up.env["LIFERAFT_ADDRESS"]
     up.run("certs", "authority", "tls")
     up.run("certs", "issue", "tls", "all")
-    token = json.loads(up.run("certs", "token", "--json").stdout)["token"]
+    token = json.loads(
+        up.run(
+            "certs", "token", "--file=tokens", "--name=all", "--role=peer", "--role=admin", "--json"
+        ).stdout
+    )["token"]
     (tmp_path / "token").write_text(token)
-    (tmp_path / "tokens").write_text(json.dumps({token: ["peer", "admin"]}))
     (tmp_path / "liferaft.toml").write_text(
         f'id = "n1"\npeers = "n1={up.address}"\ndata = "data"\ntimeout = 30\n'
         'tls_authority = "tls/authority.crt"\ntls_certificate = "tls/all.crt"\n'

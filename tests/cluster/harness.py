@@ -132,8 +132,9 @@ class NodeCluster:
         self.given = {node_id: dict(self.peers) for node_id in self.peers}
         self.cluster_id = cluster_id
         self.tokens: dict[NodeId, str] = {}  # the files with the tokens that the nodes accept
+        self.own_tokens: dict[NodeId, str] = {}
 
-    async def start(self, *node_ids: NodeId, level: int = LEVEL) -> None:
+    async def start(self, *node_ids: NodeId, level: int = LEVEL, is_joining: bool = False) -> None:
         """Start these nodes, or all if none is named.
 
         If all are started, this returns when they have founded their cluster.
@@ -149,6 +150,8 @@ class NodeCluster:
                 raft=self.raft,
                 segment_bytes=4096,
                 tokens=self.tokens.get(node_id, ""),
+                token=self.own_tokens.get(node_id, ""),
+                is_joining=is_joining,
                 snapshots=self.policy,
             )
             node = self.nodes[node_id] = ClusterNode(

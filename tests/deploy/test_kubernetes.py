@@ -1,6 +1,6 @@
 """The files in deploy/. No container runs: `StatefulSet` starts the pods as processes."""
 
-import json
+import asyncio
 import os
 import re
 import shutil
@@ -26,6 +26,7 @@ from tests.running import running
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
 MANIFEST = ROOT / "deploy/kubernetes/liferaft.yaml"
+ADMIN = ROOT / "deploy/kubernetes/admin.yaml"
 
 TILL = """
 class Till:
@@ -45,7 +46,7 @@ class Till:
 
 def test_the_manifests_and_the_compose_file_fit_their_schemas() -> None:
     for command in (
-        ["kubernetes_validate", "--strict", MANIFEST],
+        ["kubernetes_validate", "--strict", MANIFEST, ADMIN],
         ["check_jsonschema", "--builtin-schema=vendor.compose-spec", ROOT / "deploy/compose.yaml"],
     ):
         subprocess.run([sys.executable, "-m", *map(str, command)], check=True)
@@ -64,16 +65,19 @@ class StatefulSet:
         self._directory, self._stack, self._network = directory, stack, loopback_network()
         secret = directory / "secret"
         make_authority(secret, name="test")
-        issue_certificate(secret, "node", hosts=[self._host(n) for n in range(5)], days=100)
-        (secret / "token").write_text(f"{(token := liferaft.new_token())}\n")
-        (secret / "tokens.json").write_text(json.dumps({token: ["peer", "admin"]}))
-        self.client = liferaft.Client(
-            ",".join(f"{self._host(n)}:7400" for n in range(3)),
-            token=token,
-            timeout=DEADLINE,
-            tls_certificate=secret / "node.crt",
-            tls_key=secret / "node.key",
-            tls_authority=secret / "authority.crt",
+        hosts = [self._host(n) for n in range(5)]
+        for name, role in (("node", "peer"), ("admin", "admin"), ("client", "client")):
+            issue_certificate(secret, name, hosts=hosts, days=100, roles=[role])
+        (secret / "tokens.json").write_text("[]")
+        self.client, self.admin = (
+            liferaft.Client(
+                ",".join(f"{self._host(n)}:7400" for n in range(3)),
+                timeout=DEADLINE,
+                tls_certificate=secret / f"{name}.crt",
+                tls_key=secret / f"{name}.key",
+                tls_authority=secret / "authority.crt",
+            )
+            for name in ("client", "admin")
         )
 
     def _host(self, pod: int | str) -> str:
@@ -85,10 +89,10 @@ class StatefulSet:
     def log(self, pod: int) -> str:
         return (self._directory / f"{pod}.log").read_text()
 
-    def environment(self, pod: int) -> dict[str, str]:
+    def environment(self, pod: int, container: Any = None) -> dict[str, str]:
         fields = {"metadata.name": f"liferaft-{pod}", "metadata.namespace": "default"}
         found: dict[str, str] = {}
-        for each in self._container["env"]:
+        for each in (container or self._container)["env"]:
             text = each.get("value") or fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
             text = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], text)
             text = re.sub(
@@ -165,9 +169,17 @@ def test_a_rolling_update_with_new_code_finds_each_pod_ready(
     pods.wait_members("liferaft-0 liferaft-1 liferaft-2")
 
     assert 11 == till.sell()
-    for name, value in pods.environment(0).items():
+    with monkeypatch.context() as inside:
+        for name, value in pods.environment(0).items():
+            inside.setenv(name, value)
+        assert 0 == main.run(["status"]), "kubectl exec liferaft-0 -- liferaft status"
+        assert 5 == main.run(["revoke", "client"]), "a node is no admin"
+    (admin,) = yaml.safe_load(ADMIN.read_text())["spec"]["containers"]
+    for name, value in pods.environment(0, admin).items():
         monkeypatch.setenv(name, value)
-    assert 0 == main.run(["status"]), "kubectl exec liferaft-0 -- liferaft status"
+    assert 0 == main.run(["revoke", "client"])
+    with pytest.raises((liferaft.Unauthenticated, liferaft.OutcomeUnknown), match="revoked"):
+        till.sell()
 
 
 def test_a_pod_without_its_disk_returns_as_a_new_member_and_a_further_pod_adds_itself(
@@ -190,6 +202,14 @@ def test_a_pod_without_its_disk_returns_as_a_new_member_and_a_further_pod_adds_i
     pods.start(3)
     pods.wait_ready(1, 3)
     pods.wait_members(r"liferaft-0 liferaft-1\.\w{4} liferaft-2 liferaft-3")
+
+    # A pod that was removed by scaling down returns with its name and the same certificate.
+    asyncio.run(liferaft.Admin(pods.admin).remove("liferaft-3"))
+    assert 1 == pods.pods[3].wait(DEADLINE)
+    pods.lose_disk(3)
+    pods.start(3)
+    pods.wait_ready(3)
+    pods.wait_members(r"liferaft-0 liferaft-1\.\w{4} liferaft-2 liferaft-3\.\w{4}")
 
     # The new members keep their names, and count for the majority.
     before = liferaft.status(pods.client).addresses

@@ -19,6 +19,7 @@ import pytest
 import liferaft
 from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.rpc.runtime.interception import Invocation, Proceed
+from liferaft.rpc.server.access import add_token
 from liferaft.testing.local import LocalClusterFactory
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
@@ -284,8 +285,7 @@ async def test_the_client_sends_certificate_token_and_metadata(
     make_authority(tmp_path, name="ours")
     for name in ("server", "client"):
         issue_certificate(tmp_path, name, hosts=("127.0.0.1",), days=30)
-    token = liferaft.new_token()
-    (tmp_path / "tokens.json").write_text(f'{{"{token}": ["user"]}}')
+    token = add_token(tmp_path / "tokens.json", "client", ["user"])
     (tmp_path / "stranger").mkdir()
     make_authority(tmp_path / "stranger", name="theirs")
 

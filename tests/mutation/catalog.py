@@ -1,6 +1,7 @@
 """All mutants, by name."""
 
 from tests.mutation.mutants import (
+    access,
     calls,
     clients,
     disk,
@@ -13,7 +14,17 @@ from tests.mutation.mutants import (
 
 ALL = [
     mutant
-    for module in (elections, replication, membership, snapshots, disk, clients, calls, recipes)
+    for module in (
+        elections,
+        replication,
+        membership,
+        access,
+        snapshots,
+        disk,
+        clients,
+        calls,
+        recipes,
+    )
     for mutant in module.MUTANTS
 ]
 MUTANTS = {mutant.name: mutant for mutant in ALL}

@@ -43,7 +43,7 @@ def test_a_leader_of_an_earlier_term_is_not_reported() -> None:
     [
         ("cannot connect to token-service-0:7400: refused", "a-node-is-down", "liferaft node"),
         (f"n3:7400 {SILENT}", "a-node-is-paused-or-stuck", "ps "),
-        ("the server's certificate is not valid", "a-certificate-is-wrong", "n3 --host n3 "),
+        ("the server's certificate is not valid", "a-certificate-is-wrong", "renew n3 --host n3"),
         ("the server requires a token", "a-token-is-wrong", "journalctl"),
     ],
 )

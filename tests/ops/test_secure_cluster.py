@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 import socket
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -17,7 +16,7 @@ from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.ops.runner import NodeOptions, serve_node
 from liferaft.recipes.todo import Todo, TodoList
-from liferaft.rpc.server.access import new_token
+from liferaft.rpc.server.access import add_token
 from liferaft.transport.tls import Tls
 
 pytestmark = pytest.mark.slow
@@ -29,10 +28,9 @@ class Secrets:
     def __init__(self, directory: Path) -> None:
         make_authority(directory, name="cluster")
         self.directory = directory
-        self.client, self.admin, peer = new_token(), new_token(), new_token()
-        roles = {self.client: [], self.admin: ["admin"], peer: ["peer"]}
-        (directory / "tokens.json").write_text(json.dumps(roles))
-        (directory / "peer.token").write_text(peer)
+        file = directory / "tokens.json"
+        self.client, self.admin = add_token(file, "web", []), add_token(file, "alice", ["admin"])
+        (directory / "peer.token").write_text(add_token(file, "nodes", ["peer"]))
 
     def tls(self, name: str) -> Tls:
         path = self.directory / f"{name}.crt"

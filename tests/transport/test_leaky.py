@@ -307,6 +307,7 @@ class ScriptedTransport:
     """An inner connection whose callbacks the test calls."""
 
     peer = "the peer"
+    certificate = None
     is_closed = False
 
     def __init__(self) -> None:

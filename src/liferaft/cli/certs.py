@@ -1,14 +1,15 @@
-"""`liferaft certs`: a certificate authority for development, its certificates, and tokens."""
+"""`liferaft certs`: creates and changes a certificate authority, its certificates, and tokens."""
 
 from pathlib import Path
 
 from cyclopts import App
 
 from liferaft.cli.exits import ExitStatus
-from liferaft.cli.output import Json, report
-from liferaft.rpc.server.access import new_token
+from liferaft.cli.output import Json, report, table
+from liferaft.errors import ConfigurationError
+from liferaft.rpc.server.access import add_token, drop_older_tokens, new_token
 
-certs = App(name="certs", help="Create certificates for development, and tokens.")
+certs = App(name="certs", help="Create and change certificates and tokens.")
 
 
 @certs.command
@@ -47,6 +48,7 @@ def issue(
     *,
     host: tuple[str, ...] = ("localhost", "127.0.0.1", "::1"),
     days: int = 397,
+    role: tuple[str, ...] = (),
     force: bool = False,
     json: Json = False,
 ) -> int:
@@ -62,19 +64,115 @@ def issue(
         Host name or IP address of the server; repeat the option for several.
     days
         Validity in days.
+    role
+        Role that the certificate grants without a token, such as peer, admin or client; may be
+        repeated.
     force
         Replace an existing certificate. Running servers and clients load the new one.
     """
     from liferaft.ops.certificates import issue_certificate  # noqa: PLC0415 - an optional extra
 
-    path = str(issue_certificate(directory, name, hosts=host, days=days, force=force))
+    path = str(issue_certificate(directory, name, hosts=host, days=days, roles=role, force=force))
     report(json, {"certificate": path}, path)
     return ExitStatus.OK
 
 
 @certs.command
-def token(*, json: Json = False) -> int:
-    """Print a new random token for the token file of a server."""
-    secret = new_token()
+def renew(
+    *names: str, host: tuple[str, ...] = (), directory: Path = Path("cluster"), json: Json = False
+) -> int:
+    """Give folders of `liferaft init` a new key and certificate. See docs/guides/access.md.
+
+    Parameters
+    ----------
+    names
+        Nodes and clients; by default all that have a folder.
+    host
+        Further host name or IP address for the certificate; may be repeated.
+    directory
+        Directory that `liferaft init` has written.
+    """
+    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+
+    replaced = provisioning.renew(directory, names, host)
+    rows = [(f"{directory / n}", f"copy {n}.crt and {n}.key to its machine") for n in replaced]
+    lines = [
+        table(rows),
+        "The old keys stay valid. When the new ones are installed, run:",
+    ]
+    lines += [f"liferaft revoke --certificate {old}" for old in replaced.values()]
+    report(json, {"replaced": {n: str(old) for n, old in replaced.items()}}, "\n".join(lines))
+    return ExitStatus.OK
+
+
+@certs.command
+def add_authority(*, directory: Path = Path("cluster"), json: Json = False) -> int:
+    """Begin to change the authority of `liferaft init`: create a new one, and trust both.
+
+    Parameters
+    ----------
+    directory
+        Directory that `liferaft init` has written.
+    """
+    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+
+    folders = provisioning.begin_authority_change(directory)
+    text = f"Copy authority.crt to the machines of {', '.join(folders)}."
+    report(json, {"folders": folders}, f"{text}\nThen run: liferaft certs renew")
+    return ExitStatus.OK
+
+
+@certs.command
+def drop_authority(*, directory: Path = Path("cluster"), json: Json = False) -> int:
+    """End the change of the authority: trust only the new one.
+
+    Parameters
+    ----------
+    directory
+        Directory that `liferaft init` has written.
+    """
+    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+
+    folders = provisioning.end_authority_change(directory)
+    text = (
+        f"Copy authority.crt to the machines of {', '.join(folders)}.\nThen restart the nodes one"
+        " by one, and the clients. A process trusts the old authority until it restarts."
+    )
+    report(json, {"folders": folders}, text)
+    return ExitStatus.OK
+
+
+@certs.command
+def token(
+    *, file: Path | None = None, name: str = "", role: tuple[str, ...] = (), json: Json = False
+) -> int:
+    """Print a new random token.
+
+    Parameters
+    ----------
+    file
+        Add the token's digest to this file, which servers read with --tokens.
+    name
+        With --file: name of the client or node that gets the token.
+    role
+        With --file: role of the token; may be repeated.
+    """
+    if (file is None) != (not name) or (role and file is None):
+        raise ConfigurationError("give both --file and --name, or no options")
+    secret = new_token() if file is None else add_token(file, name, role)
     report(json, {"token": secret}, secret)
+    return ExitStatus.OK
+
+
+@certs.command
+def drop_tokens(file: Path, /, *, json: Json = False) -> int:
+    """End the change of tokens: keep only the newest token of each name.
+
+    Parameters
+    ----------
+    file
+        File that `liferaft certs token --file` has written.
+    """
+    count = drop_older_tokens(file)
+    report(json, {"dropped": count}, f"older tokens dropped: {count}")
     return ExitStatus.OK

@@ -1,8 +1,8 @@
-"""`liferaft init`: the configuration, certificates and tokens of a secure cluster."""
+"""`liferaft init`: the configuration and the certificates of a secure cluster."""
 
 import re
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from cyclopts import Parameter
 
@@ -11,11 +11,16 @@ from liferaft.cli.output import Json, report, table
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.errors import ConfigurationError
 
+_FOR_ADMIN: Final = "for you: it may change the cluster and read all data"
+_NEW_ADDRESSES: Final = "has the new addresses; copy it to your applications"
+
 
 def init(
     *nodes: str,
     directory: Path = Path("cluster"),
     replaces: str = "",
+    client: tuple[str, ...] = (),
+    admin: tuple[str, ...] = (),
     cluster: str = "",
     objects: Annotated[list[str] | None, Parameter(name="--object")] = None,
     recipes: bool = False,
@@ -23,7 +28,7 @@ def init(
 ) -> int:
     """Write a folder for each machine of a secure cluster, and folders for its clients.
 
-    Each node's folder has its configuration, a certificate, tokens and a systemd unit. If the
+    Each node's folder has its configuration, a certificate and a systemd unit. If the
     directory already has a cluster, the new nodes add themselves to it when they start. See
     docs/guides/deployment.md.
 
@@ -36,6 +41,11 @@ def init(
         Directory for the folders. Keep it: it has the key for the certificates of later nodes.
     replaces
         Name of a node, running or not, that the new node replaces.
+    client
+        Name of a further client, which gets its own folder and can be locked out alone; may be
+        repeated. A running cluster accepts it at once.
+    admin
+        Like --client, with the role admin.
     cluster
         Name of a new cluster; by default liferaft.
     objects
@@ -45,7 +55,9 @@ def init(
     """
     from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
 
-    machines = provisioning.parse_machines(nodes)
+    is_for_clients = (client or admin) and not replaces and provisioning.is_cluster(directory)
+    machines = {} if is_for_clients and not nodes else provisioning.parse_machines(nodes)
+    provisioning.check_clients(directory, client + admin, machines)
     rows = [(f"{directory / name}", f"copy it to {at.host}") for name, at in machines.items()]
     start = "Then run in {} folder: liferaft node --config liferaft.toml"
     if provisioning.is_cluster(directory):
@@ -54,10 +66,12 @@ def init(
                 f"{directory} has a cluster, whose name and classes new nodes take over: leave out"
                 " --cluster, --object and --recipes, or choose another --directory"
             )
-        provisioning.add_machines(directory, machines, replaces)
-        rows += [(f"{directory / 'client'}", "has the new addresses; copy it to your applications")]
-        effect = f"replaces {replaces}" if replaces else "adds itself to the cluster"
-        steps = [start.format("the node's"), f"The node {effect} as soon as it has the log."]
+        steps = []
+        if machines:
+            provisioning.add_machines(directory, machines, replaces)
+            rows += [(f"{directory / 'client'}", _NEW_ADDRESSES)]
+            effect = f"replaces {replaces}" if replaces else "adds itself to the cluster"
+            steps = [start.format("the node's"), f"The node {effect} as soon as it has the log."]
     else:
         if replaces:
             raise ConfigurationError(f"{directory} has no cluster: pass its --directory")
@@ -68,11 +82,17 @@ def init(
         provisioning.create_cluster(directory, machines, shared)
         rows += [
             (f"{directory / 'client'}", "copy it to your applications"),
-            (f"{directory / 'admin'}", "for you: it may change the cluster and read all data"),
+            (f"{directory / 'admin'}", _FOR_ADMIN),
             (f"{directory / 'authority'}", "keep it secret: it signs the certificates"),
         ]
         steps = [start.format("each node's")]
-    steps += [f"Check it with: liferaft status --config {directory / 'admin' / 'liferaft.toml'}"]
+    provisioning.add_clients(
+        directory, dict.fromkeys(client, "client") | dict.fromkeys(admin, "admin")
+    )
+    rows += [(f"{directory / name}", "copy it to its application") for name in client]
+    rows += [(f"{directory / name}", _FOR_ADMIN) for name in admin]
+    checking = "admin" if machines else (client + admin)[0]
+    steps += [f"Check it with: liferaft status --config {directory / checking / 'liferaft.toml'}"]
     facts = {"directory": str(directory), "nodes": {n: str(at) for n, at in machines.items()}}
     report(json, facts, "\n".join([table(rows), *steps]))
     return ExitStatus.OK

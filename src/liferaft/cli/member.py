@@ -96,7 +96,7 @@ def remove(
     connection: ConnectionOptions = UNSET,
     json: Json = False,
 ) -> int:
-    """Remove a member, which may be the leader. Its name cannot be used again.
+    """Remove a member, which may be the leader, and lock it out. Its name cannot be used again.
 
     Parameters
     ----------

@@ -14,10 +14,10 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT, parse_peers
+from liferaft.cluster.members.revocation import configured_name, revoked_names
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import is_root
 from liferaft.ops.admin import Admin
-from liferaft.ops.auto_join import configured_name
 from liferaft.ops.dump import dump_snapshot
 from liferaft.ops.settings import find_config, read_settings
 from liferaft.raft.types import Configuration
@@ -154,6 +154,12 @@ def restore(
     lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
     report(json, restored, "\n".join(lines))
     print(RESTORE_WARNING, file=sys.stderr)
+    print(
+        f"Warning: the backup locks out {', '.join(configuration.revoked) or 'no name'}. Later"
+        " revocations are lost: run `liferaft revoke NAME` again for each client, old certificate"
+        " and removed node that was locked out after the backup.",
+        file=sys.stderr,
+    )
     return ExitStatus.OK
 
 
@@ -195,6 +201,7 @@ def _first_members(
         voters=tuple(sorted(addresses)),
         addresses=tuple(sorted((node, str(parse_address(at))) for node, at in addresses.items())),
         retired=tuple(node for node in old.retired if is_continued and node not in addresses),
+        revoked=tuple(sorted(revoked_names(old) - addresses.keys())),
     )
 
 

@@ -79,6 +79,11 @@ class NodeConfig(msgspec.Struct, frozen=True):
         return self.listen or self.peers[self.node_id]
 
     @property
+    def is_authenticating(self) -> bool:
+        """Whether the node knows its clients by certificates or tokens."""
+        return bool(self.tokens or (self.tls is not None and self.tls.authority))
+
+    @property
     def configuration(self) -> Configuration:
         """The first configuration: all nodes in `peers` vote. Empty for a node that is joining."""
         return Configuration(voters=() if self.is_joining else tuple(sorted(self.peers)))

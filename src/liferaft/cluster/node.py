@@ -13,7 +13,7 @@ import logging
 import random as random_module
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from typing import Protocol
 
 from liferaft.cluster.admin.interface import (
@@ -52,10 +52,18 @@ from liferaft.cluster.members.founding import (
 )
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.members.peers_option import PeersOptionCheck
-from liferaft.cluster.members.stale_disk import StaleDiskCheck
+from liferaft.cluster.members.revocation import (
+    REMOVAL_OBJECT,
+    CheckedNetwork,
+    RemovalSource,
+    Revocations,
+    wait_removed,
+)
+from liferaft.cluster.members.stale_disk import ASK_TIMEOUTS, StaleDiskCheck
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.startup import recover_node
+from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.cluster.upgrades.coordinator import UpgradeCoordinator
 from liferaft.cluster.upgrades.state_transfer import OverridableMachine, StateTransfer
 from liferaft.errors import (
@@ -125,6 +133,12 @@ class ClusterNode:
     member_table: MemberTable
     """The disks, addresses and feature levels of the members. Exists from `start` on."""
 
+    revocations: Revocations
+    """The names that the node refuses. Exists from `start` on."""
+
+    peer_network: Network
+    """The network for connections to other nodes. Exists from `start` on."""
+
     comparison: Comparison
     """Compares the state with that of the other members. Exists from `start` on."""
 
@@ -193,10 +207,15 @@ class ClusterNode:
         )
         directory, core, first = recovered.directory, recovered.core, recovered.first
         self.store, self.member_table = recovered.store, recovered.member_table
+        # Until a restored node has founded its cluster, only its snapshot has a configuration.
+        latest = core.configuration if core.configuration.voters else first
+        committed = core.configuration_at(core.commit_index)
+        self.revocations = Revocations(latest, committed, self._cluster)
+        self.peer_network = CheckedNetwork(self._network, self.revocations)
 
         peers = self.peers = Peers(
             {node: at for node, at in self.addresses.items() if node != config.node_id},
-            network=self._network,
+            network=self.peer_network,
             random=self._random,
             member_table=self.member_table,
             token=read_token(config.token) if config.token else "",
@@ -212,6 +231,10 @@ class ClusterNode:
             cluster=self._cluster,
         )
         self._parts.push_async_callback(server.stop)
+        server.revoke(self.revocations.names)
+        self.revocations.listeners.append(server.revoke)
+        if config.is_authenticating:
+            await self._ask_for_revocations(core.configuration)
         driver = self._make_driver(core, recovered.wal, peers)
         discovery = ClusterDiscovery(
             directory,
@@ -257,7 +280,26 @@ class ClusterNode:
         ]
         if directory.founding is not None:
             work.append(check.run())
+        if config.is_authenticating:
+            work.append(self._end_if_removed(driver))
         self._tasks = [self._loop.create_task(each) for each in work]
+
+    async def _ask_for_revocations(self, configuration: Configuration) -> None:
+        """Learn the names that were revoked while the node was down, before it listens."""
+        nodes = set(members(configuration)) - {self.config.node_id}
+        others = {node: at for node, at in self.addresses.items() if node in nodes}
+        answered, seconds = asyncio.Event(), ASK_TIMEOUTS * self.config.raft.election_timeout
+        asking = self.revocations.ask_members(others, self.peers.reach_identity, answered, seconds)
+        self._parts.push_async_callback(cancel_and_wait, self._loop.create_task(asking))
+        # The wait must end, because the other members may be starting too.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await answered.wait()
+
+    async def _end_if_removed(self, driver: Driver) -> None:
+        config, peers = self.config, self.peers
+        await wait_removed(config.node_id, self._cluster, peers.refusing, peers.reach_removal)
+        driver.fail(removed_error(config.data, config.node_id, config.cluster_id))
 
     def _make_driver(self, core: RaftCore, wal: WriteAheadLog, peers: Peers) -> Driver:
         def snapshots(
@@ -348,10 +390,12 @@ class ClusterNode:
             SNAPSHOT_OBJECT: ObjectDispatcher(self.snapshot_provider, Interface.of(SnapshotSource)),
             COMPARISON_OBJECT: ObjectDispatcher(self.comparison, Interface.of(ReplicaComparison)),
             SHUTDOWN_OBJECT: ObjectDispatcher(self._shutdown, Interface.of(ShutdownPeer)),
+            REMOVAL_OBJECT: ObjectDispatcher(self.revocations, Interface.of(RemovalSource)),
             ADMIN_OBJECT: ObjectDispatcher(
                 Admin(self, reach=self.peers.reach_admin), Interface.of(NodeAdmin)
             ),
         }
+        server.public_names.add(REMOVAL_OBJECT)
         for name, dispatcher in reserved.items():
             server.host(name, dispatcher, is_reserved=True)
         for name, each in self._dispatchers(driver, self.addresses, self.query_counts).items():
@@ -444,6 +488,11 @@ class ClusterNode:
         """The ids of the members' disks, as far as they are known."""
         return self.member_table.disks
 
+    @property
+    def revoked(self) -> tuple[str, ...]:
+        """The names that are revoked for good, sorted."""
+        return tuple(sorted(self.revocations.committed))
+
     def acknowledged(self, node_id: NodeId) -> EntryId:
         """Return the latest term and log index that a member is known to have stored."""
         return self.member_table.acknowledged(node_id)
@@ -493,6 +542,7 @@ class ClusterNode:
             snapshot_problem=self.event_log.snapshot_problem,
             difference=self.comparison.recent_difference,
             versions=self._upgrades.status(),
+            revoked=self.revoked,
         )
 
     async def hold_version(self, *, is_held: bool) -> None:
@@ -564,6 +614,8 @@ class ClusterNode:
         )
         if effect.is_committed and own in configuration.retired:
             self._fail(removed_error(self.config.data, own, self.config.cluster_id))
+        elif effect.is_committed:
+            self.revocations.note_committed(configuration)
 
     def _announce_members(self) -> None:
         known = [node for node in members(self.configuration) if node in self.addresses]

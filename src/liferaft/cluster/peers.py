@@ -38,8 +38,9 @@ from liferaft.cluster.members.envelope import (
 )
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.members.revocation import REMOVAL_OBJECT, RemovalSource
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
-from liferaft.errors import AddressError, ProtocolError, Unreachable
+from liferaft.errors import AddressError, ProtocolError, Unauthenticated, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
@@ -135,6 +136,11 @@ class PeerConnections:
             if each.failure is not None
         ]
 
+    def refusing(self) -> list[str]:
+        """Return the addresses of the nodes that refuse the credentials of this node."""
+        found = sorted(self._connections.items())
+        return [self.addresses[n] for n, each in found if isinstance(each.failure, Unauthenticated)]
+
     def reach(self, addresses: Mapping[NodeId, str]) -> None:
         """Connect to these nodes if they are new or their address has changed.
 
@@ -191,6 +197,10 @@ class PeerConnections:
     def reach_admin(self, address: str) -> AbstractAsyncContextManager[NodeAdmin]:
         """Connect to the node at an address to ask for its status."""
         return self._connect(address, NodeAdmin, ADMIN_OBJECT)
+
+    def reach_removal(self, address: str) -> AbstractAsyncContextManager[RemovalSource]:
+        """Connect to the node at an address to ask whether this node was removed."""
+        return self._connect(address, RemovalSource, REMOVAL_OBJECT)
 
     def _reach_other(
         self, node_id: NodeId, interface: TypeForm[StubT], name: str
@@ -421,6 +431,8 @@ class Peers:
         self.reach_identity: Final = self._connections.reach_identity
         self.reach_shutdown: Final = self._connections.reach_shutdown
         self.reach_admin: Final = self._connections.reach_admin
+        self.reach_removal: Final = self._connections.reach_removal
+        self.refusing: Final = self._connections.refusing
 
     @property
     def unreached(self) -> list[str]:

@@ -16,6 +16,6 @@ the API. It stores nothing, and forwards each request to the leader. See docs/gu
     errors     etcd's errors, whose texts clients compare
 """
 
-from liferaft.etcd.server import serve
+from liferaft.etcd.server import Refusals, serve
 
-__all__ = ["serve"]
+__all__ = ["Refusals", "serve"]

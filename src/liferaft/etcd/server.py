@@ -30,6 +30,31 @@ _HTTP2: Final = b"PRI "
 _Accept = Callable[[asyncio.Transport], asyncio.Protocol]
 
 
+class Refusals:
+    """Decides which connections `serve` refuses. At first it refuses none."""
+
+    def __init__(self) -> None:
+        self._is_refused: Callable[[asyncio.BaseTransport], bool] = lambda _: False
+        self._open: set[asyncio.Transport] = set()
+
+    def refuse(self, is_refused: Callable[[asyncio.BaseTransport], bool]) -> None:
+        """Close the present and future connections for which `is_refused` returns True."""
+        self._is_refused = is_refused
+        for transport in list(filter(is_refused, self._open)):
+            transport.abort()
+
+    def admit(self, transport: asyncio.Transport) -> bool:
+        """Return whether a new connection may stay, and if so, track it until `forget`."""
+        if len(self._open) >= CONNECTIONS_MAX or self._is_refused(transport):
+            return False
+        self._open.add(transport)
+        return True
+
+    def forget(self, transport: asyncio.Transport) -> None:
+        """Stop tracking a closed connection."""
+        self._open.discard(transport)
+
+
 async def serve(
     listener: socket.socket,
     client: liferaft.Client,
@@ -38,6 +63,7 @@ async def serve(
     node: str,
     tls: Callable[[], ssl.SSLContext] | None = None,
     quota_bytes: int = QUOTA_BYTES,
+    refusals: Refusals | None = None,
 ) -> None:
     """Serve etcd's API until this is cancelled. Each client of `listener` may use all keys.
 
@@ -49,6 +75,7 @@ async def serve(
         tls: returns the server's context, always the same object. It is called for each connection,
             so that it can load changed certificates.
         quota_bytes: puts are refused if the keys and values need more memory than this.
+        refusals: locks out clients, for example by their certificates.
     """
     async with AsyncExitStack() as stack:
         backend = Backend(client, cluster, node, quota_bytes)
@@ -62,7 +89,7 @@ async def serve(
         is_local = tls is None and ipaddress.ip_address(listener.getsockname()[0]).is_loopback
         app = OriginGuard(gateway_app(backend, methods), [] if is_local else ["*"])
         accept_http, accept_grpc = _http_acceptor(app), GrpcServer(backend, methods).accept
-        connections: set[_Connection] = set()
+        connections = refusals or Refusals()
 
         def connect() -> _Connection:
             if tls is not None:
@@ -80,8 +107,7 @@ async def serve(
             await backend.run()
         finally:
             server.close()
-            for connection in connections:
-                connection.abort()
+            connections.refuse(lambda _: True)
 
 
 def _http_acceptor(app: Any) -> _Accept:
@@ -109,7 +135,7 @@ def _http_acceptor(app: Any) -> _Accept:
 class _Connection(asyncio.Protocol):
     """Chooses the protocol of a connection by its first bytes, and passes everything on to it."""
 
-    def __init__(self, connections: "set[_Connection]", http: _Accept, grpc: _Accept) -> None:
+    def __init__(self, connections: Refusals, http: _Accept, grpc: _Accept) -> None:
         self._connections = connections
         self._accept_http = http
         self._accept_grpc = grpc
@@ -125,12 +151,13 @@ class _Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._timeout = asyncio.get_running_loop().call_later(FIRST_BYTES_TIMEOUT, self.abort)
-        self._connections.add(self)
-        if len(self._connections) > CONNECTIONS_MAX:
+        if not self._connections.admit(self._transport):
             self.abort()
 
     @override
     def data_received(self, data: bytes) -> None:
+        if self._transport.is_closing():
+            return  # TLS may still deliver the data that a refused client has sent already.
         if self._chosen is None:
             data = self._first = self._first + data
             if len(data) < len(_HTTP2):
@@ -143,7 +170,7 @@ class _Connection(asyncio.Protocol):
     @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._timeout.cancel()
-        self._connections.discard(self)
+        self._connections.forget(self._transport)
         if self._chosen is not None:
             self._chosen.connection_lost(exc)
 

@@ -1,4 +1,4 @@
-"""`Admin`: changes a cluster and reads its state. It needs a token with the role admin."""
+"""`Admin`: changes a cluster and reads its state. It needs the role admin."""
 
 import asyncio
 import math
@@ -66,6 +66,19 @@ class Admin:
         """Remove a member. Without `is_forced`, the cluster must still tolerate a failure."""
         async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
             await leader.remove(node, is_forced=is_forced)
+
+    async def revoke(self, name: str) -> None:
+        """Refuse the certificates and tokens with this name for good, and close their connections.
+
+        See docs/guides/access.md.
+        """
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.revoke(name)
+
+    async def revoked(self) -> tuple[str, ...]:
+        """Return the revoked names, including those of removed members."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            return (await leader.status()).revoked
 
     async def promote(self, node: str) -> None:
         """Make a learner a voter as soon as it has the whole log."""

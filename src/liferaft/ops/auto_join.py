@@ -10,7 +10,6 @@ holds no vote and no entry. All other checks of a node's disk still apply.
 
 import asyncio
 import logging
-import re
 import secrets
 from collections.abc import Iterable
 from typing import Final
@@ -40,11 +39,6 @@ ASK_TIMEOUT: Final = 2.0
 RETRY_AFTER: Final = 1.0
 
 _log: Final = logging.getLogger("liferaft.node")
-
-
-def configured_name(member: str) -> str:
-    """Return the name in the settings of a member that may have been renamed by `AutoJoin`."""
-    return re.sub(r"\.[0-9a-f]{4}$", "", member)
 
 
 class AutoJoin:
@@ -142,26 +136,11 @@ class AutoJoin:
                 reasons.append(str(error))
             else:
                 if status.role == "leader":
-                    await self._add(own, admin)
+                    await admin.join(own, self._address, replaces=self._replaces)
                     return
             finally:
                 await connection.close()
         raise NoLeader("; ".join(["the cluster has no leader", *reasons]))
-
-    async def _add(self, own: str, leader: NodeAdmin) -> None:
-        listed = (await leader.members()).members
-        # A member at this node's address cannot be running, so this node is its successor.
-        earlier = [each for each in listed if each.address == self._address]
-        if any(each.node_id == own for each in listed):
-            return
-        for each in earlier:
-            if each.kind != "voter":
-                await leader.remove(each.node_id, is_forced=True)
-        voters = [each.node_id for each in earlier if each.kind == "voter"]
-        voters += [each.node_id for each in listed if each.node_id == self._replaces]
-        was_learner = not voters and any(each.kind == "learner" for each in earlier)
-        replaces = next(iter(voters), "")
-        await leader.add(own, self._address, is_learner=was_learner, replaces=replaces)
 
     async def _ask_contacts(self) -> IdentityReport | None:
         """Return the answer of a node that belongs to the cluster, or None."""

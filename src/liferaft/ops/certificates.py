@@ -1,12 +1,14 @@
 """A small certificate authority, and certificates that it signs. Needs `liferaft[tls]`.
 
-Keys use the curve P-256, and only their owner can read them. The authority keeps no list of its
-certificates and cannot revoke them. To lock out a stolen certificate, change the tokens.
+Keys use the curve P-256, and only their owner can read them. The authority publishes no
+revocation list: a cluster keeps its own (`cluster.members.revocation`).
 """
 
 import datetime as dt
 import ipaddress
+import itertools
 import os
+import secrets
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -18,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from liferaft.errors import ConfigurationError
+from liferaft.transport.tls import ROLE_PREFIX, Certificate
 
 AUTHORITY: Final = "authority"
 """The name of the authority's files, without the suffix."""
@@ -48,9 +51,15 @@ def make_authority(directory: Path, *, name: str, force: bool = False) -> Path:
 
 
 def issue_certificate(
-    directory: Path, name: str, *, hosts: Sequence[str], days: int, force: bool = False
+    directory: Path,
+    name: str,
+    *,
+    hosts: Sequence[str],
+    days: int,
+    roles: Sequence[str] = (),
+    force: bool = False,
 ) -> Path:
-    """Issue a certificate for `hosts` (names and addresses) and return its path.
+    """Issue a certificate for `hosts` (names and addresses) with `roles`, and return its path.
 
     The certificate is valid for both clients and servers. Raises `ConfigurationError` if there is
     no authority, if the name is taken and `force` is not set, or if a host is invalid.
@@ -63,7 +72,8 @@ def issue_certificate(
     certificate_path, key_path = _paths(directory, name)
     _check_free(certificate_path, key_path, force=force)
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    units = [(NameOID.ORGANIZATIONAL_UNIT_NAME, ROLE_PREFIX + role) for role in roles]
+    subject = x509.Name(x509.NameAttribute(*each) for each in (*units, (NameOID.COMMON_NAME, name)))
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
     builder = (
@@ -76,6 +86,80 @@ def issue_certificate(
     )
     _write(certificate_path, key_path, builder.sign(authority_key, hashes.SHA256()), key)
     return certificate_path
+
+
+def renew_certificate(directory: Path, name: str, *, days: int, hosts: Sequence[str]) -> Path:
+    """Replace a certificate by one with a new key and the same roles, for its hosts and `hosts`.
+
+    Returns the path to which the previous certificate was copied, for its revocation.
+    """
+    path = _paths(directory, name)[0]
+    old = _load(path)[0]
+    known = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    units = old.subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
+    copies = (directory / "replaced" / f"{name}.{number}.crt" for number in itertools.count(1))
+    copy = next(each for each in copies if not each.exists())
+    copy.parent.mkdir(exist_ok=True)
+    _replace(copy, path.read_bytes(), mode=0o644)
+    issue_certificate(
+        directory,
+        name,
+        hosts=list(dict.fromkeys([*(str(each.value) for each in known), *hosts])),
+        days=days,
+        roles=[str(each.value).removeprefix(ROLE_PREFIX) for each in units],
+        force=True,
+    )
+    return copy
+
+
+def add_authority(directory: Path) -> None:
+    """Sign further certificates with a new key. The authority's file keeps the old certificate."""
+    path = _paths(directory, AUTHORITY)[0]
+    earlier = _load(path)
+    # Each authority needs its own name, because some programs find the issuer only by its name.
+    name = f"{_common_name(earlier[0]).partition(' #')[0][:54]} #{secrets.token_hex(4)}"
+    make_authority(directory, name=name, force=True)
+    _replace(path, _encoded([*_load(path), *earlier]), mode=0o644)
+
+
+def drop_old_authorities(directory: Path, names: Sequence[str]) -> None:
+    """Keep only the newest certificate in the authority's file.
+
+    Raises `ConfigurationError` if a certificate in `names` is from an older authority.
+    """
+    path = _paths(directory, AUTHORITY)[0]
+    newest = _load(path)[0]
+    stale = [n for n in names if _load(_paths(directory, n)[0])[0].issuer != newest.subject]
+    if stale:
+        raise ConfigurationError(
+            f"nothing was changed, because {', '.join(stale)} would be locked out: first run"
+            " `liferaft certs renew`, and install the new certificates"
+        )
+    _replace(path, _encoded([newest]), mode=0o644)
+
+
+def unique_name(path: Path) -> str:
+    """Return the name by which the certificate in a file can be revoked alone."""
+    found = _load(path)[0]
+    return Certificate(_common_name(found), found.serial_number).unique_name
+
+
+def _load(path: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(path.read_bytes())
+    except OSError as error:
+        raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
+    except ValueError as error:
+        raise ConfigurationError(f"{path} holds no certificate") from error
+
+
+def _encoded(certificates: Sequence[x509.Certificate]) -> bytes:
+    return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in certificates)
+
+
+def _common_name(certificate: x509.Certificate) -> str:
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[-1].value) if names else ""
 
 
 def check_hosts(hosts: Sequence[str]) -> None:

@@ -8,15 +8,18 @@ clients wait instead of being refused while the process starts. The process is `
 import asyncio
 import importlib.util
 import logging
+import os
 import subprocess
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.members.revocation import Revocations
 from liferaft.errors import AddressError, ConfigurationError
 from liferaft.ops.settings import ClientSettings
 from liferaft.transport.address import parse_address
@@ -36,7 +39,10 @@ _log: Final = logging.getLogger("liferaft.node")
 
 
 class FrontSettings(msgspec.Struct, frozen=True):
-    """The first line on the standard input of the process. `listener` is a file descriptor."""
+    """The first line on the standard input of the process. `listener` is a file descriptor.
+
+    Each further line is a new value of `revoked`, as a JSON list.
+    """
 
     listener: int
     cluster: str
@@ -45,6 +51,7 @@ class FrontSettings(msgspec.Struct, frozen=True):
     tls: Tls | None
     log_level: int
     log_format: str
+    revoked: frozenset[str]
 
 
 def check_extra() -> None:
@@ -94,7 +101,7 @@ class EtcdProcess:
         self._listener.close()
         self._closed()
 
-    async def run(self, log_format: str) -> None:
+    async def run(self, log_format: str, revocations: Revocations) -> None:
         """Keep the process running until this is cancelled. Raises `OSError`."""
         # The process also ends if this one is killed, because its standard input is then closed.
         while True:
@@ -106,18 +113,22 @@ class EtcdProcess:
                 process_group=0,
                 bufsize=0,
             ) as process:
+                send = partial(_send, process)
+                revocations.listeners.append(send)
                 try:
+                    send(self._settings(log_format, revocations.names))
+                    # From now on, a stuck process must not block the node.
                     assert process.stdin is not None
-                    with suppress(BrokenPipeError):  # Its end is logged below.
-                        process.stdin.write(msgspec.json.encode(self._settings(log_format)) + b"\n")
+                    os.set_blocking(process.stdin.fileno(), False)
                     _log.info("the etcd API is at %s, process %d", self.url, process.pid)
                     while process.poll() is None:  # noqa: ASYNC110
                         await asyncio.sleep(CHECK_INTERVAL)
                 finally:
+                    revocations.listeners.remove(send)
                     process.kill()  # It stores nothing.
             _log.error("the process of the etcd API ended with status %d", process.returncode)
 
-    def _settings(self, log_format: str) -> FrontSettings:
+    def _settings(self, log_format: str, revoked: frozenset[str]) -> FrontSettings:
         config, tls = self._config, self._config.tls or Tls()
         addresses = dict.fromkeys([config.peers[config.node_id], *config.peers.values()])
         client = ClientSettings(
@@ -131,5 +142,21 @@ class EtcdProcess:
         )
         listener, level = self._listener.fileno(), _log.getEffectiveLevel()
         return FrontSettings(
-            listener, config.cluster_id, config.node_id, client, config.tls, level, log_format
+            listener,
+            config.cluster_id,
+            config.node_id,
+            client,
+            config.tls,
+            level,
+            log_format,
+            revoked,
         )
+
+
+def _send(process: subprocess.Popen[bytes], value: object) -> None:
+    """Write a line to the process. A process that has not read earlier lines is ended."""
+    assert process.stdin is not None
+    line = msgspec.json.encode(value) + b"\n"
+    with suppress(BrokenPipeError):  # `run` logs its end.
+        if process.stdin.write(line) != len(line):
+            process.kill()

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from liferaft.cluster.admin.interface import Member, Membership, NodeStatus, VersionStatus
+from liferaft.cluster.members.revocation import configured_name
 from liferaft.ops.monitoring.report import Event, NodeFigures, NodeReport
 from liferaft.ops.node_connection import SILENT
 
@@ -216,8 +217,8 @@ def _unreachable(node: str, problem: str, cause: str, address: str) -> Advice:
 
 def _certificate_advice(node: str, problem: str, cause: str, address: str) -> Advice:
     host = address.rpartition(":")[0].strip("[]")
-    command = f"liferaft certs issue authority {node} --host {host} --days 1825 --force"
-    action = "issue a certificate in the folder that `liferaft init` has created, and copy it and"
+    command = f"liferaft certs renew {configured_name(node)} --host {host}"
+    action = "issue a certificate where you have run `liferaft init`, and copy it and"
     action += f" its key to {node}"
     return Advice(problem, cause, action, command, "a-certificate-is-wrong")
 

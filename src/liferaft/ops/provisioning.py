@@ -1,18 +1,19 @@
 """The files for a secure cluster, as `liferaft init` writes them. Needs `liferaft[tls]`.
 
-    authority/    the key that signs all certificates, and the tokens; stays with the operator
+    authority/    the key that signs all certificates, and a copy of each; stays with the operator
     admin/        settings of a client with the role admin; also records the nodes and the classes
-    client/       settings of an application
-    NAME/         for each node: settings, certificate, tokens and a systemd unit
+    client/       settings of an application; `add_clients` writes further ones
+    NAME/         for each node: settings, certificate and a systemd unit
 
-Each folder is complete: its paths are relative, so it works wherever it is copied.
+Each folder is complete: its paths are relative, so it works wherever it is copied. Its only secret
+is the key of its certificate, which has the folder's name and one role.
 """
 
 import ipaddress
 import json
 import re
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,9 +21,16 @@ from msgspec.structs import replace
 
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import create_private
-from liferaft.ops.certificates import AUTHORITY, check_hosts, issue_certificate, make_authority
+from liferaft.ops.certificates import (
+    AUTHORITY,
+    add_authority,
+    check_hosts,
+    drop_old_authorities,
+    issue_certificate,
+    make_authority,
+    renew_certificate,
+)
 from liferaft.ops.settings import CONFIG_DEFAULT
-from liferaft.rpc.server.access import new_token
 from liferaft.transport.address import Address, parse_address
 
 PORT: Final = 7400
@@ -31,9 +39,9 @@ CERTIFICATE_DAYS: Final = 5 * 365
 
 CLIENTS: Final = ("admin", "client")
 
-_ROLES: Final = {"node": ["peer", "admin"], "admin": ["admin"], "client": []}
-"""A node needs the role admin to add itself. Raft trusts every member with the whole cluster, so
-the role gives it no further power."""
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
+
+_SHARED: Final = ("cluster", "object", "recipes")
 
 _UNIT: Final = """\
 # Install this folder as /var/lib/liferaft, owned by the user liferaft, and copy this file to
@@ -75,7 +83,7 @@ def parse_machines(pairs: Sequence[str]) -> dict[str, Address]:
     machines: dict[str, Address] = {}
     for pair in pairs:
         name, _, host = pair.partition("=")
-        if not (host and re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}", name)):
+        if not (host and _NAME.fullmatch(name)):
             raise ConfigurationError(
                 f"{pair!r} is not of the form NAME=HOST, with letters, digits, - and _ in the name"
             )
@@ -118,12 +126,11 @@ def create_cluster(
     for each in (directory, authority):
         each.mkdir(mode=0o700, parents=True, exist_ok=True)
     make_authority(authority, name=f"liferaft cluster {shared['cluster']}"[:64])
-    tokens = {new_token(): roles for roles in _ROLES.values()}
-    _write(authority / "tokens.json", json.dumps(tokens, indent=2))
     for name, address in machines.items():
         _write_node(directory, name, address, shared, peers)
     for name in CLIENTS:
         _write_credentials(directory, name, name, "localhost")
+        _write_settings(directory / name, _credential_settings(name), peers)
     _write_clients(directory, shared, peers)
 
 
@@ -132,26 +139,12 @@ def add_machines(directory: Path, machines: Mapping[str, Address], replaces: str
 
     With `replaces`, the new node takes the place of that one. Raises as `create_cluster` does.
     """
-    try:
-        recorded = tomllib.loads((directory / "admin" / CONFIG_DEFAULT).read_text(encoding="utf-8"))
-        peers: dict[str, str] = recorded["peers"]
-    except (ValueError, KeyError) as error:
-        raise ConfigurationError(
-            f"{directory}/admin/{CONFIG_DEFAULT} is damaged: {error}"
-        ) from error
-    shared: dict[str, Any] = {
-        key: recorded[key] for key in ("cluster", "object", "recipes") if key in recorded
-    }
+    shared, peers = _recorded(directory)
     if replaces and (replaces not in peers or len(machines) > 1 or len(peers) == 1):
         raise ConfigurationError(
             f"--replaces needs one new node, and one of several nodes; there are {', '.join(peers)}"
         )
-    for name in machines:
-        if (directory / AUTHORITY / f"{name}.crt").exists() or (directory / name).exists():
-            raise ConfigurationError(
-                f"the cluster in {directory} has or had a node {name}, and a name is never used"
-                " twice. Choose a new name, or another --directory for a new cluster"
-            )
+    _check_unused(directory, machines)
     kept = {name: address for name, address in peers.items() if name != replaces}
     added = {name: str(address) for name, address in machines.items()}
     _check_distinct(kept | added)
@@ -159,6 +152,99 @@ def add_machines(directory: Path, machines: Mapping[str, Address], replaces: str
     for name, address in machines.items():
         _write_node(directory, name, address, shared | joining, kept | {name: added[name]})
     _write_clients(directory, shared, kept | added)
+
+
+def check_clients(directory: Path, names: Sequence[str], machines: Collection[str]) -> None:
+    """Raise `ConfigurationError` unless new clients can have these names."""
+    for name in names:
+        if not _NAME.fullmatch(name):
+            raise ConfigurationError(f"{name!r} is no name: use letters, digits, - and _")
+    _check_unused(directory, names)
+    for name in names:
+        if names.count(name) > 1 or name in (AUTHORITY, *CLIENTS, *machines):
+            raise ConfigurationError(f"the name {name} is taken: choose another")
+
+
+def add_clients(directory: Path, roles: Mapping[str, str]) -> None:
+    """Write a folder for each name, with the role client or admin. The nodes need no change."""
+    peers = _recorded(directory)[1]
+    for name, role in roles.items():
+        _write_credentials(directory, name, role, "localhost")
+        _write_settings(directory / name, _credential_settings(name), peers)
+
+
+def renew(directory: Path, names: Sequence[str], hosts: Sequence[str] = ()) -> dict[str, Path]:
+    """Give folders a new key and certificate: those in `names`, or else all that exist.
+
+    The certificates also get the `hosts`. Returns the path of the previous certificate of each.
+    """
+    issued = _issued(directory)
+    if unknown := [name for name in names if name not in issued]:
+        raise ConfigurationError(
+            f"{directory} has no certificate for {unknown[0]}: it has {', '.join(issued)}"
+        )
+    check_hosts(hosts)
+    replaced = {}
+    for name in dict.fromkeys(names or _folders(directory)):
+        replaced[name] = renew_certificate(
+            directory / AUTHORITY, name, days=CERTIFICATE_DAYS, hosts=hosts
+        )
+        _install_credentials(directory, name)
+    return replaced
+
+
+def begin_authority_change(directory: Path) -> list[str]:
+    """Create a new authority, and let all folders trust both; return the folders' names."""
+    folders = _folders(directory)
+    add_authority(directory / AUTHORITY)
+    for name in folders:
+        _install_authority(directory, name)
+    return folders
+
+
+def end_authority_change(directory: Path) -> list[str]:
+    """Let all folders trust only the newest authority; return the folders' names."""
+    folders = _folders(directory)
+    drop_old_authorities(directory / AUTHORITY, folders)
+    for name in folders:
+        _install_authority(directory, name)
+    return folders
+
+
+def _issued(directory: Path) -> list[str]:
+    """Return the names of all nodes and clients that the cluster has or had."""
+    names = sorted(each.stem for each in (directory / AUTHORITY).glob("*.crt"))
+    if AUTHORITY not in names:
+        raise ConfigurationError(
+            f"{directory} has no folder {AUTHORITY}: pass the --directory of `liferaft init`"
+        )
+    return [name for name in names if name != AUTHORITY]
+
+
+def _folders(directory: Path) -> list[str]:
+    """Return the nodes and clients whose folders the operator has neither moved nor deleted."""
+    return [name for name in _issued(directory) if (directory / name).is_dir()]
+
+
+def _recorded(directory: Path) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the settings that all nodes share, and the addresses of the nodes."""
+    try:
+        recorded = tomllib.loads((directory / "admin" / CONFIG_DEFAULT).read_text(encoding="utf-8"))
+        peers: dict[str, str] = recorded["peers"]
+    except (ValueError, KeyError) as error:
+        raise ConfigurationError(
+            f"{directory}/admin/{CONFIG_DEFAULT} is damaged: {error}"
+        ) from error
+    return {key: recorded[key] for key in _SHARED if key in recorded}, peers
+
+
+def _check_unused(directory: Path, names: Iterable[str]) -> None:
+    for name in names:
+        if (directory / AUTHORITY / f"{name}.crt").exists() or (directory / name).exists():
+            raise ConfigurationError(
+                f"the cluster in {directory} has or had a node or client {name}, and a name is"
+                " never used twice. Choose a new name, or another --directory for a new cluster"
+            )
 
 
 def _check_distinct(peers: Mapping[str, str]) -> None:
@@ -173,8 +259,9 @@ def _write_node(
     directory: Path, name: str, address: Address, shared: dict[str, Any], peers: Mapping[str, str]
 ) -> None:
     folder = directory / name
-    _write_credentials(directory, name, "node", address.host)
-    _write(folder / "tokens.json", (directory / AUTHORITY / "tokens.json").read_text().strip())
+    _write_credentials(directory, name, "peer", address.host)
+    # With this file, the node refuses a certificate that has no role, instead of allowing it all.
+    _write(folder / "tokens.json", "[]")
     unit = _UNIT.format(node=name, cluster=shared["cluster"])
     _write(folder / "liferaft.service", unit.strip(), mode=0o644)
     # On its own machine, a host name often resolves to a loopback address.
@@ -196,20 +283,38 @@ def _is_ip(host: str) -> bool:
 
 def _write_clients(directory: Path, shared: dict[str, Any], peers: Mapping[str, str]) -> None:
     _write_settings(directory / "admin", shared | _credential_settings("admin"), peers)
-    if (directory / "client").exists():  # The operator may have moved it to an application.
-        _write_settings(directory / "client", _credential_settings("client"), peers)
+    for name in _folders(directory):
+        config = directory / name / CONFIG_DEFAULT
+        if name == "admin" or not config.exists():
+            continue
+        try:
+            settings = tomllib.loads(config.read_text(encoding="utf-8"))
+        except ValueError as error:
+            raise ConfigurationError(f"{config} is damaged: {error}") from error
+        if "id" not in settings:  # A node learns the addresses from the log.
+            settings.pop("peers", None)
+            _write_settings(directory / name, settings, peers)
 
 
-def _write_credentials(directory: Path, name: str, kind: str, host: str) -> None:
+def _write_credentials(directory: Path, name: str, role: str, host: str) -> None:
+    issue_certificate(
+        directory / AUTHORITY, name, hosts=[host], days=CERTIFICATE_DAYS, roles=[role]
+    )
+    _install_credentials(directory, name)
+
+
+def _install_credentials(directory: Path, name: str) -> None:
+    """Move a new key into its folder. The authority keeps the certificate, as a record."""
     authority, folder = directory / AUTHORITY, directory / name
-    certificate = issue_certificate(authority, name, hosts=[host], days=CERTIFICATE_DAYS)
-    folder.mkdir(mode=0o700)
-    # The certificate stays in the authority's folder too, as a record of the name.
-    for each in (certificate, authority / f"{AUTHORITY}.crt"):
-        _write(folder / each.name, each.read_text().strip(), mode=0o644)
-    certificate.with_suffix(".key").rename(folder / f"{name}.key")
-    tokens = json.loads((authority / "tokens.json").read_text())
-    _write(folder / "token", next(each for each, roles in tokens.items() if roles == _ROLES[kind]))
+    folder.mkdir(mode=0o700, exist_ok=True)
+    _install_authority(directory, name)
+    _write(folder / f"{name}.crt", (authority / f"{name}.crt").read_text().strip(), mode=0o644)
+    (authority / f"{name}.key").replace(folder / f"{name}.key")
+
+
+def _install_authority(directory: Path, name: str) -> None:
+    file = f"{AUTHORITY}.crt"
+    _write(directory / name / file, (directory / AUTHORITY / file).read_text().strip(), mode=0o644)
 
 
 def _credential_settings(name: str) -> dict[str, str]:
@@ -217,7 +322,6 @@ def _credential_settings(name: str) -> dict[str, str]:
         "tls_certificate": f"{name}.crt",
         "tls_key": f"{name}.key",
         "tls_authority": f"{AUTHORITY}.crt",
-        "token_file": "token",
     }
 
 
@@ -230,6 +334,9 @@ def _write_settings(folder: Path, settings: Mapping[str, Any], peers: Mapping[st
 
 
 def _write(path: Path, text: str, mode: int = 0o600) -> None:
-    with create_private(path) as file:
+    """Replace a file at once, because a running node may read it."""
+    aside = path.with_name(f".{path.name}.new")
+    with create_private(aside) as file:
         file.write(f"{text}\n".encode())
-    path.chmod(mode)
+    aside.chmod(mode)
+    aside.replace(path)

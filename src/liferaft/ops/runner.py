@@ -146,7 +146,7 @@ async def serve_node(
         await node.start()
         stack.push_async_callback(node.stop)
 
-        links = Links(node, peer_creator(config, network, NodeAdmin, ADMIN_OBJECT))
+        links = Links(node, peer_creator(config, node.peer_network, NodeAdmin, ADMIN_OBJECT))
         name, policy = options.config.node_id, options.backups
         backups = None if policy is None else Backups(node, name, policy)
         service = StatusService(node, disk, recorder, links, backups.figures if backups else None)
@@ -159,7 +159,7 @@ async def serve_node(
             _run_aside(stack, backups.run())
         if etcd is not None:
             service.etcd_url = etcd.url
-            _run_aside(stack, etcd.run(options.log_format))
+            _run_aside(stack, etcd.run(options.log_format, node.revocations))
         if joining is not None:
             _run_aside(stack, joining.join(node))
         on_listening(

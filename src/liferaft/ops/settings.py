@@ -70,7 +70,7 @@ class NodeSettings:
     auto_join: bool = False
     """If the data directory is empty and the nodes in --peers have a cluster, join it without
     `liferaft member add`. A node that has lost its disk gets a new name, and replaces its old
-    member. The node's token needs the role admin. See docs/guides/kubernetes.md."""
+    member. See docs/guides/kubernetes.md."""
 
     replaces: str = ""
     """With --auto-join: name of a voter that is removed when this node has caught up."""
@@ -161,8 +161,9 @@ class NodeSettings:
     clients and nodes."""
 
     tokens: str = ""
-    """JSON file with the accepted tokens and their roles: {"token": ["role", ...]}. Nodes need the
-    role peer, and `liferaft member` needs the role admin. By default no token is required."""
+    """File with the digests of the accepted tokens, from `liferaft certs token --file`. With it,
+    each client needs a token, or a certificate with a role. Nodes need the role peer, and `liferaft
+    member` needs the role admin."""
 
     token_file: str = ""
     """File with the token that this node sends to the other nodes."""

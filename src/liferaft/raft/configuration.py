@@ -84,6 +84,7 @@ def first_step(current: Configuration, target: Configuration) -> Configuration:
     """
     assert not current.voters_outgoing
     retired = _retired(current, target)
+    target = replace(target, revoked=tuple(sorted({*current.revoked, *target.revoked})))
     if current.voters == target.voters:
         return replace(target, retired=retired)
     outgoing = set(current.voters)

@@ -84,8 +84,9 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     - `priorities`: the leader hands over to a voter of higher priority; 0 for nodes not listed.
     - `retired`: the names of removed members. They cannot be used again, because a node that
       returns with an empty disk could vote a second time in the same term.
-    - `addresses`, `disks` and `level`: data of the driver, which the core replicates but does not
-      interpret. `addresses` and `disks` need not list every member.
+    - `addresses`, `disks`, `level` and `revoked`: data of the driver, which the core replicates but
+      does not interpret. `addresses` and `disks` need not list every member. `revoked` has names of
+      certificates and tokens; a change never removes one.
     """
 
     voters: tuple[NodeId, ...]
@@ -98,6 +99,7 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     retired: tuple[NodeId, ...] = ()
     disks: tuple[tuple[NodeId, str], ...] = ()
     level: int = 0
+    revoked: tuple[str, ...] = ()
 
 
 class Snapshot(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ from typing import Protocol
 from liferaft.errors import LiferaftError
 from liferaft.transport.address import Address
 from liferaft.transport.frames import Sendable
+from liferaft.transport.tls import Certificate
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """Default limit for one frame. The limit allows snapshot chunks and large results, but does not let
@@ -61,6 +62,10 @@ class Receiver(Protocol):
 
 class Transport(Protocol):
     """One connection that carries frames in both directions."""
+
+    @property
+    def certificate(self) -> Certificate | None:
+        """The verified certificate of the other end, None if it has shown none."""
 
     @property
     def peer(self) -> str:

@@ -33,6 +33,7 @@ from liferaft.transport.base import (
     Transport,
 )
 from liferaft.transport.frames import Sendable, joined
+from liferaft.transport.tls import Certificate
 
 REORDER_SECONDS_MIN = 0.02
 """A reordered frame is delayed by up to this time, or by up to `delay_max` if that is longer."""
@@ -353,6 +354,11 @@ class LeakySocket:
         self._reason: LiferaftError | None = None
         self._is_connection_paused = False
         self._is_pause_reported = False
+
+    @property
+    def certificate(self) -> Certificate | None:
+        """The verified certificate of the other end, None if it has shown none."""
+        return self._transport.certificate
 
     @property
     def peer(self) -> str:

@@ -17,6 +17,7 @@ from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreach
 from liferaft.transport.address import Address
 from liferaft.transport.base import FRAME_BYTES_MAX, HIGH_WATER_BYTES, Receiver, Transport
 from liferaft.transport.frames import Sendable, check_frame, joined
+from liferaft.transport.tls import Certificate
 
 
 class MemoryNetwork:
@@ -107,6 +108,11 @@ class MemoryTransport:
         incoming.on_frames = self._deliver
         incoming.on_end = self._peer_ended
         outgoing.on_pressure = self._report_pressure
+
+    @property
+    def certificate(self) -> Certificate | None:
+        """The verified certificate of the other end, None if it has shown none."""
+        return None
 
     @property
     def peer(self) -> str:

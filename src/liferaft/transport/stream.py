@@ -48,6 +48,7 @@ from liferaft.transport.descriptors import close_on_fork
 from liferaft.transport.fairness import FRAMES_OF_ALL_MAX, FRAMES_PER_TURN_MAX, Budget, Turns
 from liferaft.transport.frames import FrameSplitter, Sendable, check_frame, pack_header
 from liferaft.transport.loan import SocketLoan
+from liferaft.transport.tls import Certificate, certificate_of
 
 FRAME_TIMEOUT = 10.0
 """Seconds that a peer has to finish sending a frame, plus the frame's transfer time at
@@ -143,6 +144,7 @@ class StreamTransport(asyncio.Protocol):
         self._stream: asyncio.Transport
         self._socket_closed: Callable[[], None] | None = None
         self._peer = ""
+        self._certificate: Certificate | None = None
         self._loan: SocketLoan | None = None
         self._receiver: Receiver | None = None
         self._is_started = False
@@ -169,6 +171,11 @@ class StreamTransport(asyncio.Protocol):
         self._frame_timer: asyncio.TimerHandle | None = None
         self._close_timer: asyncio.TimerHandle | None = None
         self._sending_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def certificate(self) -> Certificate | None:
+        """The verified certificate of the other end, None if it has shown none."""
+        return self._certificate
 
     @property
     def peer(self) -> str:
@@ -349,6 +356,7 @@ class StreamTransport(asyncio.Protocol):
             low=ACCEPTED_LOW_WATER_BYTES if is_accepted else LOW_WATER_BYTES,
         )
         self._peer = self._describe(self._stream)
+        self._certificate = certificate_of(stream)
         if self._accept is not None:
             self._accept(self)
 

@@ -5,6 +5,7 @@ requires a certificate from each client (mutual TLS). Changed files are used for
 existing connections continue. `rpc.server.access` decides which calls a client may make.
 """
 
+import asyncio
 import logging
 import ssl
 from pathlib import Path
@@ -34,6 +35,43 @@ class Tls(msgspec.Struct, frozen=True):
     key: str = ""
     authority: str = ""
     name: str = ""
+
+
+ROLE_PREFIX: Final = "liferaft:"
+"""A certificate grants a role by an organizational unit (OU) with this prefix. The prefix keeps the
+units that other authorities write from becoming roles."""
+
+
+class Certificate(msgspec.Struct, frozen=True):
+    """The common name, the serial number and the roles in a verified certificate."""
+
+    name: str
+    serial: int
+    roles: frozenset[str] = frozenset()
+
+    @property
+    def unique_name(self) -> str:
+        """The name of this certificate alone. Its renewal has the same `name`."""
+        return f"{self.name}#{self.serial:x}"
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names by which the certificate can be revoked."""
+        return (self.name, self.unique_name)
+
+
+def certificate_of(stream: asyncio.BaseTransport) -> Certificate | None:
+    """Return the certificate of the other end of a connection, None if it has shown none."""
+    found = stream.get_extra_info("peercert")
+    if not found:
+        return None
+    subject: list[tuple[str, str]] = [pair for part in found["subject"] for pair in part]
+    units = [text for key, text in subject if key == "organizationalUnitName"]
+    return Certificate(
+        dict(subject).get("commonName", ""),
+        int(found["serialNumber"], 16),
+        frozenset(each.removeprefix(ROLE_PREFIX) for each in units if each.startswith(ROLE_PREFIX)),
+    )
 
 
 def tls_from(certificate: str, key: str, authority: str, name: str = "") -> Tls | None:

@@ -295,6 +295,7 @@ async def test_restored_nodes_wait_for_each_other_beside_the_old_cluster_of_the_
 class Answers:
     """Other nodes with answers that the test chooses."""
 
+    revoked: tuple[str, ...] = ()
     configuration = Configuration(THREE)
     disks: Mapping[NodeId, str] = {}
 

@@ -1,11 +1,11 @@
 """Each mistake in the addresses or tokens of the nodes produces one log line."""
 
 import asyncio
-import json
 from pathlib import Path
 
 import pytest
 
+from liferaft.rpc.server.access import add_token
 from tests.cluster.harness import NodeCluster
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -75,7 +75,7 @@ async def test_a_node_without_the_token_that_another_requires(
 ) -> None:
     cluster = await running() if is_founded else NodeCluster()
     await cluster.stop()
-    (tmp_path / "tokens").write_text(json.dumps({"t" * 32: ["peer"]}))
+    add_token(tmp_path / "tokens", "n3", ["peer"])
     cluster.tokens["n3"] = str(tmp_path / "tokens")
     await cluster.start("n1", "n2", "n3")
     await asyncio.sleep(10)

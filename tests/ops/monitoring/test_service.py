@@ -16,6 +16,7 @@ from cryptography import x509
 import liferaft
 from liferaft.ops.certificates import issue_certificate, make_authority
 from liferaft.recipes import Store
+from liferaft.rpc.server.access import add_token
 from tests.cli.provisioned import NODES, Provisioned
 from tests.docs.pages import wait_until
 from tools.chaos.loop_disk import LoopDisk, enter_private_mounts
@@ -105,18 +106,19 @@ def test_a_client_is_told_what_it_lacks_and_the_node_logs_it(tmp_path: Path) -> 
         cluster.start_all()
         folder, address = cluster.directory / "client", f"{cluster.host('n1')}:7400"
         trust = {"tls_authority": folder / "authority.crt"}
-        own = trust | {"tls_certificate": folder / "client.crt", "tls_key": folder / "client.key"}
 
         def status(token: str, settings: dict[str, Path]) -> liferaft.ClusterStatus:
             return liferaft.status(liferaft.Client(address, token=token, timeout=0.1, **settings))
 
         assert wait_until(lambda: "requires TLS" in status("", {}).advice[0].cause)
         assert wait_until(lambda: "a client certificate" in status("", trust).advice[0].cause)
+        # A certificate without a role needs a token.
+        plain = issue_certificate(cluster.directory / "authority", "plain", hosts=["h"], days=1)
+        own = trust | {"tls_certificate": plain, "tls_key": plain.with_suffix(".key")}
         for token, message in (("", "the client has none"), ("x" * 20, "does not accept this")):
             with pytest.raises(liferaft.Unauthenticated, match=message):
                 wait_until(lambda: bool(status(token, own).leader))  # noqa: B023
-        with_newline = (folder / "token").read_text()
-        assert with_newline.endswith("\n")
+        with_newline = add_token(cluster.directory / "n1" / "tokens.json", "plain", []) + "\n"
         assert wait_until(lambda: status(with_newline, own).health == "healthy")
 
         for _ in range(100):

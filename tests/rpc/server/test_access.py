@@ -12,9 +12,21 @@ import pytest
 
 import liferaft
 from liferaft.errors import ConfigurationError, PermissionDenied, Unauthenticated
-from liferaft.rpc.server.access import Tokens, new_token, read_token
+from liferaft.rpc.protocol.dispatch import is_allowed
+from liferaft.rpc.server.access import (
+    TokenEntry,
+    Tokens,
+    add_token,
+    authenticate,
+    drop_older_tokens,
+    new_token,
+    read_token,
+)
+from liferaft.rpc.wire.codec import encode
+from liferaft.rpc.wire.frames import PROTOCOL_NAME, PROTOCOL_VERSION, Hello
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.memory import MemoryNetwork
+from liferaft.transport.tls import Certificate
 from tests.rpc.objects import connection_of
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -153,27 +165,95 @@ async def test_a_server_without_tokens_accepts_every_client() -> None:
         await liferaft.aclose(stub)
 
 
-async def test_tokens_are_read_again_when_their_file_changes(
+async def test_a_change_of_the_token_file_applies_to_new_and_open_connections(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path, network = tmp_path / "tokens.json", MemoryNetwork()
-    path.write_text(json.dumps({READER: ["read"]}))
+    old, other = add_token(path, "web", ["read"]), add_token(path, "billing", ["write"])
     async with await liferaft.aserve(
         WikiObject(), Wiki, "memory:wiki", network=network, tokens=Tokens.from_file(path)
     ):
         here = World(network, WikiObject())
-        await (await here.as_(READER)).read()
+        reader, writer = await here.as_(old), await here.as_(other)
+        new = add_token(path, "web", ["read"])
+        await (await here.as_(new)).read()
+        await reader.read()
+
+        assert 1 == drop_older_tokens(path)
+        await asyncio.sleep(1.5)
         with pytest.raises(Unauthenticated):
-            await here.as_(WRITER)
-        path.write_text(json.dumps({WRITER: ["write"]}))
-        await (await here.as_(WRITER)).write("x")
-        with pytest.raises(Unauthenticated):
-            await here.as_(READER)
-        path.write_text(f'{{"{READER}": ["read"')
-        await (await here.as_(WRITER)).write("x")
+            await reader.read()
+        await writer.write("x")
+
+        path.write_text(path.read_text().replace('"write"', '"read"'))
+        await asyncio.sleep(1.5)
+        with pytest.raises(PermissionDenied):
+            await writer.write("y")
+
+        path.write_text(json.dumps({new: ["read"]}))
+        await (await here.as_(new)).read()
         await here.close()
     assert "the previous tokens stay" in caplog.text
-    assert READER not in caplog.text
+    assert new not in caplog.text
+
+
+class Slow:
+    async def wait(self) -> None:
+        await asyncio.Event().wait()
+
+
+async def test_a_running_call_ends_when_its_token_is_dropped(tmp_path: Path) -> None:
+    path, network = tmp_path / "tokens.json", MemoryNetwork()
+    token = add_token(path, "web", [])
+    tokens = Tokens.from_file(path)
+    async with await liferaft.aserve(Slow(), Slow, "memory:slow", network=network, tokens=tokens):
+        stub = await liferaft.aconnect(
+            Slow, "memory:slow", network=network, token=token, timeout=None
+        )
+        call = asyncio.ensure_future(stub.wait())
+        await asyncio.sleep(1)
+        path.write_text("[]")
+        with pytest.raises(liferaft.OutcomeUnknown, match="does not accept"):
+            await asyncio.wait_for(call, 5)
+        await liferaft.aclose(stub)
+
+
+async def test_a_second_hello_does_not_save_a_connection_whose_token_is_dropped(
+    tmp_path: Path,
+) -> None:
+    path, network = tmp_path / "tokens.json", MemoryNetwork()
+    token = add_token(path, "web", [])
+    async with await liferaft.aserve(
+        WikiObject(), Wiki, "memory:wiki", network=network, tokens=Tokens.from_file(path)
+    ):
+        here = World(network, WikiObject())
+        connection = connection_of(stub := await here.as_(token))
+        session = connection._calls.session.session_id
+        connection.send_now(encode(Hello(PROTOCOL_NAME, PROTOCOL_VERSION, session, "another")))
+        await stub.hello()
+        path.write_text("[]")
+        await asyncio.sleep(1.5)
+        with pytest.raises(Unauthenticated):
+            await stub.hello()
+        await here.close()
+
+
+def test_the_roles_of_a_certificate_limit_a_client_also_without_tokens() -> None:
+    client, plain = Certificate("web", 1, frozenset({"client"})), Certificate("web", 2)
+
+    assert {"client"} == authenticate(client, "", None, ()) == authenticate(client, "", [], ())
+    assert is_allowed(frozenset({"admin"}), authenticate(plain, "", None, ()))
+    with pytest.raises(Unauthenticated, match="has none"):
+        authenticate(plain, "", [], ())
+
+
+@pytest.mark.parametrize("revoked", ["web", "web#1f", "billing"])
+def test_each_name_of_a_certificate_and_a_token_locks_a_client_out(revoked: str) -> None:
+    accepted = [TokenEntry("billing", (), "0" * 64)]
+    authenticate(Certificate("web", 31), "0" * 64, accepted, ["web#20"])
+
+    with pytest.raises(Unauthenticated, match="revoked"):
+        authenticate(Certificate("web", 31), "0" * 64, accepted, [revoked])
 
 
 async def test_no_token_shows_in_logs_texts_or_errors(
@@ -202,7 +282,7 @@ async def test_no_token_shows_in_logs_texts_or_errors(
 def test_authentication_always_compares_against_all_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     compared: list[int] = []
 
-    def compare(one: bytes, other: bytes) -> bool:
+    def compare(one: str, other: str) -> bool:
         compared.append(len(one))
         return one == other
 
@@ -211,7 +291,7 @@ def test_authentication_always_compares_against_all_tokens(monkeypatch: pytest.M
     for token in (READER, NOBODY, "short", "x" * 5000):
         compared.clear()
         tokens.roles_of(token)
-        assert [32, 32, 32] == compared
+        assert [64, 64, 64] == compared
 
 
 @pytest.mark.parametrize(

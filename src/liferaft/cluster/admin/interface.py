@@ -49,6 +49,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `disk_problem`: why the node does not store new entries, empty while it does.
     - `snapshot_problem`: why the node's last snapshot has failed, empty if it has not.
     - `difference`: the attributes in which the replicas differed recently, empty if they did not.
+    - `revoked`: the names of the certificates and tokens that the cluster refuses.
     """
 
     node_id: NodeId
@@ -73,6 +74,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     pending_timers: int = 0
     waiting_queries: int = 0
     versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
+    revoked: tuple[str, ...] = ()
 
 
 class QueryCounts(msgspec.Struct):
@@ -185,9 +187,21 @@ class NodeAdmin(Protocol):
         connects to the node: if no node with this name waits at the address, nothing changes.
         """
 
+    @role(ADMIN_ROLE, "peer")
+    @raises(ChangeRefused)
+    async def join(self, node_id: NodeId, address: str, *, replaces: NodeId) -> None:
+        """Add a node as `add` does, in place of the members at its address; see `--auto-join`.
+
+        If no voter has this address, the node takes the place of `replaces`, if that is a voter.
+        """
+
     @raises(ChangeRefused)
     async def remove(self, node_id: NodeId, *, is_forced: bool) -> None:
-        """Remove a node, which may be the leader; return when it is removed."""
+        """Remove a node, which may be the leader, and revoke its name; return when that is done."""
+
+    @raises(ChangeRefused)
+    async def revoke(self, name: str) -> None:
+        """Refuse the certificates and tokens with this name for good; return when it commits."""
 
     @raises(ChangeRefused)
     async def promote(self, node_id: NodeId) -> None:

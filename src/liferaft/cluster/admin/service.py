@@ -5,6 +5,7 @@ and that the cluster still tolerates a failure after a removal.
 """
 
 import asyncio
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
@@ -23,6 +24,7 @@ from liferaft.cluster.admin.interface import (
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier
 from liferaft.cluster.engine.snapshots import SnapshotProvider
+from liferaft.cluster.members.revocation import configured_name
 from liferaft.errors import AddressError, ChangeRefused, LiferaftError
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
@@ -142,6 +144,28 @@ class Admin:
         self, node_id: NodeId, address: str, *, is_learner: bool, replaces: NodeId
     ) -> None:
         """Add a learner, which is promoted after catching up unless `is_learner` is set."""
+        at, current = await self._check_candidate(node_id, address, replaces)
+        await self._add(current, Promotion(node_id, replaces), at, is_learner=is_learner)
+
+    async def join(self, node_id: NodeId, address: str, *, replaces: NodeId) -> None:
+        """Add a node in place of the members at its address, or else of `replaces`."""
+        at, current = await self._check_candidate(node_id, address, "")
+        # A member at the node's address cannot be running, so the node is its successor.
+        earlier = [member for member, known in current.addresses if known == at]
+        voters = [each for each in earlier if each in current.voters]
+        voters += [each for each in current.voters if replaces in (each, configured_name(each))]
+        was_learner = not voters and any(_kind(current, each) == "learner" for each in earlier)
+        # One change removes the learners and adds the node. Between two changes, no member would
+        # have the name of the node's certificate, and it would be revoked.
+        for learner in [each for each in earlier if each not in current.voters]:
+            current = _without(current, learner)
+        promotion = Promotion(node_id, next(iter(voters), ""))
+        await self._add(current, promotion, at, is_learner=was_learner)
+
+    async def _check_candidate(
+        self, node_id: NodeId, address: str, replaces: NodeId
+    ) -> tuple[str, Configuration]:
+        """Return a new node's address and the present configuration; raises `ChangeRefused`."""
         try:
             at = str(parse_address(address))
         except AddressError as error:
@@ -149,7 +173,12 @@ class Admin:
         self._check_addition(node_id, replaces)
         await self._check_new_node(node_id, at)
         # Check again: the members may have changed during the status request to the new node.
-        current = self._check_addition(node_id, replaces)
+        return at, self._check_addition(node_id, replaces)
+
+    async def _add(
+        self, current: Configuration, promotion: Promotion, at: str, *, is_learner: bool
+    ) -> None:
+        node_id, replaces = promotion.node, promotion.replaces
         for member, known in current.addresses:
             if known == at and member != replaces:
                 # The new node has taken over the address of an existing member. That member can no
@@ -159,7 +188,7 @@ class Admin:
                     f" `liferaft member replace ADDRESSES {member} {node_id} {at}`, or remove"
                     f" {member} first"
                 )
-        added = () if is_learner else (Promotion(node_id, replaces),)
+        added = () if is_learner else (promotion,)
         await self._node.driver.change(
             replace(
                 current,
@@ -183,6 +212,21 @@ class Admin:
         if not is_forced:
             self._check_spare(current, target, problems)
         await self._node.driver.change(target)
+
+    async def revoke(self, name: str) -> None:
+        """Add a name to the revoked ones."""
+        current = self._configuration()
+        if not re.fullmatch(r"[^/\\]{1,255}", name) or not name.isprintable():
+            raise ChangeRefused(
+                f"nothing was revoked: give the name of a certificate or token, not {name[:80]!r}"
+            )
+        for member in members(current):
+            if name in (member, configured_name(member)):
+                raise ChangeRefused(
+                    f"nothing was revoked, because {member} is a member: use `liferaft member"
+                    f" remove {member}`, which also revokes its name"
+                )
+        await self._node.driver.change(replace(current, revoked=(*current.revoked, name)))
 
     async def promote(self, node_id: NodeId) -> None:
         """Mark a learner for promotion as soon as it has caught up."""

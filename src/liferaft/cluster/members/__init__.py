@@ -8,6 +8,7 @@ name always means the same node of the same cluster, with a disk that forgets no
 - `envelope`: the format of the messages between nodes, which carry these facts
 - `addresses`: which address of a node is valid
 - `peers_option`: warns if `--peers` differs from the members
+- `revocation`: locks out removed members and revoked clients
 - `stale_disk`: stops a node whose data directory is an older copy
 - `exclusion`: keeps such a node, and a removed one, from starting again
 - `force_new`: makes a new cluster from one node after the loss of the majority (`liferaft recover`)

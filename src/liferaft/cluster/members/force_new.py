@@ -125,6 +125,7 @@ class _Locked:
             voters=(node_id,),
             addresses=((node_id, addresses[node_id]),) if node_id in addresses else (),
             retired=tuple(n for n in self._configuration.retired if n != node_id),
+            revoked=self._configuration.revoked,
         )
         entry = Entry(term, last.index + 1, CONFIGURATION, encoded(alone))
         failure: list[StorageError] = []

@@ -72,7 +72,7 @@ class IdentityReport(msgspec.Struct, frozen=True):
     answered it. A node that belongs to a cluster reports its `founding`, and the disk id of each
     member in `members`. An unknown disk id is an empty string. `acknowledged` has the last entry
     that each of these disks is known to have stored (see `stale_disk`), and `addresses` has the
-    addresses of the members.
+    addresses of the members. `revoked` has the names that the cluster refuses.
     """
 
     node_id: NodeId
@@ -86,6 +86,7 @@ class IdentityReport(msgspec.Struct, frozen=True):
     retired: tuple[NodeId, ...] = ()
     acknowledged: dict[NodeId, EntryId] = {}
     addresses: dict[NodeId, str] = {}
+    revoked: tuple[str, ...] = ()
 
 
 @role("peer")
@@ -114,6 +115,10 @@ class KnownMembers(Protocol):
     @property
     def addresses(self) -> Mapping[NodeId, str]:
         """The addresses of all known nodes."""
+
+    @property
+    def revoked(self) -> tuple[str, ...]:
+        """The names that are revoked for good."""
 
     def acknowledged(self, node_id: NodeId) -> EntryId:
         """Return the latest term and log index that a member is known to have stored."""
@@ -182,6 +187,7 @@ class ClusterDiscovery:
             retired=known.configuration.retired,
             acknowledged={node: known.acknowledged(node) for node in nodes},
             addresses={node: at for node, at in known.addresses.items() if node in nodes},
+            revoked=known.revoked,
         )
 
     # Polling the other nodes.

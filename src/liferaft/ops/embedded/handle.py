@@ -241,7 +241,10 @@ class Node:
         if token is None:
             token = read_token(config.token) if config.token else ""
         # Give the stub the addresses of all peers, so that it keeps working if this node fails.
-        addresses = dict.fromkeys([f"unix:{self._socket_path}", *config.peers.values()])
+        # The Unix socket has no TLS, so a stub that has only a certificate cannot use it.
+        is_refused = config.tokens and config.tls and not token
+        own = config.peers[config.node_id] if is_refused else f"unix:{self._socket_path}"
+        addresses = dict.fromkeys([own, *config.peers.values()])
         is_async |= all(each.is_async for each in Interface.of(interface).methods.values())
         creator = CallerStubCreator(
             interface,

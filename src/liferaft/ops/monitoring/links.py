@@ -74,6 +74,8 @@ class Links:
         else:
             if status.node_id == node_id:
                 seconds = time.perf_counter() - began
+                # A node whose disk is full gets no entries, and must still lock out a client.
+                self._node.revocations.note_reported(status.cluster, status.revoked)
                 self.round_trip.observe(seconds)
                 self.last[node_id], self.statuses[node_id] = Link(node_id, seconds), status
                 return

@@ -28,7 +28,7 @@ def is_allowed(needed: Roles, roles: Roles) -> bool:
 def denial(method: str, needed: Roles) -> str:
     """Return the text that names the missing role."""
     roles = " or ".join(sorted(needed))
-    return f"{method} needs the role {roles}, which the client's token does not have"
+    return f"{method} needs the role {roles}, which the client does not have"
 
 
 RETRY_AFTER: Final = 0.1

@@ -1,17 +1,19 @@
-"""Access control: bearer tokens with roles."""
+"""Access control: the names and roles that a client has by its certificate and its token."""
 
 import hashlib
 import hmac
 import logging
 import secrets
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
-from liferaft.errors import ConfigurationError
-from liferaft.rpc.protocol.dispatch import Roles
+from liferaft.errors import ConfigurationError, Unauthenticated
+from liferaft.operating_system import create_private
+from liferaft.rpc.protocol.dispatch import EVERYTHING, Roles
+from liferaft.transport.tls import Certificate
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -33,6 +35,21 @@ def read_token(path: str | Path) -> str:
         raise ConfigurationError(f"the token in {path} cannot be read") from None
 
 
+def token_digest(token: str) -> str:
+    """Return the SHA-256 digest of a token, in hexadecimal digits; "" for no token."""
+    # A token from a file or a Kubernetes secret often ends in a newline.
+    data = token.strip().encode("utf-8", "surrogatepass")
+    return hashlib.sha256(data).hexdigest() if data else ""
+
+
+class TokenEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An accepted token. `name` names the client or node that has it, and may be empty."""
+
+    name: str
+    roles: tuple[str, ...]
+    sha256: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
+
+
 class Tokens:
     """The tokens that a server accepts, and the roles of each.
 
@@ -41,74 +58,130 @@ class Tokens:
 
     def __init__(self, roles_by_token: Mapping[str, Collection[str]]) -> None:
         """Store the tokens. Raises `ConfigurationError` if a token is too short or too long."""
-        self._roles = _digested(roles_by_token)
+        self._entries = [_entry("", token, roles) for token, roles in roles_by_token.items()]
         self._path: Path | None = None
         self._state: object = None
 
     def __repr__(self) -> str:
-        return f"<{len(self._roles)} tokens>"
+        return f"<{len(self._entries)} tokens>"
 
     @staticmethod
     def from_file(path: str | Path) -> "Tokens":
-        """Read tokens from a JSON file, {"token": ["role", ...]}, and reload it on changes.
+        """Read the digests that `liferaft certs token --file` writes, and reload them on changes.
 
         If the file cannot be read later, the previous tokens stay valid. Raises
         `ConfigurationError`.
         """
-        tokens = Tokens(_read(Path(path)))
-        tokens._path = Path(path)
-        tokens._state = _state_of(Path(path))
+        tokens = Tokens({})
+        tokens._path, tokens._state = Path(path), _state_of(Path(path))
+        tokens._entries = _read(Path(path))
         return tokens
 
     def roles_of(self, token: str) -> Roles | None:
-        """Return the roles of a token, None for an unknown one.
+        """Return the roles of a token, None for an unknown one."""
+        found = _find(self._reloaded(), token_digest(token))
+        return None if found is None else frozenset(found.roles)
 
-        The comparison takes constant time, so its timing reveals nothing about valid tokens.
-        """
-        self._read_again()
-        digest = _digest(token)
-        found: Roles | None = None
-        for known, roles in self._roles.items():
-            if hmac.compare_digest(known, digest):
-                found = roles
-        return found
-
-    def _read_again(self) -> None:
-        if self._path is None or (state := _state_of(self._path)) == self._state:
-            return
-        self._state = state
-        try:
-            self._roles = _digested(_read(self._path))
-        except ConfigurationError as error:
-            logger.warning("%s; the previous tokens stay valid", error)
+    def _reloaded(self) -> Sequence[TokenEntry]:
+        if self._path is not None and (state := _state_of(self._path)) != self._state:
+            self._state = state
+            try:
+                self._entries = _read(self._path)
+            except ConfigurationError as error:
+                logger.warning("%s; the previous tokens stay valid", error)
+        return self._entries
 
 
-def _digest(token: str) -> bytes:
-    # A token from a file or a Kubernetes secret often ends in a newline.
-    return hashlib.sha256(token.strip().encode("utf-8", "surrogatepass")).digest()
+def accepted_tokens(tokens: Tokens) -> Sequence[TokenEntry]:
+    """Return the present entries. The result is the same object until their file changes."""
+    return tokens._reloaded()  # noqa: SLF001 - `Tokens` is public, and its entries are not
 
 
-def _digested(roles_by_token: Mapping[str, Collection[str]]) -> dict[bytes, Roles]:
-    for token, roles in roles_by_token.items():
-        if not TOKEN_CHARACTERS_MIN <= len(token.strip()) <= TOKEN_CHARACTERS_MAX:
-            raise ConfigurationError(
-                f"a token has {len(token.strip())} characters: give {TOKEN_CHARACTERS_MIN} to "
-                f"{TOKEN_CHARACTERS_MAX}, such as `liferaft certs token` makes"
+def authenticate(
+    certificate: Certificate | None,
+    digest: str,
+    accepted: Sequence[TokenEntry] | None,
+    revoked: Collection[str],
+) -> Roles:
+    """Return the roles of a client, or raise `Unauthenticated`.
+
+    `digest` is that of the client's token. `accepted` is None if the server requires no tokens. A
+    certificate with roles needs no token, and limits the client to these roles and its token's.
+    """
+    names = () if certificate is None else certificate.names
+    roles = frozenset[str]() if certificate is None else certificate.roles
+    if accepted is not None and (digest or not roles):
+        entry = _find(accepted, digest)
+        if entry is None:
+            raise Unauthenticated(
+                "the server requires a token, and does not accept this one"
+                if digest
+                else "the server requires a token, and the client has none (token=, --token-file)"
             )
-        if isinstance(roles, str):
-            raise ConfigurationError("the roles of a token must be a list, not a string")
-    return {_digest(token): frozenset(roles) for token, roles in roles_by_token.items()}
+        names, roles = (*names, entry.name), roles | frozenset(entry.roles)
+    for name in names:
+        if name in revoked:
+            raise Unauthenticated(
+                f"the access of {name} was revoked: ask the operator of the cluster for new"
+                " credentials"
+            )
+    return EVERYTHING if accepted is None and not roles else roles
 
 
-def _read(path: Path) -> dict[str, list[str]]:
+def add_token(path: Path, name: str, roles: Collection[str]) -> str:
+    """Return a new token, and add its digest to a file, which is created if it is missing."""
+    token = new_token()
+    _write(path, [*(_read(path) if path.exists() else ()), _entry(name, token, roles)])
+    return token
+
+
+def drop_older_tokens(path: Path) -> int:
+    """Keep only the last token of each name in a file; return the number of dropped tokens."""
+    entries = _read(path)
+    newest = {each.name: each for each in entries}
+    _write(path, list(newest.values()))
+    return len(entries) - len(newest)
+
+
+def _find(entries: Sequence[TokenEntry], digest: str) -> TokenEntry | None:
+    """Compare with all entries in constant time, so that the timing reveals nothing."""
+    found = None
+    for entry in entries:
+        if hmac.compare_digest(entry.sha256, digest):
+            found = entry
+    return found
+
+
+def _entry(name: str, token: str, roles: Collection[str]) -> TokenEntry:
+    if not TOKEN_CHARACTERS_MIN <= len(token.strip()) <= TOKEN_CHARACTERS_MAX:
+        raise ConfigurationError(
+            f"a token has {len(token.strip())} characters: give {TOKEN_CHARACTERS_MIN} to "
+            f"{TOKEN_CHARACTERS_MAX}, such as `liferaft certs token` makes"
+        )
+    if isinstance(roles, str):
+        raise ConfigurationError("the roles of a token must be a list, not a string")
+    return TokenEntry(name, tuple(roles), token_digest(token))
+
+
+def _read(path: Path) -> list[TokenEntry]:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=dict[str, list[str]])
+        return msgspec.json.decode(path.read_bytes(), type=list[TokenEntry])
     except OSError as error:
         raise ConfigurationError(f"the tokens in {path} cannot be read: {error.strerror}") from None
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeDecodeError):
         # Hide the decoder's message, because it might quote a part of a token.
-        text = f'{path} holds no tokens: write {{"token": ["role", ...], ...}} as JSON'
+        text = f"{path} holds no digests of tokens: write it with `liferaft certs token --file`"
         raise ConfigurationError(text) from None
+
+
+def _write(path: Path, entries: Sequence[TokenEntry]) -> None:
+    """Write one entry per line. A server that reads the file sees the old or the new content."""
+    aside = path.with_name(f".{path.name}.new")
+    with create_private(aside) as file:
+        file.write(b"[\n" + b",\n".join(map(msgspec.json.encode, entries)) + b"\n]\n")
+    # The server may run as another user, and a digest does not reveal a random token.
+    aside.chmod(0o644)
+    aside.replace(path)
 
 
 def _state_of(path: Path) -> object:

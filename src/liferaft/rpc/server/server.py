@@ -13,7 +13,7 @@ reachable. In a cluster, the reserved objects serve the other nodes and administ
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -35,7 +35,13 @@ from liferaft.rpc.protocol.core import RpcProtocol, Side, has_sessions
 from liferaft.rpc.protocol.dispatch import Dispatcher, Redirected, Roles, SessionDispatcher
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.compatibility import encoded_description
-from liferaft.rpc.server.access import Tokens
+from liferaft.rpc.server.access import (
+    TokenEntry,
+    Tokens,
+    accepted_tokens,
+    authenticate,
+    token_digest,
+)
 from liferaft.rpc.server.direct_calls import DirectServing, call_in
 from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.buffers import CallFrame
@@ -68,6 +74,8 @@ A client gives up on a silent connection after three seconds.
 """
 SWEEP_INTERVAL: Final = 5.0
 """Seconds between checks for clients that are gone without closing their connection."""
+TOKENS_INTERVAL: Final = 1.0
+"""Seconds between two checks whether the file of the tokens has changed."""
 END_SESSION_AFTER: Final = (3.0, 1.0)
 """Seconds after which a session without a connection loses its streams and references. A server
 that was blocked during the first wait reads the waiting connections during the second."""
@@ -130,9 +138,14 @@ class Server:
         self.members = b""
         """The encoded `Members` frame, if the server is a node of a cluster."""
         self.redirect_reason = redirect_reason
-        self.tokens = tokens
+        self._tokens = tokens
+        self._accepted: Sequence[TokenEntry] | None = None
+        self._tokens_timer: asyncio.TimerHandle | None = None
+        self._revoked: frozenset[str] = frozenset()
+        self.public_names: Final[set[str]] = set()
+        """The objects that a client may call although its credentials are refused."""
         self.on_refused: Callable[[str, str], None] = self.warn
-        """Called with the address of a client whose token is refused, and with the reason."""
+        """Called with the address of a client whose credentials are refused, and the reason."""
         self.limits = limits or Limits()
         self.frame_bytes_max = self.limits.frame_bytes_max
         self.incarnation = random.randbytes(INCARNATION_BYTES)
@@ -209,6 +222,33 @@ class Server:
         self._respect_descriptors()
         self._listener = await self._network.listen(self._asked_address, self._accept)
         self._sweeper = self.loop.call_later(SWEEP_INTERVAL, self._sweep)
+        if self._tokens is not None:
+            self._watch_tokens()
+
+    def roles_of(self, transport: Transport, digest: str) -> Roles:
+        """Return the roles of a client whose token has this digest; raises `Unauthenticated`."""
+        return authenticate(transport.certificate, digest, self._accepted, self._revoked)
+
+    def revoke(self, names: frozenset[str]) -> None:
+        """Refuse the certificates and tokens with these names, and close their connections."""
+        self._revoked = names
+        self._check_clients()
+
+    def reload_tokens(self) -> None:
+        """Read the tokens again if their file has changed, and apply them to all connections."""
+        accepted = None if self._tokens is None else accepted_tokens(self._tokens)
+        if accepted is not self._accepted:
+            self._accepted = accepted
+            self._check_clients()
+
+    def _watch_tokens(self) -> None:
+        self._tokens_timer = self.loop.call_later(TOKENS_INTERVAL, self._watch_tokens)
+        self.reload_tokens()
+
+    def _check_clients(self) -> None:
+        self.end_loan()
+        for served in list(self._transports):
+            served.check_access()
 
     def _respect_descriptors(self) -> None:
         """Reduce the number of connections to what the limit of open files allows."""
@@ -261,6 +301,8 @@ class Server:
         assert self._sweeper is not None
         self.end_loan()
         self._sweeper.cancel()
+        if self._tokens_timer is not None:
+            self._tokens_timer.cancel()
         for timer in self._ending.values():
             timer.cancel()
         self._ending.clear()
@@ -382,9 +424,12 @@ class Server:
             )
         self._clients[served] = None
 
+    def greeted(self, served: "ServedConnection") -> None:
+        """Record that a connection has finished its handshake; `_make_room` will not close it."""
+        self._greeting.pop(served, None)
+
     def bound(self, served: "ServedConnection", session: bytes, dispatcher: Dispatcher) -> int:
         """Record that a connection has bound an object; return the epoch of its session."""
-        self._greeting.pop(served, None)  # `_make_room` will not close it
         if not has_sessions(dispatcher):
             return 0
         self._keep_session(session)
@@ -471,8 +516,6 @@ LEND_AGAIN_AFTER: Final = 100
 """The number of calls after which a connection tries again to lend its socket."""
 
 _NOTHING: Final[Roles] = frozenset()
-_NO_TOKEN: Final = "the server requires a token, and the client has none (token=, --token-file)"  # noqa: S105
-_WRONG_TOKEN: Final = "the server requires a token, and does not accept this one"  # noqa: S105
 
 
 class ServedConnection:
@@ -494,8 +537,9 @@ class ServedConnection:
             in_flight_max=server.limits.in_flight_max,
             redirect_reason=server.redirect_reason,
         )
-        # Why the client's token is not accepted; empty if it is.
-        self._token_problem = "" if server.tokens is None else _NO_TOKEN
+        self._token_digest = ""
+        # Why the client's credentials are not accepted; empty if they are.
+        self._refusal = ""
         self._server = server
         self._binding: set[str] = set()
         self._is_ended = False
@@ -587,6 +631,23 @@ class ServedConnection:
         if not self._is_ended:
             self.transport.send(frame)
 
+    def check_access(self) -> None:
+        """Close the connection if its credentials no longer give it the same access.
+
+        The client learns the reason, or gets its new roles, when it connects again.
+        """
+        if self.session is not None and self._access() != (self._protocol.roles, self._refusal):
+            self.end("the client's access has changed", is_final=False)
+            # A client that reads nothing could delay the close, and its queries would stay.
+            self._server.loop.call_later(REJECT_WITHIN, self.transport.abort)
+
+    def _access(self) -> tuple[Roles, str]:
+        """Return the client's roles, and the reason if it is refused."""
+        try:
+            return self._server.roles_of(self.transport, self._token_digest), ""
+        except Unauthenticated as error:
+            return _NOTHING, str(error)
+
     # Frames.
 
     def _control(self, frame: wire.Frame, _now: float) -> None:
@@ -607,13 +668,13 @@ class ServedConnection:
             return
         if self._protocol.session is not None and self._protocol.session != frame.session:
             raise ProtocolError("a second session over one connection")
-        self._protocol.session = frame.session
         server = self._server
-        if server.tokens is not None:
-            roles = server.tokens.roles_of(frame.token)
-            self._protocol.roles = roles or _NOTHING
-            problem = _WRONG_TOKEN if frame.token else _NO_TOKEN
-            self._token_problem = problem if roles is None else ""
+        # Only the first `Hello` counts. With a second token, a client could keep the objects that
+        # it has bound with the first one, and escape the revocation of that one.
+        if self._protocol.session is None:
+            server.reload_tokens()
+            self._protocol.session, self._token_digest = frame.session, token_digest(frame.token)
+            self._protocol.roles, self._refusal = self._access()
         self.send(encode(wire.Welcome(frame.version, server.incarnation, server.frame_bytes_max)))
 
     def _bind(self, frame: wire.Bind) -> None:
@@ -628,9 +689,9 @@ class ServedConnection:
         session, asked = self.session, frame.object
         assert session is not None
         try:
-            if self._token_problem:
-                self._server.on_refused(self.transport.peer, self._token_problem)
-                raise Unauthenticated(self._token_problem)
+            if self._refusal and asked not in self._server.public_names:
+                self._server.on_refused(self.transport.peer, self._refusal)
+                raise Unauthenticated(self._refusal)
             name, dispatcher = self._server.find(asked, frame)
             description = _description_for(frame, dispatcher)
             if self._server.refuses(session, dispatcher):
@@ -644,7 +705,10 @@ class ServedConnection:
             await dispatcher.admit(session, is_resumed=is_resumed, send=self.send)
             self._protocol.bind(asked, dispatcher)
             self._protocol.bind(name, dispatcher)
-            self._handshake_timer.cancel()
+            # A refused client keeps the limits of a handshake, so that it cannot hold connections.
+            if not self._refusal:
+                self._handshake_timer.cancel()
+                self._server.greeted(self)
             epoch = self._server.bound(self, session, dispatcher)
             is_durable, cluster = dispatcher.is_durable, ""
             if is_durable:

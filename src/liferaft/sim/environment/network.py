@@ -35,6 +35,7 @@ from liferaft.transport.base import (
     Transport,
 )
 from liferaft.transport.frames import Sendable, joined
+from liferaft.transport.tls import Certificate
 
 
 class Conditions(msgspec.Struct, frozen=True):
@@ -348,6 +349,11 @@ class _SimulatedTransport:
         self._is_read_due = False
         self._last_arrival = 0.0
         self._closed = self._loop.create_future()
+
+    @property
+    def certificate(self) -> Certificate | None:
+        """The verified certificate of the other end, None if it has shown none."""
+        return None
 
     @property
     def peer(self) -> str:

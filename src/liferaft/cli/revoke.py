@@ -1,0 +1,61 @@
+"""`liferaft revoke`: locks a client, or a single certificate, out of a cluster."""
+
+import asyncio
+import sys
+from pathlib import Path
+
+from liferaft.cli.connection import UNSET, ConnectionOptions
+from liferaft.cli.exits import ExitStatus
+from liferaft.cli.output import Json, report
+from liferaft.errors import ConfigurationError
+from liferaft.ops.admin import Admin
+from liferaft.ops.settings import find_config
+
+
+def revoke(
+    name: str = "",
+    /,
+    *,
+    certificate: Path | None = None,
+    connection: ConnectionOptions = UNSET,
+    json: Json = False,
+) -> int:
+    """Lock out a client for good: all nodes refuse it, and close its connections.
+
+    Without arguments, list the revoked names. See docs/guides/access.md.
+
+    Parameters
+    ----------
+    name
+        Name in the client's certificate, or of its token. It cannot be used again.
+    certificate
+        Revoke only the certificate in this file, for example after `liferaft certs renew`.
+    """
+    if name and certificate:
+        raise ConfigurationError("nothing was revoked: give a name or --certificate, not both")
+    admin = Admin(connection.client())
+    if certificate is not None:
+        from liferaft.ops.certificates import unique_name  # noqa: PLC0415 - an optional extra
+
+        name = unique_name(certificate)
+    elif not name:
+        names = asyncio.run(admin.revoked())
+        report(json, {"revoked": names}, "\n".join(names) or "no name is revoked")
+        return ExitStatus.OK
+    asyncio.run(admin.revoke(name))
+    report(json, {"revoked": [name]}, f"{name} is revoked")
+    if certificate is None:
+        _warn_if_unknown(name, connection.config)
+    return ExitStatus.OK
+
+
+def _warn_if_unknown(name: str, config: str) -> None:
+    """Warn of a misspelled name. Only the folders of `liferaft init` know all names."""
+    authority = Path(find_config(config) or "").absolute().parent.parent / "authority"
+    issued = sorted(each.stem for each in authority.glob("*.crt") if each.stem != "authority")
+    if issued and name not in issued:
+        print(
+            f"Warning: {authority} has issued no certificate to {name}, but to"
+            f" {', '.join(issued)}. Check the spelling.",
+            file=sys.stderr,
+        )

@@ -1,0 +1,191 @@
+"""Locks out removed members and revoked clients.
+
+A client or node is known by the names of its certificate and its token. The configuration lists the
+names that an operator has revoked, and the removed members. So the list reaches each node with the
+log or a snapshot, also while the state machine applies nothing. A node refuses connections from
+these names, and makes none to them.
+
+Names are never taken off the list. So a node whose log is behind can add those that other members
+report: it asks them before it listens, and `ops.monitoring.links` asks them every second.
+
+A removed node gets no more messages, and may have missed the entry that removes it. It learns of
+its removal through `RemovalSource`, the only object that a refused client may call.
+"""
+
+import asyncio
+import logging
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Final, Protocol
+
+from liferaft.cluster.members.founding import Reach
+from liferaft.errors import LiferaftError, Unreachable
+from liferaft.raft.configuration import members
+from liferaft.raft.types import Configuration, NodeId
+from liferaft.rpc.context.deadline import deadline
+from liferaft.transport.address import Address
+from liferaft.transport.base import Listener, Network, Transport
+
+REMOVAL_OBJECT: Final = "_removal"
+"""The name of every node's `RemovalSource`."""
+
+ASK_INTERVAL: Final = 1.0
+"""Seconds between two questions of a node that others refuse, and the timeout of each."""
+
+_log: Final = logging.getLogger("liferaft.cluster")
+
+
+def configured_name(node_id: NodeId) -> str:
+    """Return the `--id` of a member, without the suffix that `--auto-join` may have added.
+
+    This is the name of the member's certificate and token.
+    """
+    return re.sub(r"\.[0-9a-f]{4}$", "", node_id)
+
+
+def revoked_names(configuration: Configuration) -> frozenset[str]:
+    """Return the names that a configuration locks out."""
+    # A node that has lost its disk replaces its old member, and keeps its certificate.
+    in_use = set(map(configured_name, members(configuration)))
+    removed = set(map(configured_name, configuration.retired)) - in_use
+    return frozenset({*configuration.revoked, *removed})
+
+
+class RemovalSource(Protocol):
+    """The remote object through which a node asks whether it was removed."""
+
+    async def is_removed(self, cluster: str, node_id: NodeId) -> bool:
+        """Return whether this node belongs to `cluster`, and knows that it removed `node_id`."""
+
+
+class Revocations:
+    """The revoked names that one node knows. It implements `RemovalSource`.
+
+    `latest` is the last configuration on the node's disk, and `committed` the last one that is
+    known to be committed. `cluster` returns the identity of the node's cluster.
+    """
+
+    def __init__(
+        self, latest: Configuration, committed: Configuration, cluster: Callable[[], str]
+    ) -> None:
+        self.committed = revoked_names(committed)
+        """The names that are known to be revoked for good."""
+        self.listeners: Final[list[Callable[[frozenset[str]], None]]] = []
+        """The functions that are called with `names` after each change."""
+        # A restarted node does not know whether `latest` is committed. It refuses these names
+        # until a leader has told it.
+        self._presumed = revoked_names(latest)
+        self.names = self.committed | self._presumed
+        """The names that the node refuses."""
+        self._retired = committed.retired
+        self._cluster = cluster
+
+    def note_committed(self, configuration: Configuration) -> None:
+        """Refuse the names of a committed configuration.
+
+        An uncommitted one must not count: a leader that removes itself still has to commit it.
+        """
+        self._presumed, self._retired = frozenset(), configuration.retired
+        self._add(revoked_names(configuration))
+
+    def note_reported(self, cluster: str, names: Iterable[str]) -> None:
+        """Refuse the `committed` names of another node, if it belongs to the same cluster."""
+        if cluster and cluster == self._cluster():
+            self._add(names)
+
+    def _add(self, names: Iterable[str]) -> None:
+        self.committed = self.committed.union(names)
+        if (refused := self.committed | self._presumed) != self.names:
+            self.names = refused
+            for listener in self.listeners:
+                listener(refused)
+
+    async def is_removed(self, cluster: str, node_id: NodeId) -> bool:
+        """See `RemovalSource`."""
+        return cluster == self._cluster() and node_id in self._retired
+
+    async def ask_members(
+        self,
+        others: Mapping[NodeId, str],
+        reach: Reach,
+        answered: asyncio.Event,
+        seconds: float,
+    ) -> None:
+        """Add the names that the members report. Set `answered` when a majority is known."""
+        missing = (len(others) + 1) // 2
+
+        async def ask(address: str) -> None:
+            nonlocal missing
+            try:
+                async with reach(address) as source:
+                    report = await source.identify()
+                    if report.founding is None:
+                        return
+                    self.note_reported(report.founding.cluster, report.revoked)
+                    missing -= 1
+                    if missing <= 0:
+                        answered.set()
+            except (LiferaftError, OSError) as error:
+                _log.debug("%s did not report the revoked names: %s", address, error)
+
+        with deadline(seconds):
+            await asyncio.gather(*map(ask, others.values()))
+        answered.set()
+
+
+async def wait_removed(
+    node_id: NodeId,
+    cluster: Callable[[], str],
+    refusing: Callable[[], Collection[str]],
+    reach: Callable[[str], AbstractAsyncContextManager[RemovalSource]],
+) -> None:
+    """Return when a node at one of the addresses that refuse this node says that it was removed.
+
+    A refusal alone does not prove that: the operator may have revoked an old certificate.
+    """
+    while True:
+        await asyncio.sleep(ASK_INTERVAL)
+        for address in refusing():
+            try:
+                with deadline(ASK_INTERVAL):
+                    async with reach(address) as source:
+                        if await source.is_removed(cluster(), node_id):
+                            return
+            except (LiferaftError, OSError) as error:
+                _log.debug("node %s: %s did not answer: %s", node_id, address, error)
+
+
+class CheckedNetwork:
+    """A `Network` that keeps no connection to a server whose certificate is revoked.
+
+    Otherwise a leader would send new entries to a removed host that answers at a member's address.
+    """
+
+    def __init__(self, network: Network, revocations: Revocations) -> None:
+        self._network = network
+        self._revocations = revocations
+        self._open: list[Transport] = []
+        revocations.listeners.append(self._abort_revoked)
+
+    async def connect(self, address: Address) -> Transport:
+        """See `Network`."""
+        transport = await self._network.connect(address)
+        if self._is_revoked(transport):
+            transport.abort()
+            raise Unreachable(f"the certificate of the server at {address} was revoked")
+        if transport.certificate is not None:
+            self._open = [each for each in (*self._open, transport) if not each.is_closed]
+        return transport
+
+    async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
+        """See `Network`."""
+        return await self._network.listen(address, accept)
+
+    def _is_revoked(self, transport: Transport) -> bool:
+        found = transport.certificate
+        return found is not None and not self._revocations.names.isdisjoint(found.names)
+
+    def _abort_revoked(self, _: frozenset[str]) -> None:
+        for transport in filter(self._is_revoked, self._open):
+            transport.abort()
