@@ -60,6 +60,7 @@ async def test_an_older_copy_does_not_vote_at_its_second_start(seed: int) -> Non
     stale, behind, witness = await make_leaders_disk_stale(cluster)
     await cluster.start(stale)
     await failure_of(cluster, stale)
+    await asyncio.sleep(1)  # The log prepares its next segment, which syncs the directory too.
     await cluster.stop(stale, witness)
     disk_of(cluster, stale).crash()
 

@@ -133,6 +133,7 @@ def test_the_health_of_an_idle_cluster_shows_edited_nodes(cluster: SimulatedClus
 
 def test_a_new_cluster_without_a_majority_for_one_class_is_unavailable() -> None:
     with SimulatedCluster({"Till": Priced}) as new:
+        new.run(asyncio.sleep(2))  # A new leader does not know the code of the others yet.
         assert "healthy" == health(new)
         roll(new, Dearer, "n1")
         roll(new, Dearest, "n2")

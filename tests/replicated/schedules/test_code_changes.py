@@ -27,8 +27,10 @@ async def load(cluster: SimulatedCluster) -> AsyncIterator[list[int]]:
         sums.append(await till.sell(1))
 
     async with asyncio.TaskGroup() as clients:
-        for _ in range(2):
-            clients.create_task(sell())
+        clients.create_task(sell())
+        # The first session brings the active code. Two such entries overload the smallest queue.
+        await until(lambda: sums, within=30.0)
+        clients.create_task(sell())
         await until(lambda: len(sums) > 3, within=30.0)
         yield sums
         done.set()
