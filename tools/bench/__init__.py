@@ -1,4 +1,4 @@
-"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|counts`.
+"""Benchmarks: `make bench`, or `python -m tools.bench compare|page|counts|leader-change`.
 
 `compare` runs sections. Each section measures several systems in turns and yields `Sample`s.
 
@@ -14,4 +14,5 @@
 - `load` has the load generators, and `worker` runs them in other processes.
 
 `counts` counts the work per write, which the tests compare with budgets.json.
+`leader_change` measures the elections and delays that a change of leader causes under many watches.
 """

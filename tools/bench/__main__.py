@@ -18,6 +18,7 @@ from liferaft.errors import ConfigurationError
 from liferaft.operating_system import new_event_loop
 from tools.bench.builds import ROOT, WORKING_TREE, build_of_commit
 from tools.bench.counts import SCENARIOS, count_work, write_budgets
+from tools.bench.leader_change import Change, measure
 from tools.bench.page import MEASUREMENTS, SUMMARY, describe_origin, format_tables, write_pages
 from tools.bench.samples import Options, Results
 from tools.bench.sections import SECTIONS
@@ -137,6 +138,45 @@ def counts(*, write: bool = False) -> int:
     print(msgspec.json.format(msgspec.json.encode(found)).decode())
     if write:
         write_budgets(found)
+    return ExitStatus.OK
+
+
+@APP.command
+def leader_change(
+    *changes: Change,
+    watches: Annotated[int, Parameter(validator=Number(gte=0))] = 15_000,
+    connections: Positive = 1,
+    busy: Annotated[int, Parameter(validator=Number(gte=0))] = 0,
+    rounds: Positive = 3,
+) -> int:
+    """Measure the elections and the delays that one change of leader causes.
+
+    Parameters
+    ----------
+    changes
+        How the leader is replaced. The default is kill and transfer.
+    watches
+        Number of watches that wait meanwhile. With 0, the figures are those of a plain failover.
+    connections
+        Number of stubs that share the watches.
+    busy
+        Number of other processes that compute meanwhile.
+    rounds
+        Number of times that each change is measured, each time with a new cluster.
+    """
+    print("change    terms  longest command  longest query  watches back")
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        for change in changes or ("kill", "transfer"):
+            for _ in range(rounds):
+                cost = runner.run(
+                    measure(change, watches=watches, connections=connections, busy=busy)
+                )
+                back = f"{cost.watches_back:.2f} s" if watches else "-"
+                print(
+                    f"{change:8} {cost.terms:6} {cost.longest_command:14.2f} s"
+                    f" {cost.longest_query:12.2f} s {back:>13}",
+                    flush=True,
+                )
     return ExitStatus.OK
 
 
