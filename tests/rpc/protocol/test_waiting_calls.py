@@ -2,9 +2,9 @@
 
 import pytest
 
-from liferaft.errors import ConnectionLost
+from liferaft.errors import ConnectionLost, DeadlineExceeded
 from liferaft.rpc.wire import frames as wire
-from tests.rpc.manual_client import ONE, ManualClient
+from tests.rpc.manual_client import INCREMENT, ONE, VALUE, ManualClient
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_a_waiting_query_outlasts_its_session(client: ManualClient) -> None:
     client.protocol.connection_opened(client.now)
     client.give(wire.Welcome(1, ONE, 1000), wire.Unbound("", wire.EXPIRED, "idle"))
 
-    assert [1] == numbers_of(client.bind(is_durable=True))
+    assert 1 == len(numbers_of(client.bind(is_durable=True)))
     assert [] == client.outcomes()
 
 
@@ -71,3 +71,37 @@ def test_only_a_replicated_object_can_declare_a_call_safe_to_repeat() -> None:
     client.give(wire.Working(1, is_waiting=True))
 
     assert not call.may_run_twice
+
+
+def test_waiting_queries_return_a_few_at_a_time_and_after_the_commands() -> None:
+    client = ManualClient()
+    client.bind(is_durable=True)
+    for _ in range(1000):
+        client.give(wire.Working(client.call(VALUE).number, is_waiting=True))
+    client.protocol.connection_lost(ConnectionLost("reset"))
+    client.call(INCREMENT)
+    client.sent()
+
+    command, *queries = client.bind(is_durable=True)
+
+    assert isinstance(command, wire.Call)
+    assert "increment" == command.method
+    batches = []
+    while numbers := numbers_of(queries):
+        batches.append(len(numbers))
+        client.give(*(wire.Working(number, is_waiting=True) for number in numbers))
+        queries = client.sent()
+    assert [128] * 7 + [104] == batches
+
+
+def test_a_query_that_has_not_returned_yet_ends_at_its_deadline() -> None:
+    client = ManualClient()
+    client.bind(is_durable=True)
+    for deadline in [None] * 200 + [0.2]:
+        client.give(wire.Working(client.call(VALUE, deadline).number, is_waiting=True))
+    client.protocol.connection_lost(ConnectionLost("reset"))
+    client.bind(is_durable=True)
+
+    client.pass_time(0.2)
+
+    assert [DeadlineExceeded] == [type(outcome) for _, outcome in client.protocol.answers]

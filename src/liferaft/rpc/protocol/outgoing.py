@@ -400,6 +400,15 @@ class OutgoingCalls(Generic[WaiterT]):
         for call in self.waiting.take_all():
             self.session.take_over(call)
 
+    def _resend_missing(self, now: float) -> None:
+        """Send the next waiting queries that the server does not have."""
+        while call := self.waiting.take_missing(self.session.pending):
+            self.session.take_over(call)
+            self._send_call(call, self.round_trip.interval, now)
+            due = call.due(now, is_sending=True)
+            if due is not None and (self.due is None or due < self.due):
+                self.due = due
+
     def _check_waiting(self, now: float) -> None:
         """Fail the expired waiting queries, and periodically list the others in a ping."""
         for call in self.waiting.overdue(now):
@@ -635,6 +644,8 @@ class OutgoingCalls(Generic[WaiterT]):
         # session.
         if self.state is not _DOWN:
             _HANDLERS[type(frame)](self, frame, now)
+            if self.waiting.missing and self.state is _BOUND:
+                self._resend_missing(now)
 
     def bytes_received(self, now: float) -> None:
         """Record that a part of a large frame arrived, so the server is alive."""
@@ -783,7 +794,12 @@ class OutgoingCalls(Generic[WaiterT]):
         self.failure = Unreachable("the connection was lost")
         self._effects.append(Connected())
         for call in list(self.session.pending.values()):
-            self._send_call(call, self.round_trip.interval, now)
+            if call.has_waited and self.state is _BOUND:
+                self.session.settle(call.number)
+                self.waiting.add(call, now)
+                self.waiting.missing[call.number] = None
+            else:
+                self._send_call(call, self.round_trip.interval, now)
         self._leave_when_done()
         self.due = self._next_due()
 
@@ -878,15 +894,9 @@ class OutgoingCalls(Generic[WaiterT]):
             self._send_if_bound(wire.Goodbye("the server stops", is_final=True))
             self._disconnect(Disconnect(ConnectionLost("the server stops"), is_graceful=True))
 
-    def _pong(self, frame: wire.Pong, now: float) -> None:
-        """Resend the waiting queries that the server does not have: their answers were lost."""
-        for number in frame.missing:
-            call = self.waiting.calls.pop(number, None)
-            if call is not None:
-                self.session.take_over(call)
-                self._send_call(call, self.round_trip.interval, now)
-        if frame.missing:
-            self.due = self._next_due()
+    def _pong(self, frame: wire.Pong, _now: float) -> None:
+        """Note the waiting queries that the server does not have: their answers were lost."""
+        self.waiting.missing.update(dict.fromkeys(frame.missing))
 
     def _disconnect(self, effect: Disconnect) -> None:
         self.failure, self.is_failure_permanent = effect.reason, effect.is_permanent

@@ -51,6 +51,8 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     object_name: str | None = None
     # Whether a server has reported the call as a waiting query. Queries are safe to repeat.
     has_waited: bool = False
+    # Whether the client has left a silent server while the call was unanswered.
+    has_left_silent: bool = False
     # Whether the server has refused a copy of the call.
     was_refused: bool = False
     # Converts arguments and result if the server that got the call has another signature. `frame`

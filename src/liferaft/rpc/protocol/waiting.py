@@ -2,12 +2,18 @@
 
 import heapq
 import math
+from collections import OrderedDict, deque
+from collections.abc import Container
 from typing import Final, Generic
 
 from liferaft.rpc.protocol.session import PendingCall, WaiterT
 
 LIST_INTERVAL: Final = 1.0
 """Seconds between two pings that list the waiting queries of a connection."""
+
+RETURNING_MAX: Final = 128
+"""The maximum number of waiting queries that were sent again, and that the server has neither
+answered nor reported as waiting. The others are sent as these are confirmed."""
 
 
 class WaitingCalls(Generic[WaiterT]):
@@ -18,6 +24,10 @@ class WaitingCalls(Generic[WaiterT]):
     refuse commands. Instead of resending each waiting query, the client lists them all in one ping.
     The server answers with the numbers of the queries that it does not have. A query that must be
     sent again returns to the session with a new number.
+
+    After a change of leader, the server has none of the queries. They return a few at a time,
+    because thousands at once would delay the client's commands, and exceed the server's limit on
+    calls in flight.
     """
 
     def __init__(self) -> None:
@@ -25,6 +35,10 @@ class WaitingCalls(Generic[WaiterT]):
         # The time of the last ping that listed the waiting queries. Before that ping, the time at
         # which the first query began to wait.
         self.listed_at = 0.0
+        self.missing: Final[OrderedDict[int, None]] = OrderedDict()
+        """The numbers of the queries that the server does not have, in the order of their return.
+        Some of them may no longer be in `calls`."""
+        self._returning: deque[PendingCall[WaiterT]] = deque()
         # A heap of (deadline, number). It may contain queries that no longer wait.
         self._deadlines: list[tuple[float, int]] = []
 
@@ -32,7 +46,7 @@ class WaitingCalls(Generic[WaiterT]):
         """Track a waiting query that was removed from `OutgoingSession.pending`."""
         if not self.calls:
             self.listed_at = now
-        call.has_waited = True
+        call.has_waited, call.has_left_silent = True, False
         self.calls[call.number] = call
         if call.deadline is not None:
             heapq.heappush(self._deadlines, (call.deadline, call.number))
@@ -43,8 +57,24 @@ class WaitingCalls(Generic[WaiterT]):
         """Remove and return all queries."""
         calls = list(self.calls.values())
         self.calls.clear()
+        self.missing.clear()
+        self._returning.clear()
         self._deadlines.clear()
         return calls
+
+    def take_missing(self, pending: Container[int]) -> PendingCall[WaiterT] | None:
+        """Remove and return the next missing query, if it may be sent now.
+
+        `pending` has the numbers of the session's calls, to which the caller must add the query.
+        """
+        returning = self._returning
+        while returning and returning[0].number not in pending:
+            returning.popleft()
+        while self.missing and len(returning) < RETURNING_MAX:
+            if call := self.calls.pop(self.missing.popitem(last=False)[0], None):
+                returning.append(call)
+                return call
+        return None
 
     def due(self) -> float:
         """Return the time of the next ping or the next deadline, whichever is first."""
