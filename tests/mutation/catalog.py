@@ -7,6 +7,7 @@ from tests.mutation.mutants import (
     disk,
     elections,
     membership,
+    queries,
     recipes,
     replication,
     snapshots,
@@ -23,6 +24,7 @@ ALL = [
         disk,
         clients,
         calls,
+        queries,
         recipes,
     )
     for mutant in module.MUTANTS

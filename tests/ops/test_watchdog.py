@@ -1,8 +1,13 @@
-"""A node that executes an endless command says so, and the operator can get past the command."""
+"""A node that executes an endless command says so, and the operator can get past the command.
+
+A slow query keeps its client, and an endless one is interrupted.
+"""
 
 import asyncio
+import contextlib
 import re
 import signal
+import time
 from pathlib import Path
 
 import pytest
@@ -26,6 +31,17 @@ class Plan:
 
     def hold_the_gil(self) -> int:
         return sum(range(10**15))
+
+    @liferaft.query
+    def report(self, seconds: float) -> int:
+        time.sleep(seconds)
+        return self.next
+
+    @liferaft.query
+    def search(self) -> int:
+        while True:
+            with contextlib.suppress(Exception):
+                self.next.bit_length()
 
 
 def cluster_of(directory: Path, size: int, *options: str) -> LocalCluster:
@@ -71,3 +87,20 @@ async def test_the_stack_is_written_although_the_command_holds_the_gil(tmp_path:
 
         await logged(cluster, r"line \d+ in hold_the_gil")
         await cluster.kill("n1")
+
+
+async def test_a_slow_query_is_answered_by_its_first_node_and_an_endless_one_ends(
+    tmp_path: Path,
+) -> None:
+    async with asyncio.timeout(90), cluster_of(tmp_path, 3) as cluster:
+        plan = await liferaft.aconnect(Plan, cluster.address, timeout=30.0)
+        assert 30 == await liferaft.acall(plan.advance, 10, 25)
+
+        assert 30 == await liferaft.acall(plan.report, 1.5)
+        with pytest.raises(liferaft.RemoteError, match=r"(?s)QueryInterrupted.* in search"):
+            await liferaft.acall(plan.search)
+
+        assert 31 == await liferaft.acall(plan.advance, 1, 30)
+        await liferaft.aclose(plan)
+        logs = "".join(cluster.log_file(node).read_text() for node in cluster.nodes)
+        assert ["report", "search"] == sorted(re.findall(r"the query Plan\.(\w+) blocked", logs))

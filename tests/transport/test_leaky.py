@@ -323,6 +323,9 @@ class ScriptedTransport:
     def limit_frames(self, bytes_max: int) -> None:
         """Do nothing, because the frames are in memory already."""
 
+    def prefer(self) -> None:
+        pass
+
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 

@@ -302,6 +302,21 @@ class TestTurns:
 
         assert first == len(recorder.batches[0])
 
+    @pytest.mark.parametrize(
+        ("count", "at_once"), [(FRAMES_PER_TURN_MAX, FRAMES_PER_TURN_MAX), (FRAMES_OF_ALL_MAX, 0)]
+    )
+    async def test_a_preferred_connection_waits_only_with_more_frames_than_a_turn_has(
+        self, count: int, at_once: int
+    ) -> None:
+        transport = make_transport()
+        FakeTransport(transport)
+        recorder = Recorder(transport)
+        transport.prefer()
+        await pass_turns()
+        transport.data_received(b"".join(encode_frame(frame, 100) for frame in numbered(count)))
+
+        assert at_once == len(recorder.frames)
+
     @pytest.mark.parametrize("is_early", [False, True])
     async def test_waiting_frames_are_delivered_before_the_end(self, is_early: bool) -> None:
         transport = make_transport()

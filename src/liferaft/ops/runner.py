@@ -2,6 +2,7 @@
 
 import asyncio
 import faulthandler
+import gc
 import getpass
 import logging
 import os
@@ -40,7 +41,7 @@ from liferaft.ops.monitoring.service import StatusService
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
 from liferaft.ops.node_connection import peer_creator
 from liferaft.ops.settings import NodeSettings
-from liferaft.ops.watchdog import Watchdog
+from liferaft.ops.watchdog import Watchdog, guarding
 from liferaft.raft.effects import Effect, RoleChanged
 from liferaft.raft.events import Event
 from liferaft.replicated.node_factory import replicated_node
@@ -51,6 +52,12 @@ from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
 
 _STDERR: Final = 2
+FULL_COLLECTION_AFTER: Final = 300
+"""The garbage collector visits all objects only after this many collections of the younger ones.
+
+Python's default is 10. A new leader that received 15,000 watches then made several of these,
+which blocked it for up to 0.2 s each, and for longer than an election timeout on a busy machine.
+"""
 
 _log: Final = logging.getLogger("liferaft.node")
 
@@ -139,7 +146,13 @@ async def serve_node(
         # Do not use the seed here: a restarted node must not use the same session ids again.
         random = random_module.Random()
         node = replicated_node(
-            config, options.objects, network=network, disk=disk, random=random, observer=turn_ended
+            config,
+            options.objects,
+            network=network,
+            disk=disk,
+            random=random,
+            observer=turn_ended,
+            guard=stack.enter_context(guarding()),
         )
         elections = ElectionLog(node.event_log)
         node.on_role, node.event_log.on_line = on_role, recorder.note_event
@@ -320,6 +333,7 @@ class NodeThread(threading.Thread):
         # interrupt join(), so the main thread waits on this socket, to which Python writes at every
         # signal.
         signal.set_wakeup_fd(self._wakeup_writer.fileno(), warn_on_full_buffer=False)
+        gc.set_threshold(*gc.get_threshold()[:2], FULL_COLLECTION_AFTER)
         self.start()
         logged = 0
         while not self._has_ended:
@@ -360,7 +374,8 @@ class NodeThread(threading.Thread):
     @override
     def run(self) -> None:
         try:
-            with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            # The debug mode of asyncio would refuse the frames that `guarding` sends.
+            with asyncio.Runner(loop_factory=new_event_loop, debug=False) as runner:
                 runner.run(self._host())
         except BaseException as error:  # noqa: BLE001 - the main thread raises it
             self._error = error

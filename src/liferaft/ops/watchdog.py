@@ -8,6 +8,8 @@ That thread cannot run while a command holds the GIL, for example in a regular e
 of CPU time then makes `faulthandler` write the stacks. It reads them without the GIL, which can
 crash the process if Python code runs meanwhile. So the timer expires only while the GIL is held;
 `faulthandler.dump_traceback_later` would also expire after a pause of the process.
+
+`guarding` runs a further thread, which looks after slow queries (`replicated.query_guard`).
 """
 
 import asyncio
@@ -17,6 +19,7 @@ import logging
 import signal
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Iterator
 from types import FrameType
@@ -24,12 +27,17 @@ from typing import Final
 
 from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
 
 STUCK_AFTER: Final = 5.0
 """Seconds without a turn of the event loop after which the node reports it."""
 
 _CHECKS: Final = 10
 """The number of checks within `STUCK_AFTER`."""
+
+_COUNTED_MAX: Final = 1.0
+"""At most this many seconds between two checks count as the time of a query. The whole process may
+have been paused."""
 
 _STDERR: Final = 2
 
@@ -85,6 +93,26 @@ class Watchdog:
                     STUCK_AFTER,
                     _describe(frame),
                 )
+
+
+@contextlib.contextmanager
+def guarding() -> Iterator[QueryGuard]:
+    """Yield a `QueryGuard` that a thread checks until the `with` block ends."""
+    guard, is_over = QueryGuard(), threading.Event()
+
+    def check_regularly() -> None:
+        checked_at = time.monotonic()
+        while not is_over.wait(CHECK_INTERVAL):
+            before, checked_at = checked_at, time.monotonic()
+            guard.check(min(checked_at - before, _COUNTED_MAX))
+
+    thread = threading.Thread(target=check_regularly, name="liferaft-query-guard", daemon=True)
+    thread.start()
+    try:
+        yield guard
+    finally:
+        is_over.set()
+        thread.join()
 
 
 def _describe(innermost: FrameType) -> str:

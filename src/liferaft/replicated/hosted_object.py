@@ -24,6 +24,7 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.replicated import object_api
+from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.state.digest import (
     CUSTOM_STATE_METHODS,
@@ -76,6 +77,18 @@ class HostedMethod(msgspec.Struct):
     seconds: float = 0.0
 
 
+class Supervision(msgspec.Struct, frozen=True):
+    """How a node notices methods that block it. All objects of the node share one instance.
+
+    `clock` measures the methods; see `Driver`. A method that takes longer than `election_timeout`
+    seconds is logged.
+    """
+
+    guard: QueryGuard = msgspec.field(default_factory=QueryGuard)
+    clock: Callable[[], float] = time.perf_counter
+    election_timeout: float = math.inf
+
+
 class ReplicatedObject:
     """One hosted object and its interface.
 
@@ -83,7 +96,7 @@ class ReplicatedObject:
     if the state cannot be encoded or restored, or if the name is reserved for read modes.
     """
 
-    def __init__(self, name: str, instance: object) -> None:
+    def __init__(self, name: str, instance: object, supervision: Supervision | None = None) -> None:
         if READ_MODE_MARK in name:
             raise ConfigurationError(
                 f"{name!r} cannot be an object's name: {READ_MODE_MARK} selects a read mode"
@@ -91,6 +104,9 @@ class ReplicatedObject:
             )
         self.name: Final = name
         self.instance: Final = instance
+        supervision = supervision or Supervision()
+        self._guard, self._clock = supervision.guard, supervision.clock
+        self._election_timeout = supervision.election_timeout
         self.version = 1
         """The active version of the class. `VersionGate` sets it."""
         self.state: Final = state_of(instance)
@@ -149,12 +165,16 @@ class ReplicatedObject:
         if method is None:
             missing = NoSuchObject(f"{self.name} has no method {call.method}")
             return encode_failure(call.number, missing)
-        signature, began = method.signature, time.perf_counter()
+        signature, began = method.signature, self._clock()
         result: Any
         try:
             arguments = signature.arguments.decode(call.arguments, method.check)
             function = signature.implementation_in(self.instance)
-            if method.is_unspecialized:
+            if method.is_query:
+                if signature.keyword_only:
+                    function, arguments = signature.prepare(function, arguments), ()
+                result = self._guard.call(function, arguments)
+            elif method.is_unspecialized:
                 result = call_unspecialized(signature.prepare(function, arguments))
             elif signature.keyword_only:
                 result = signature.prepare(function, arguments)()
@@ -179,11 +199,14 @@ class ReplicatedObject:
             return self._failure_of(call, error, signature.declared)
         finally:
             method.calls += 1
-            method.seconds += time.perf_counter() - began
+            method.seconds += (seconds := self._clock() - began)
+            if seconds > self._election_timeout:
+                self._log_slow("query" if method.is_query else "command", call.method, seconds)
 
     def execute_timer(self, timers: Timers, timer: TimerCall) -> None:
         """Execute the method of a timer. No client waits for it, so any exception is logged."""
         _, name, arguments = timer
+        began = self._clock()
         try:
             method = timers.bind(timer)
             if name in self._unspecialized:
@@ -194,6 +217,8 @@ class ReplicatedObject:
             if _is_lack_of_memory(raised):
                 raise MemoryError from raised
             self._log_exception(name, arguments, raised)
+        if (seconds := self._clock() - began) > self._election_timeout:
+            self._log_slow("timer", name, seconds)
 
     def upgrade(self, versions: range) -> bytes:
         """Call `liferaft_upgrade` for each version; return the first failure, or `b""`.
@@ -202,6 +227,7 @@ class ReplicatedObject:
         made the same partial changes on every replica.
         """
         method, failure = getattr(self.instance, UPGRADE_METHOD, None), b""
+        began = self._clock()
         for version in versions:
             self.version = version
             try:
@@ -212,7 +238,20 @@ class ReplicatedObject:
                     raise MemoryError from raised
                 self._log_exception(UPGRADE_METHOD, encode((version,)), raised)
                 failure = failure or encode_raised(0, raised, (), has_traceback=False)
+        if (seconds := self._clock() - began) > self._election_timeout:
+            self._log_slow("method", UPGRADE_METHOD, seconds)
         return failure
+
+    def _log_slow(self, kind: str, method: str, seconds: float) -> None:
+        _log.warning(
+            "the %s %s.%s blocked the node for %.2f s. That is longer than the election timeout of"
+            " %g s, so it can cause an election. Let it do less in one call",
+            kind,
+            self.name,
+            method,
+            seconds,
+            self._election_timeout,
+        )
 
     def _failure_of(
         self, call: Call, error: BaseException, declared: Sequence[ExceptionCodec]

@@ -42,7 +42,7 @@ from liferaft.replicated.command import (
     CommandKind,
     unpack,
 )
-from liferaft.replicated.hosted_object import ReplicatedObject
+from liferaft.replicated.hosted_object import ReplicatedObject, Supervision
 from liferaft.replicated.log_time import MICROSECONDS, LogTime
 from liferaft.replicated.object_api import CommandContext, QueryContext, running, running_in
 from liferaft.replicated.sessions import DROPPED, REPLIES_MAX, SESSIONS_MAX, Session, SessionTable
@@ -155,6 +155,7 @@ class ReplicatedMachine:
         former_names: Mapping[str, str] | None = None,
         wall_clock: Callable[[], float] = time.time,
         environment: dict[str, str] | None = None,
+        supervision: Supervision | None = None,
     ) -> None:
         for old, new in (former_names or {}).items():
             if old in objects or new not in ("", *objects):
@@ -174,7 +175,8 @@ class ReplicatedMachine:
         self.corrected_index = 0
         """The index of the last verdict or installed snapshot. Earlier digests are outdated."""
         self.objects: Final = {
-            name: ReplicatedObject(name, instance) for name, instance in objects.items()
+            name: ReplicatedObject(name, instance, supervision)
+            for name, instance in objects.items()
         }
         self.versions: Final = VersionGate(self.objects, environment, former_names)
         self.is_initial = True

@@ -14,7 +14,9 @@ from liferaft.cluster.engine.pending import ReadKind
 from liferaft.cluster.members.envelope import LEVEL
 from liferaft.cluster.node import ClusterNode
 from liferaft.raft.types import NodeId
+from liferaft.replicated.hosted_object import Supervision
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.serving.admission import WAIT_MIN, Admission
 from liferaft.replicated.serving.dispatcher import (
     READ_ONLY_MODES,
@@ -22,6 +24,7 @@ from liferaft.replicated.serving.dispatcher import (
     ReplicatedDispatcher,
 )
 from liferaft.replicated.serving.proposer import Proposer, RunInThread
+from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.serving.waiting import CHECK_VARIABLE, WaitingQueries
 from liferaft.rpc.context.reads import ReadMode
 from liferaft.rpc.protocol.dispatch import Dispatcher
@@ -45,6 +48,7 @@ def replicated_node(
     level: int = LEVEL,
     make_machine: Callable[..., ReplicatedMachine] = ReplicatedMachine,
     checks_changed: bool = False,
+    guard: QueryGuard | None = None,
 ) -> ClusterNode:
     """Return a node that hosts `objects` by their names; it must still be started.
 
@@ -52,11 +56,13 @@ def replicated_node(
     later changes. Tests override the feature `level`, and the simulator
     passes `make_machine` to compare the replicas at each command. With `checks_changed`, or with
     `CHECK_VARIABLE` in the environment, the node stops with an error if it finds that a command
-    forgot to call `liferaft.changed`.
+    forgot to call `liferaft.changed`. Slow queries are interrupted only if the caller passes a
+    `guard`, and checks it regularly.
 
     Raises `InterfaceError` for a class whose methods cannot be commands, and `ConfigurationError`
     for one whose state cannot be encoded.
     """
+    guard = guard or QueryGuard()
     machine = make_machine(
         objects,
         node_id=config.node_id,
@@ -64,6 +70,7 @@ def replicated_node(
         accepts_changed_code=config.accepts_changed_code,
         skipped_entry=config.skipped_entry,
         wall_clock=wall_clock,
+        supervision=Supervision(guard, work_clock, config.raft.election_timeout),
     )
     return ClusterNode(
         config,
@@ -71,6 +78,7 @@ def replicated_node(
         dispatchers=partial(
             _dispatchers,
             machine=machine,
+            guard=guard,
             random=random,
             wall_clock=wall_clock,
             admission=Admission(
@@ -98,6 +106,7 @@ def _dispatchers(
     counts: QueryCounts,
     *,
     machine: ReplicatedMachine,
+    guard: QueryGuard,
     random: random_module.Random,
     wall_clock: Callable[[], float],
     admission: Admission,
@@ -115,10 +124,13 @@ def _dispatchers(
         pause_max=pause_max,
         run_in_thread=run_in_thread,
     )
+    queue = QueryQueue(work_clock)
     waiting = WaitingQueries(
         machine,
         driver,
         addresses,
+        queue=queue,
+        guard=guard,
         counts=counts,
         work_clock=work_clock,
         checks_changed=checks_changed,
@@ -133,6 +145,7 @@ def _dispatchers(
                 addresses=addresses,
                 proposer=proposer,
                 admission=admission,
+                queue=queue,
                 waiting=waiting,
                 counts=counts,
                 command_bytes_max=command_bytes_max,
@@ -140,6 +153,6 @@ def _dispatchers(
             )
         for mode in READ_ONLY_MODES:
             dispatchers[name + mode.value] = ReadOnlyDispatcher(
-                name, mode, machine, driver, waiting, counts
+                name, mode, machine, driver, queue, waiting, counts
             )
     return dispatchers

@@ -207,7 +207,7 @@ def depends_on(*keys: Hashable) -> None:
     each batch of commands. Keys are any hashable values, and each call adds to the keys of earlier
     calls in the same evaluation.
 
-    The function does nothing outside of a waiting or watched query, so commands and unit tests can
+    The function has no effect unless the query waits or is watched, so commands and unit tests can
     call the query as a method.
     """
     named = named_keys.get(None)

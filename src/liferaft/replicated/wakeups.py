@@ -13,7 +13,7 @@ Keys = dict[Hashable, None]
 """A set of keys in insertion order, so that a seed of the simulator always gives the same run."""
 
 named_keys: Final[ContextVar[Keys]] = ContextVar("liferaft_named_keys")
-"""Collects the keys of `depends_on` while a waiting or watched query is evaluated."""
+"""Collects the keys of `depends_on` while a node evaluates a query."""
 
 
 class Wakeups:

@@ -10,7 +10,7 @@ import gc
 import hashlib
 import logging
 import random as random_module
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Final
@@ -26,10 +26,12 @@ from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 from liferaft.sim.checks.releases import TALLY
 from liferaft.sim.checks.replicas import compare_replicas
+from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
 from liferaft.sim.faults.deployments import draw_deployments, finish_deployment
 from liferaft.sim.faults.membership import draw_changes
+from liferaft.sim.faults.queries import draw_queries
 from liferaft.sim.faults.schedule import FaultInjector, draw_schedule
 from liferaft.sim.faults.upgrades import draw_upgrades
 from liferaft.sim.options import FaultStep, SimulationOptions, checked
@@ -218,6 +220,11 @@ class Simulation:
         deployments = draw_deployments(seed, options, len(schedule))
         self._has_releases = bool(deployments)
         schedule += deployments
+        queries = draw_queries(
+            seed, options, len(schedule), becomes_calm=len(schedule) == len(faults)
+        )
+        self._has_costly = bool(queries)
+        schedule += queries
         self.schedule = options.kept(sorted(schedule, key=lambda step: step.at))
 
     @property
@@ -240,7 +247,7 @@ class Simulation:
         world = self._world = World(
             self._seed,
             options.nodes,
-            self._workload.objects,
+            self._objects,
             self._observers,
             self._fault_log,
             compares_each_command=bool(options.target),
@@ -267,6 +274,9 @@ class Simulation:
         await world.stop()
         _raise_first(world)
         return self._result(world)
+
+    def _objects(self) -> Mapping[str, object]:
+        return {**self._workload.objects(), **({COSTLY: Costly()} if self._has_costly else {})}
 
     async def _run_client(self, world: World, client: Client) -> None:
         workload, burst = self._workload, self._burst

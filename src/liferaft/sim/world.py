@@ -343,6 +343,7 @@ class World:
             work_clock=lambda: self.machines[node_id].work_seconds,
             level=self.programs.started(node_id),
             checks_changed=True,
+            guard=self.machines[node_id].query_guard,
             observer=partial(self._observe, loop, node_id, life),
             make_machine=partial(machine, environment=self.environments.get(node_id, {})),
         )

@@ -94,6 +94,9 @@ class Transport(Protocol):
     def use_large_batches(self) -> None:
         """Prefer few large reads and writes, because the server handles the calls in batches."""
 
+    def prefer(self) -> None:
+        """Deliver received frames before those of the listener's other connections."""
+
     def flush(self) -> None:
         """Write the queued frames now, not at the end of this iteration of the event loop."""
 

@@ -80,14 +80,19 @@ class Turns:
         # Maps each waiting connection to the number of frames that it delivers in its next turn. 0
         # means that the connection gets the normal share.
         self._waiting: dict[Waiting, int] = {}
+        self.preferred: Final[set[Waiting]] = set()
+        """The connections that deliver up to `FRAMES_PER_TURN_MAX` frames without waiting. A few
+        heartbeats must not wait for the turns of a thousand clients."""
         self._served = 0
         self._served_at = 0.0
         # How many frames the waiting connections may receive together.
         self._credit = 0.0
 
-    def is_served_at_once(self, count: int) -> bool:
+    def is_served_at_once(self, count: int, transport: Waiting | None = None) -> bool:
         """Return whether `count` frames of a connection may be delivered now, without waiting."""
-        if count > FRAMES_AT_ONCE_MAX:
+        if count > FRAMES_AT_ONCE_MAX and (
+            count > FRAMES_PER_TURN_MAX or transport not in self.preferred
+        ):
             return False
         self._served += count
         return True

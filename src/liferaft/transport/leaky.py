@@ -428,6 +428,10 @@ class LeakySocket:
         """See `Transport`."""
         self._transport.use_large_batches()
 
+    def prefer(self) -> None:
+        """See `Transport`."""
+        self._transport.prefer()
+
     def flush(self) -> None:
         """Write the queued frames now, except those that a fault delays."""
         self._transport.flush()

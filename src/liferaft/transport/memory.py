@@ -146,6 +146,9 @@ class MemoryTransport:
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 
+    def prefer(self) -> None:
+        """Do nothing, because received frames never wait for a turn."""
+
     def flush(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 

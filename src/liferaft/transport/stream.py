@@ -291,6 +291,11 @@ class StreamTransport(asyncio.Protocol):
         """See `Transport`."""
         self._buffers_max = 2 * LARGE_BATCH_FRAMES
 
+    def prefer(self) -> None:
+        """See `Transport`."""
+        if not self._lost.is_set():
+            self._shares.turns.preferred.add(self)
+
     def flush(self) -> None:
         """Write all frames that `send` has queued to the socket."""
         waiting = self._outgoing
@@ -386,7 +391,7 @@ class StreamTransport(asyncio.Protocol):
         if not frames:
             self._receiver.bytes_received()
             return
-        if self._backlog or not self._shares.turns.is_served_at_once(len(frames)):
+        if self._backlog or not self._shares.turns.is_served_at_once(len(frames), self):
             self._queue_for_turns(frames)
         else:
             self._receiver.frames_received(frames)
@@ -430,6 +435,7 @@ class StreamTransport(asyncio.Protocol):
         self._lost.set()
         shares = self._shares
         shares.turns.forget(self)
+        shares.turns.preferred.discard(self)
         shares.receiving.forget(self)
         shares.sending.forget(self)
         if is_closed_here:

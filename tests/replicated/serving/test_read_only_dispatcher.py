@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Mapping
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -317,10 +318,19 @@ class Arrived:
         self.outcome = frames.Redirect(self.call.number, address)
 
 
+def dispatcher_of(view: ReadMode, driver: Any) -> ReadOnlyDispatcher:
+    """Return a dispatcher that executes each query at once, and lets none wait."""
+    machine = ReplicatedMachine({"Guarded": Guarded()})
+    queue: Any = SimpleNamespace(run=lambda request, answer: answer(request))
+    waiting: Any = SimpleNamespace(
+        answer=lambda request, **_: request.answer(machine.execute_query(request.call))
+    )
+    return ReadOnlyDispatcher("Guarded", view, machine, driver, queue, waiting, QueryCounts())
+
+
 def dispatched(view: ReadMode, driver: Asked, request: Arrived) -> object:
     """Return the immediate answer to a request."""
-    machine = ReplicatedMachine({"Guarded": Guarded()})
-    dispatcher: Any = ReadOnlyDispatcher("Guarded", view, machine, driver, None, QueryCounts())  # type: ignore[arg-type] # a part
+    dispatcher: Any = dispatcher_of(view, driver)
     dispatcher.dispatch(request)
     return request.outcome
 
@@ -335,9 +345,8 @@ def test_a_read_beyond_its_connections_limit_is_refused(view: ReadMode) -> None:
 
 @pytest.mark.parametrize("view", READ_ONLY_MODES)
 async def test_only_follower_reads_wait_for_a_leader(view: ReadMode) -> None:
-    machine = ReplicatedMachine({"Guarded": Guarded()})
     driver = Asked(age=0.0)
-    dispatcher = ReadOnlyDispatcher("Guarded", view, machine, driver, None, QueryCounts())  # type: ignore[arg-type] # a part
+    dispatcher = dispatcher_of(view, driver)
     await dispatcher.admit(b"s" * 16, is_resumed=False, send=list[CallFrame]().append)
 
     assert (view is ReadMode.FOLLOWER) == driver.has_waited

@@ -81,6 +81,13 @@ class FakeRequest:
     def wait(self, on_abandoned: object) -> bool:
         raise AssertionError("a plain object has no waiting queries")
 
+    @property
+    def is_connected(self) -> bool:
+        return True
+
+    def working_now(self) -> None:
+        self.working()
+
     def stop_waiting(self) -> None:
         raise AssertionError("a plain object has no waiting queries")
 

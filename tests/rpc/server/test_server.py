@@ -19,7 +19,7 @@ from liferaft.rpc.wire import frames as wire
 from liferaft.rpc.wire.codec import decode_frame, encode
 from liferaft.transport.address import Address, parse_address
 from liferaft.transport.base import Transport
-from liferaft.transport.memory import MemoryListener, MemoryNetwork
+from liferaft.transport.memory import MemoryListener, MemoryNetwork, MemoryTransport
 from tests.rpc.objects import Counter, CounterObject, RestartableServer, serving
 
 pytestmark = pytest.mark.looptime(noop_cycles=0)
@@ -198,6 +198,22 @@ async def test_reserved_objects_are_served_when_clients_have_taken_all_slots() -
         bound = await operator.say(wire.Bind("_node", SIGNATURES, is_resumed=False))
 
     assert [wire.Bound("_node", "_node", is_durable=False)] == bound
+
+
+@pytest.mark.parametrize(("name", "count"), [("_node", 1), ("Counter", 0)])
+async def test_only_connections_to_reserved_objects_are_preferred(
+    monkeypatch: pytest.MonkeyPatch, name: str, count: int
+) -> None:
+    network, preferred = MemoryNetwork(), list[None]()
+    monkeypatch.setattr(MemoryTransport, "prefer", lambda _: preferred.append(None))
+    async with serving(network, CounterObject(), Counter) as server:
+        reserved = ObjectDispatcher(CounterObject(), Interface.of(Counter))
+        server.current.host("_node", reserved, is_reserved=True)
+        client = await Peer().connect(network)
+        await client.say(HELLO)
+        await client.say(wire.Bind(name, SIGNATURES, is_resumed=False))
+
+    assert count == len(preferred)
 
 
 async def test_the_oldest_unbound_connection_is_closed_to_admit_a_new_one() -> None:

@@ -3,5 +3,6 @@
 - `dispatcher`: receives the calls for one object, and redirects, refuses or answers them
 - `admission`: which commands a leader accepts when it is overloaded
 - `proposer`: adds the header to commands, and proposes entries that run timers
+- `query_queue`: executes queries in time slices, between the commands and the heartbeats
 - `waiting`: queries that have no answer yet. The client's side of a watch is `rpc.client.watch`
 """

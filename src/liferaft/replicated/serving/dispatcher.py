@@ -8,9 +8,10 @@ has confirmed that it still leads. A node that does not lead redirects the clien
 client selects a mode by a suffix of the object's name, such as `Todo@stale`. An object under such a
 name is called a *view*.
 
-Both dispatchers pass a query to `waiting.WaitingQueries` if the query raises `NotYet` or is
-watched. A node that cannot execute the cluster's active code (`cluster.upgrades.active_code`)
-redirects all queries to other nodes, because its results could differ.
+Both dispatchers pass a confirmed query to `query_queue.QueryQueue`, which decides when it runs.
+`waiting.WaitingQueries` executes it, and keeps it if it has no answer yet. A node that cannot
+execute the cluster's active code (`cluster.upgrades.active_code`) redirects all queries to other
+nodes, because its results could differ.
 
 Stored replies are part of the replicated state. So if a reply is lost, the client gets it from the
 next leader, and the command is not executed twice (Raft dissertation, section 6.3).
@@ -29,7 +30,6 @@ from liferaft.cluster.engine.pending import Barrier, ReadKind
 from liferaft.errors import (
     InvalidArgument,
     NoSuchObject,
-    NotYet,
     Overloaded,
     PermissionDenied,
     ReadOnly,
@@ -42,6 +42,7 @@ from liferaft.replicated.hosted_object import ReplicatedObject
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.admission import Admission, Ticket
 from liferaft.replicated.serving.proposer import Proposer
+from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.serving.waiting import WaitingQueries
 from liferaft.rpc.context.reads import READ_MODE_MARK, WATCH_MARK, ReadMode, bound_of
 from liferaft.rpc.protocol.dispatch import (
@@ -111,6 +112,7 @@ class ReplicatedDispatcher(BatchDispatcher):
         addresses: Mapping[NodeId, str],
         proposer: Proposer,
         admission: Admission,
+        queue: QueryQueue,
         waiting: WaitingQueries,
         counts: QueryCounts,
         command_bytes_max: int,
@@ -130,6 +132,7 @@ class ReplicatedDispatcher(BatchDispatcher):
         self._addresses = addresses
         self._proposer = proposer
         self._admission = admission
+        self._queue = queue
         self._waiting = waiting
         self._counts = counts
         self._command_bytes_max = command_bytes_max
@@ -196,21 +199,16 @@ class ReplicatedDispatcher(BatchDispatcher):
         return None if leader is None else self._addresses.get(leader)
 
     def answer(self, requests: list[Request]) -> None:
-        """Answer queries from the present state, or let them wait."""
-        machine, queries = self._machine, self._hosted.queries
-        if machine.versions.is_inactive:
-            for request in requests:
-                request.redirect(None)
-            return
-        self._counts.answered[self._kind] += len(requests)
+        """Answer confirmed queries, or let them wait."""
         for request in requests:
-            if request.call.method in queries:
-                try:
-                    request.answer(machine.execute_query(request.call))
-                except NotYet:
-                    self._waiting.add(request, needs_leader=True)
-            else:
-                self._waiting.add(request, needs_leader=True)
+            self._queue.run(request, self._execute)
+
+    def _execute(self, request: Request) -> CallFrame | None:
+        if self._versions.is_inactive or self._driver.is_stopped:
+            request.redirect(None)
+            return None
+        self._counts.answered[self._kind] += 1
+        return self._waiting.answer(request, needs_leader=True)
 
     def count_applied(self) -> None:
         """Count an applied command that is not the last one of its batch.
@@ -429,6 +427,7 @@ class ReadOnlyDispatcher:
         mode: ReadMode,
         machine: ReplicatedMachine,
         driver: Driver,
+        queue: QueryQueue,
         waiting: WaitingQueries,
         counts: QueryCounts,
     ) -> None:
@@ -437,6 +436,7 @@ class ReadOnlyDispatcher:
         self.interface: Final[Interface] = self._hosted.interface
         self.is_durable: Final = True
         self._mode = mode
+        self._queue = queue
         self._waiting = waiting
         self._counts = counts
         self._kind = mode.value.removeprefix(READ_MODE_MARK)
@@ -469,25 +469,23 @@ class ReadOnlyDispatcher:
             self._driver.read(_FollowerQuery(self, self._driver, request), ReadKind.FOLLOW)
 
     def answer(self, request: Request) -> None:
-        """Answer a query from the present state, or let it wait."""
-        if self._machine.versions.is_inactive:
+        """Answer a query for which the state is new enough, or let it wait."""
+        self._queue.run(request, self._execute)
+
+    def _execute(self, request: Request) -> CallFrame | None:
+        if self._machine.versions.is_inactive or self._driver.is_stopped:
             request.redirect(None)
-            return
+            return None
         self._counts.answered[self._kind] += 1
-        if request.call.method in self._hosted.queries:
-            try:
-                request.answer(self._machine.execute_query(request.call))
-            except NotYet:
-                self._waiting.add(request, needs_leader=False)
-        elif self._mode is ReadMode.FOLLOWER:
-            self._waiting.add(request, needs_leader=False)
-        else:
-            text = (
-                f"{self._hosted.name} has no method {request.call.method} for a stub that reads"
-                " stale data, because a watch must never yield an older result: connect with"
-                ' reads="linearizable", "lease" or "follower"'
-            )
-            request.refuse(NoSuchObject(text))
+        if request.call.method in self._hosted.queries or self._mode is ReadMode.FOLLOWER:
+            return self._waiting.answer(request, needs_leader=False)
+        text = (
+            f"{self._hosted.name} has no method {request.call.method} for a stub that reads"
+            " stale data, because a watch must never yield an older result: connect with"
+            ' reads="linearizable", "lease" or "follower"'
+        )
+        request.refuse(NoSuchObject(text))
+        return None
 
     def _may_answer_at_once(self, request: Request) -> bool:
         if self._driver.is_stopped:

@@ -1,18 +1,21 @@
 """The queries that wait on one node until they have an answer.
 
 A query has no answer while it raises `NotYet`. A watched query (`rpc.client.watch`) also has no
-answer while its result equals the one that the client has seen. The dispatchers pass such a query
+answer while its result equals the one that the client has seen. The dispatchers pass each query
 to `WaitingQueries` after the usual confirmation of the read. Later evaluations need no further
 confirmation: every later state of this node is committed, and newer than the start of the call.
 
 Equal calls form a group, which is evaluated once for all of its clients. A group is woken when one
 of its keys changes (`wakeups`). Woken groups are evaluated and answered in short time slices, so
 that waking 100,000 queries does not delay the heartbeats.
+
+A query that blocks the node for longer than an election timeout must not wait. The election would
+send it to the next leader, where it would be evaluated again, and so on without end.
 """
 
 import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -21,10 +24,12 @@ import msgspec
 from liferaft.cluster.admin.interface import QueryCounts
 from liferaft.cluster.engine.apply_queue import SLICE
 from liferaft.cluster.engine.driver import Driver
-from liferaft.errors import InvalidArgument, InvariantViolated, NotYet, Overloaded
+from liferaft.errors import InvalidArgument, InvariantViolated, NotYet, Overloaded, UsageError
 from liferaft.raft.state import Follower
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.replicated.query_guard import QueryGuard
+from liferaft.replicated.serving.query_queue import QueryQueue
 from liferaft.replicated.wakeups import Keys, named_keys
 from liferaft.rpc.context.reads import READ_MODE_MARK, SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.protocol.dispatch import Request
@@ -64,11 +69,15 @@ class _Query(NamedTuple):
 
 
 class _Evaluation(NamedTuple):
-    """The outcome of a query. `reply` is None after `NotYet`; only watches have a `digest`."""
+    """The outcome of a query. `reply` is None after `NotYet`; only watches have a `digest`.
+
+    `seconds` is the time that the query took.
+    """
 
     reply: CallFrame | None
     digest: str | None
     keys: tuple[Hashable, ...]
+    seconds: float
 
     def answer(self, seen: str) -> CallFrame | None:
         """Return the reply, or None if the client must keep waiting.
@@ -85,6 +94,9 @@ class _Group(msgspec.Struct, eq=False):
     seen: str
     keys: tuple[Hashable, ...] = ()
     waiters: dict["_Waiter", None] = {}
+
+    def __iter__(self) -> Iterator[Request]:
+        return (waiter.request for waiter in self.waiters)
 
 
 class _Waiter(msgspec.Struct, eq=False):
@@ -112,6 +124,8 @@ class WaitingQueries:
         driver: Driver,
         addresses: Mapping[NodeId, str],
         *,
+        queue: QueryQueue,
+        guard: QueryGuard,
         counts: QueryCounts,
         work_clock: Callable[[], float],
         checks_changed: bool,
@@ -119,6 +133,8 @@ class WaitingQueries:
         self._machine = machine
         self._driver = driver
         self._addresses = addresses
+        self._queue = queue
+        self._guard = guard
         self._counts = counts
         self._work_clock = work_clock
         self._checks_changed = checks_changed
@@ -138,16 +154,33 @@ class WaitingQueries:
         # whenever the state may have changed.
         self._evaluations: dict[_Query, _Evaluation] = {}
         self._applied_index = 0
-        self._is_slice_scheduled = False
         machine.wakeups.awaited = self._by_key
 
     # Adding and removing calls.
 
-    def add(self, request: Request, *, needs_leader: bool) -> None:
-        """Answer a confirmed query if it has an answer, and let it wait otherwise.
+    def answer(self, request: Request, *, needs_leader: bool) -> CallFrame | None:
+        """Answer a confirmed query and return the reply, or let the query wait and return None.
 
-        A query that `needs_leader` is redirected when this node no longer leads.
+        A waiting query that `needs_leader` is redirected when this node no longer leads.
         """
+        call = request.call
+        if call.method.endswith(WATCH_MARK):
+            reply = self._add(request, None, needs_leader=needs_leader)
+        else:
+            keys: Keys = {}
+            began = self._work_clock()
+            reply = self._execute(call, keys, (request,))
+            if reply is None:
+                evaluation = _Evaluation(None, None, tuple(keys), self._work_clock() - began)
+                reply = self._add(request, evaluation, needs_leader=needs_leader)
+        if reply is not None:
+            request.answer(reply)
+        return reply
+
+    def _add(
+        self, request: Request, evaluation: _Evaluation | None, *, needs_leader: bool
+    ) -> CallFrame | None:
+        """Let a query wait or refuse it, unless it has a reply; return that reply."""
         self._activate()
         call, waiter = request.call, _Waiter(request)
         earlier = self._waiters.get(waiter.key)
@@ -159,21 +192,22 @@ class WaitingQueries:
                 f"{call.method}: the call has {len(request.frame)} bytes, but a query that waits or"
                 f" is watched may have only {CALL_BYTES_MAX}: pass smaller arguments"
             )
-            request.answer(encode_failure(call.number, InvalidArgument(text)))
-            return
+            return encode_failure(call.number, InvalidArgument(text))
         query = _Query(call.object.partition(READ_MODE_MARK)[0], call.method, bytes(call.arguments))
         seen = (call.metadata or {}).get(SEEN_KEY, "")
-        evaluation = self._evaluate_once(query)
-        reply = evaluation.answer(seen)
-        size_bytes = self._stored_bytes + len(request.frame) + KEY_BYTES * len(evaluation.keys)
+        if evaluation is not None:
+            self._evaluations[query] = evaluation
+        reply, keys = self._reply_to(query, seen, (request,))
         if reply is not None:
-            request.answer(renumbered(reply, call.number))
-        elif len(self._waiters) >= QUERIES_MAX or size_bytes > STORED_BYTES_MAX:
+            return renumbered(reply, call.number)
+        size_bytes = self._stored_bytes + len(request.frame) + KEY_BYTES * len(keys)
+        if len(self._waiters) >= QUERIES_MAX or size_bytes > STORED_BYTES_MAX:
             request.refuse(_too_many())
-        elif request.wait(partial(self._remove, waiter)):
+        elif request.wait(partial(self._abandon, waiter)):
             group = self._groups.setdefault((query, seen), _Group(query, seen))
-            self._set_keys(group, evaluation.keys)
+            self._set_keys(group, keys)
             self._keep(waiter, group, needs_leader=needs_leader)
+        return None
 
     def _keep(self, waiter: _Waiter, group: _Group, *, needs_leader: bool) -> None:
         request = waiter.request
@@ -188,6 +222,15 @@ class WaitingQueries:
             # The client raises `DeadlineExceeded` itself, so at the deadline the node drops the
             # call without a reply.
             waiter.expiry = self._loop.call_at(request.deadline, self._remove, waiter)
+
+    def _abandon(self, waiter: _Waiter) -> None:
+        """Forget a call that was cancelled, or whose connection has ended."""
+        if waiter.request.is_connected:
+            self._remove(waiter)
+        else:
+            # A connection may have had thousands of queries, so remove them in slices.
+            self._answers.append((waiter, None))
+            self._schedule_slice()
 
     def _remove(self, waiter: _Waiter) -> None:
         """Forget a call without answering it."""
@@ -284,12 +327,10 @@ class WaitingQueries:
         return is_leader_silent or driver.core.is_disk_stalled()
 
     def _schedule_slice(self) -> None:
-        if (self._woken or self._answers) and not self._is_slice_scheduled:
-            self._is_slice_scheduled = True
-            self._loop.call_soon(self._run_slice)
+        if self._woken or self._answers:
+            self._queue.run_later(self._run_slice)
 
     def _run_slice(self) -> None:
-        self._is_slice_scheduled = False
         if self._driver.is_stopped:
             self._woken.clear()  # The driver may have stopped in the middle of a command.
         until = self._work_clock() + SLICE
@@ -304,10 +345,9 @@ class WaitingQueries:
         self._schedule_slice()
 
     def _evaluate_group(self, group: _Group) -> None:
-        evaluation = self._evaluate_once(group.query)
-        reply = evaluation.answer(group.seen)
+        reply, keys = self._reply_to(group.query, group.seen, group)
         if reply is None:
-            self._set_keys(group, evaluation.keys)
+            self._set_keys(group, keys)
             if self._stored_bytes <= STORED_BYTES_MAX:
                 return
             reply = encode_failure(0, _too_many())
@@ -330,24 +370,48 @@ class WaitingQueries:
 
     # Evaluation.
 
-    def _evaluate_once(self, query: _Query) -> _Evaluation:
+    def _reply_to(
+        self, query: _Query, seen: str, requests: Iterable[Request]
+    ) -> tuple[CallFrame | None, tuple[Hashable, ...]]:
+        """Return the reply for `requests`, None if they must wait; and the keys of the query."""
         evaluation = self._evaluations.get(query)
         if evaluation is None:
-            evaluation = self._evaluations[query] = self._evaluate(query)
-        return evaluation
+            evaluation = self._evaluations[query] = self._evaluate(query, requests)
+        if evaluation.seconds > self._election_timeout and evaluation.answer(seen) is None:
+            # Measure again, because a pause of the process makes any query look slow.
+            evaluation = self._evaluations[query] = self._evaluate(query, requests)
+            if evaluation.seconds > self._election_timeout and evaluation.answer(seen) is None:
+                return encode_failure(0, self._too_slow(query, evaluation.seconds)), ()
+        return evaluation.answer(seen), evaluation.keys
 
-    def _evaluate(self, query: _Query) -> _Evaluation:
+    def _too_slow(self, query: _Query, seconds: float) -> UsageError:
+        return UsageError(
+            f"{query.object}.{query.method.removesuffix(WATCH_MARK)} cannot wait or be watched: it"
+            f" takes {seconds:.2f} s, which is longer than the election timeout of"
+            f" {self._election_timeout:g} s. Nothing was changed. Wait with a quick query, such as"
+            " one that returns a revision, and then call this one"
+        )
+
+    def _evaluate(self, query: _Query, requests: Iterable[Request] = ()) -> _Evaluation:
         method = query.method.removesuffix(WATCH_MARK)
         call = Call(0, 0, query.object, method, None, msgspec.Raw(query.arguments))
         keys: Keys = {}
+        began = self._work_clock()
+        reply = self._execute(call, keys, requests)
+        digest = None if reply is None or method == query.method else _digest(reply)
+        return _Evaluation(reply, digest, tuple(keys), self._work_clock() - began)
+
+    def _execute(self, call: Call, keys: Keys, requests: Iterable[Request]) -> CallFrame | None:
+        """Return the reply of a query, None after `NotYet`. Its keys are added to `keys`."""
         token = named_keys.set(keys)
+        self._guard.requests = requests
         try:
-            reply = self._machine.execute_query(call)
+            return self._machine.execute_query(call)
         except NotYet:
-            return _Evaluation(None, None, tuple(keys))
+            return None
         finally:
+            self._guard.requests = ()
             named_keys.reset(token)
-        return _Evaluation(reply, None if method == query.method else _digest(reply), tuple(keys))
 
     def _check_changed(self, command: str) -> None:
         """Raise `InvariantViolated` if a query that was not woken has an answer."""

@@ -543,6 +543,8 @@ class ClientConnection(CallDriver):
         """Disconnect if the server stays silent and a different server now serves the object."""
         found = await self._find_another()
         if found is not None:
+            for call in self._calls.session.pending.values():
+                call.has_left_silent = True
             self._book.redirected(found)
             events.end(Unreachable(f"{found} serves the object meanwhile"))
             return

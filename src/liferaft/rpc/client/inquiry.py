@@ -35,7 +35,11 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
         return False
     if not calls.session.pending:
         return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
-    return now - calls.received_at >= SILENCE_MIN
+    if now - calls.received_at < SILENCE_MIN:
+        return False
+    # If two servers in a row stop answering during one call, the call is probably the cause, and
+    # would block a third one too. A slow query does that if it holds the GIL.
+    return not any(call.has_left_silent for call in calls.session.pending.values())
 
 
 async def find_server(

@@ -82,6 +82,7 @@ class RpcProtocol:
         side: which end this is.
         peer: the name of the other end, for log lines.
         send: passes a frame to the connection, or drops it if there is no connection.
+        flush: writes the frames that were passed to `send` at once.
         clock: returns the time in seconds.
         on_answer: takes the frames that belong to calls of this end.
         on_control: takes the frames that concern the connection itself.
@@ -102,12 +103,14 @@ class RpcProtocol:
         frame_bytes_max: int,
         in_flight_max: float = math.inf,
         redirect_reason: Callable[[], str] = str,
+        flush: Callable[[], None] = lambda: None,
     ) -> None:
         self.peer: Final = peer
         self.session: bytes | None = None
         self.roles: Roles = EVERYTHING
         self.frame_bytes_max = frame_bytes_max
         self.send = send
+        self.flush: Final = flush
         self.in_flight: Final[dict[int, None]] = {}
         # Maps the number of each waiting query of the peer to the function that drops the query.
         self.waiting: Final[dict[int, Callable[[], None]]] = {}
@@ -280,6 +283,10 @@ class _Request(msgspec.Struct, eq=False):
     def frame_bytes_max(self) -> int:
         return self.protocol.frame_bytes_max
 
+    @property
+    def is_connected(self) -> bool:
+        return not self.protocol.is_closed
+
     def answer(self, frame: CallFrame) -> None:
         if self.is_answered:
             return
@@ -309,6 +316,10 @@ class _Request(msgspec.Struct, eq=False):
 
     def working(self) -> None:
         self.push(encode(wire.Working(self.call.number)))
+
+    def working_now(self) -> None:
+        self.working()
+        self.protocol.flush()
 
     def wait(self, on_abandoned: Callable[[], None]) -> bool:
         protocol, number = self.protocol, self.call.number

@@ -94,6 +94,10 @@ class Request(Protocol):
     def deadline(self) -> float | None:
         """The time at which the client stops waiting, on the event loop's clock."""
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether an answer can still reach the client over this request's connection."""
+
     def answer(self, frame: CallFrame) -> None:
         """Send an encoded `Reply` or `Failure` with this call's number."""
 
@@ -110,6 +114,12 @@ class Request(Protocol):
         """Tell the client that the call is running, so that the client resends it less often.
 
         The request must still be answered.
+        """
+
+    def working_now(self) -> None:
+        """Do the same as `working`, and write the frame at once, because the event loop is blocked.
+
+        Another thread may call this method, if it keeps the loop's thread from continuing.
         """
 
     def wait(self, on_abandoned: Callable[[], None]) -> bool:

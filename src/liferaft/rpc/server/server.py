@@ -204,7 +204,8 @@ class Server:
         """Serve an object under `name`.
 
         Names that begin with "_" or contain "@" are not listed. Connections to an `is_reserved`
-        object do not count as clients, and are accepted even if there are too many clients.
+        object do not count as clients, and are accepted even if there are too many clients. Their
+        frames are processed first.
         """
         if not name:
             raise ConfigurationError("a served object needs a name")
@@ -400,6 +401,10 @@ class Server:
         for served in list(self._clients):
             served.send(self.members)
 
+    def is_reserved(self, name: str) -> bool:
+        """Return whether the object `name` was hosted with `is_reserved`."""
+        return name in self._reserved_names
+
     def count_client(self, served: "ServedConnection", name: str) -> None:
         """Count the connection towards the client limit, unless the object `name` is reserved.
 
@@ -530,6 +535,7 @@ class ServedConnection:
             Side.SERVER,
             peer=transport.peer,
             send=transport.send,
+            flush=transport.flush,
             clock=loop.time,
             on_answer=self._callback_answered,
             on_control=self._control,
@@ -710,6 +716,8 @@ class ServedConnection:
                 self._handshake_timer.cancel()
                 self._server.greeted(self)
             epoch = self._server.bound(self, session, dispatcher)
+            if self._server.is_reserved(name):
+                self.transport.prefer()
             is_durable, cluster = dispatcher.is_durable, ""
             if is_durable:
                 self.transport.use_large_batches()

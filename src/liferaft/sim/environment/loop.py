@@ -26,6 +26,7 @@ import msgspec
 from typing_extensions import override
 
 from liferaft.errors import LiferaftError
+from liferaft.replicated.query_guard import CHECK_INTERVAL, QueryGuard
 
 WALL_START = 1_700_000_000.0
 """The correct wall-clock time at true time 0, in seconds since 1970."""
@@ -91,7 +92,14 @@ class SimulatedMachine:
         self.held: list[_Handle] = []
         self.work_seconds = 0.0
         """The total duration of the computations that `work` has simulated."""
+        self.query_guard: Final = QueryGuard()
+        """The guard for the queries of the machine's node; `compute` checks it."""
         self._busy_until: float | None = None
+
+    @property
+    def busy_until(self) -> float | None:
+        """The true time that the running callback has reached by `work`; None without any."""
+        return self._busy_until
 
     @property
     def context(self) -> Context:
@@ -112,6 +120,19 @@ class SimulatedMachine:
             loop.call_soon(self._end_work, context=Context())
         self._busy_until += seconds
 
+    def compute(self, seconds: float, *, holds_gil: bool = False) -> None:
+        """Simulate the `work` of a query, and the thread that checks the `query_guard` meanwhile.
+
+        With `holds_gil`, that thread cannot run. Raises `QueryInterrupted` as a real query would.
+        """
+        if not self.query_guard.requests:
+            return  # The simulator evaluates the query only to check it.
+        checks = 0 if holds_gil else int(seconds / CHECK_INTERVAL)
+        for _ in range(checks):
+            self.work(CHECK_INTERVAL)
+            self.query_guard.check(CHECK_INTERVAL)
+        self.work(max(0.0, seconds - checks * CHECK_INTERVAL))
+
     def _end_work(self) -> None:
         loop = running_loop()
         assert self._busy_until is not None
@@ -120,6 +141,13 @@ class SimulatedMachine:
 
 
 _here: ContextVar[SimulatedMachine | None] = ContextVar("liferaft_simulated_host", default=None)
+
+
+def current_machine() -> SimulatedMachine:
+    """Return the machine whose code is running."""
+    machine = _here.get()
+    assert machine is not None
+    return machine
 
 
 class _Handle(msgspec.Struct, eq=False):

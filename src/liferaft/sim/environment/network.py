@@ -339,6 +339,7 @@ class _SimulatedTransport:
     ) -> None:
         self.local: Final = local
         self.context: Final = Context() if machine is None else machine.context
+        self._machine = machine
         self._network = network
         self._peer = peer
         self._loop = running_loop()
@@ -376,8 +377,14 @@ class _SimulatedTransport:
     def use_large_batches(self) -> None:
         """Do nothing, because `send` does not gather frames."""
 
+    def prefer(self) -> None:
+        """Do nothing, because received frames never wait for a turn."""
+
     def flush(self) -> None:
-        """Do nothing, because `send` does not gather frames."""
+        """Let the frames leave during the machine's `work`. Otherwise they leave at once anyway."""
+        if self._machine is not None and (reached := self._machine.busy_until) is not None:
+            frames, self._outbox = self._outbox, []
+            self._loop.call_at_true(reached, self._transmit, frames, context=Context())
 
     def close(self) -> None:
         if not self.is_closed:
@@ -426,6 +433,9 @@ class _SimulatedTransport:
     def _write(self) -> None:
         """Transmit all frames that `send` has queued since the last call."""
         frames, self._outbox = self._outbox, []
+        self._transmit(frames)
+
+    def _transmit(self, frames: list[bytes]) -> None:
         if self.is_closed or not frames:
             return
         network, conditions = self._network, self._network.conditions

@@ -15,7 +15,16 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from liferaft.errors import ConfigurationError, InvariantViolated
-from liferaft.sim.faults import clock, deployments, disk, membership, network, process, upgrades
+from liferaft.sim.faults import (
+    clock,
+    deployments,
+    disk,
+    membership,
+    network,
+    process,
+    queries,
+    upgrades,
+)
 from liferaft.sim.options import PROFILES, FaultStep
 from liferaft.sim.world import World
 
@@ -38,6 +47,8 @@ _ALL_KINDS: Final[Mapping[str, Fault]] = {
     **membership.KINDS,
     **upgrades.KINDS,
     **deployments.KINDS,
+    **queries.KINDS,
+    **queries.CALM_KINDS,
 }
 
 _FAMILIES_OF: Final[Mapping[str, Mapping[str, float]]] = {
@@ -83,9 +94,13 @@ class FaultInjector:
         self._running: set[asyncio.Task[None]] = set()
 
     async def run(self, seconds: float) -> None:
-        """Inject the faults for this number of virtual seconds, then end all of them."""
+        """Inject the faults for this number of virtual seconds, then end all of them.
+
+        The steps that need a calm cluster follow after that.
+        """
         loop = asyncio.get_running_loop()
-        for step in self._schedule:
+        calm = [step for step in self._schedule if step.kind in queries.CALM_KINDS]
+        for step in (step for step in self._schedule if step not in calm):
             await asyncio.sleep(max(0.0, step.at - loop.time()))
             if self._world.violations:
                 break
@@ -94,6 +109,9 @@ class FaultInjector:
             task.add_done_callback(self._ended)
         await asyncio.sleep(max(0.0, seconds - loop.time()))
         await self._end_all()
+        for step in calm:
+            if not self._world.violations:
+                await self._execute(step)
 
     async def _execute(self, step: FaultStep) -> None:
         if len(self._world.node_ids) < 2 and step.kind in network.KINDS:

@@ -1,0 +1,106 @@
+"""Lets a second thread look after a query that blocks the event loop.
+
+A client cannot tell a node that executes a slow query from one that is paused. It would leave the
+silent node and send the query to the next leader, which the query would block too. So while a query
+runs, a second thread tells its clients that the node is working, and they stay. Other clients leave
+as usual. A query only reads, so that thread can also interrupt it.
+
+In a node process, the thread is that of `ops.watchdog.guarding`. The simulator calls
+`QueryGuard.check` while it simulates a computation.
+"""
+
+import ctypes
+import math
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from typing_extensions import override
+
+from liferaft.rpc.protocol.dispatch import Request
+
+QUERY_SECONDS_MAX: Final = 8.0
+"""Seconds after which a query is interrupted. The error then arrives before a stub's default
+timeout of 10 s has passed."""
+
+OVERTIME: Final = 1.0
+"""A query is also interrupted when it has run for this many seconds after its deadline."""
+
+CHECK_INTERVAL: Final = 0.05
+"""Seconds between two calls of `QueryGuard.check`. Clients get their first notice after at most two
+intervals, and leave a node after 0.35 s of silence (`rpc.client.inquiry`)."""
+
+_NO_THREAD: Final = 1
+"""An id that no thread has. A thread that is about to start has the id 0."""
+
+
+class QueryInterrupted(BaseException):
+    """Raised inside a query that runs for too long. `except Exception` does not catch it."""
+
+    @override
+    def __str__(self) -> str:
+        return (
+            f"the query ran for {QUERY_SECONDS_MAX:g} s, or beyond its deadline, and blocked the"
+            " node meanwhile. Nothing was changed. Correct the query, or let it do less in one call"
+        )
+
+
+class QueryGuard:
+    """The query that one state machine is executing, shared between two threads.
+
+    Invariant: `QueryInterrupted` is raised only inside `call`.
+    """
+
+    def __init__(self) -> None:
+        self.requests: Iterable[Request] = ()
+        """The calls that wait for the running query. The event loop sets them before `call`."""
+        # The thread that is inside a query. `check` passes this mutable value to the interpreter,
+        # which reads it and sets the exception in one step. With a separate test, the query could
+        # end between the two, and the exception would hit whichever code runs next.
+        self._thread = ctypes.c_ulong(_NO_THREAD)
+        # Held during `check`, so that the event loop cannot continue while its sockets are used.
+        self._lock = threading.Lock()
+        # How long the running query has been observed; None until `check` has seen it.
+        self._seconds: float | None = None
+
+    def call(self, query: Callable[..., Any], arguments: Iterable[object]) -> Any:
+        """Call the method of a query, and return its result."""
+        try:
+            try:
+                self._thread.value = threading.get_ident()
+                return query(*arguments)
+            finally:
+                self._thread.value = _NO_THREAD
+                _raise_pending()
+        finally:
+            with self._lock:
+                self._seconds = None
+
+    def check(self, elapsed: float) -> None:
+        """Notify the clients of a slow query, and interrupt it if its time is up.
+
+        `elapsed` is the number of seconds since the previous check. A query that catches the
+        exception is interrupted again at each later check.
+        """
+        with self._lock:
+            if self._thread.value == _NO_THREAD:
+                return
+            if self._seconds is None:
+                self._seconds = 0.0
+                return
+            self._seconds += elapsed
+            # One frame is enough for all calls of a client.
+            for request in {each.session: each for each in self.requests}.values():
+                request.working_now()
+            if self._seconds >= self._seconds_max():
+                error = ctypes.py_object(QueryInterrupted)
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(self._thread, error)
+
+    def _seconds_max(self) -> float:
+        timeouts = (each.call.time_left for each in self.requests)
+        longest = max((math.inf if each is None else each for each in timeouts), default=math.inf)
+        return min(QUERY_SECONDS_MAX, longest + OVERTIME)
+
+
+def _raise_pending() -> None:
+    """Do nothing. At the start of each function, Python raises what another thread has set."""

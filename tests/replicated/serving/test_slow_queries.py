@@ -1,0 +1,259 @@
+"""A query that blocks its node costs at most one election, and floods of queries cost none."""
+
+import asyncio
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import liferaft
+from liferaft.replicated.serving.waiting import WaitingQueries
+from liferaft.rpc.context.reads import Reads, Within
+from liferaft.rpc.runtime.stub import core_of
+from liferaft.sim.costly import Costly
+from liferaft.sim.environment.loop import current_machine
+from liferaft.sim.world import Settings
+from liferaft.testing.simulated import SimulatedCluster
+from tests.replicated.schedules.harness import until
+
+
+class Tasks:
+    """Methods of each kind that take as long as the client asks."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+
+    def command(self, seconds: float) -> None:
+        current_machine().work(seconds)
+
+    def arm(self, seconds: float) -> None:
+        liferaft.after(0.0, self._timer, seconds)
+
+    def _timer(self, seconds: float) -> None:
+        current_machine().work(seconds)
+
+    def set_seconds(self, seconds: float) -> None:
+        self.seconds = seconds
+
+    @liferaft.query
+    def query(self, seconds: float) -> None:
+        current_machine().compute(seconds)
+
+    @liferaft.query
+    def growing(self) -> None:
+        current_machine().compute(self.seconds)
+        raise liferaft.NotYet
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCluster]:
+    monkeypatch.setattr(WaitingQueries, "_check_changed", lambda *_: None)
+    objects = {"Costly": Costly, "Tasks": Tasks}
+    with SimulatedCluster(objects, settings=Settings(), checks_class=False) as running:
+        running.run(running.wait_leader)
+        running.sleep(1.0)
+        yield running
+
+
+def further_elections(cluster: SimulatedCluster) -> int:
+    """Return the number of elections after the first one, including those that are still due."""
+    cluster.sleep(3.0)
+    return cluster.world.safety.elections - 1
+
+
+def work_of(cluster: SimulatedCluster) -> float:
+    return sum(machine.work_seconds for machine in cluster.world.machines.values())
+
+
+def waiting_on_leader(cluster: SimulatedCluster) -> int:
+    leader = cluster.leader
+    return 0 if leader is None else cluster.world.nodes[leader].status().waiting_queries
+
+
+@pytest.mark.parametrize("seconds", [0.2, 1.0, 6.0])
+@pytest.mark.parametrize("reads", ["linearizable", "lease", "follower", Within(1.0), "stale"])
+def test_a_slow_query_is_executed_once_and_its_client_gets_the_result(
+    cluster: SimulatedCluster, reads: Reads, seconds: float
+) -> None:
+    costly = cluster.stub(Costly, reads=reads, nodes=[str(cluster.leader)])
+    cluster.run(costly.report(0.0))  # After a quick call, the stub resends its calls early.
+
+    assert seconds == cluster.run(costly.report(seconds))
+    assert 1 >= further_elections(cluster)
+    assert pytest.approx(seconds) == work_of(cluster)
+
+
+def test_other_clients_leave_a_node_that_executes_a_slow_query(cluster: SimulatedCluster) -> None:
+    costly, other = cluster.stub(Costly), cluster.stub(Costly)
+
+    async def read_meanwhile() -> None:
+        await asyncio.gather(costly.report(0.0), other.report(0.0))
+        slow = asyncio.ensure_future(costly.report(5.0))
+        await asyncio.sleep(0.05)
+        with liferaft.deadline(1.0):
+            await other.report(0.0)
+        await slow
+
+    cluster.run(read_meanwhile)
+
+
+@pytest.mark.parametrize("seconds", [0.7, 1.0, 2.0])
+def test_a_query_that_holds_the_gil_blocks_at_most_two_leaders(
+    cluster: SimulatedCluster, seconds: float
+) -> None:
+    assert seconds == cluster.run(cluster.stub(Costly).report(seconds, holds_gil=True))
+    assert 2 >= further_elections(cluster)
+
+
+def test_an_endless_query_ends_with_an_error_on_its_first_node(cluster: SimulatedCluster) -> None:
+    with pytest.raises(liferaft.RemoteError, match="QueryInterrupted: the query ran for 8 s"):
+        cluster.run(cluster.stub(Costly).endless())
+
+    assert 1 == further_elections(cluster)
+    assert pytest.approx(8.0, abs=0.2) == work_of(cluster)
+
+
+def test_a_query_is_interrupted_soon_after_its_deadline(cluster: SimulatedCluster) -> None:
+    with pytest.raises(liferaft.DeadlineExceeded):
+        cluster.run(cluster.stub(Costly, timeout=0.5).endless())
+
+    assert pytest.approx(1.5, abs=0.2) == work_of(cluster)
+
+
+@pytest.mark.parametrize("reads", ["linearizable", "follower"])
+def test_a_slow_query_cannot_wait(cluster: SimulatedCluster, reads: Reads) -> None:
+    with pytest.raises(liferaft.RemoteError, match=r"Costly\.wait cannot wait .* takes 0\.70 s"):
+        cluster.run(cluster.stub(Costly, reads=reads).wait(0.7))
+
+    assert 1 >= further_elections(cluster)
+
+
+def test_a_waiting_query_ends_when_it_becomes_slow(cluster: SimulatedCluster) -> None:
+    async def slow_down() -> None:
+        waiting = asyncio.ensure_future(cluster.stub(Tasks).growing())
+        await until(lambda: waiting_on_leader(cluster), within=1.0)
+        await cluster.stub(Tasks).set_seconds(3.0)
+        await waiting
+
+    with pytest.raises(liferaft.RemoteError, match=r"Tasks\.growing cannot wait"):
+        cluster.run(slow_down)
+
+    assert 1 == further_elections(cluster)
+
+
+def test_a_query_that_was_slow_only_once_may_wait(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The process may have been paused during the query."""
+    machine, pauses = cluster.world.machines[str(cluster.leader)], [0.31]
+    monkeypatch.setattr(machine, "compute", lambda _: machine.work(pauses.pop() if pauses else 0))
+
+    with pytest.raises(liferaft.DeadlineExceeded, match="the query waited"):
+        cluster.run(cluster.stub(Costly, timeout=3.0).wait(0.0))
+
+
+def test_queries_just_below_the_election_timeout_cause_no_election(
+    cluster: SimulatedCluster,
+) -> None:
+    costly = cluster.stub(Costly)
+
+    cluster.run(lambda: asyncio.gather(*(costly.report(0.2) for _ in range(20))))
+
+    assert 0 == further_elections(cluster)
+
+
+def test_clients_take_turns(cluster: SimulatedCluster) -> None:
+    greedy, modest = cluster.stub(Costly), cluster.stub(Costly)
+
+    async def read_during_a_burst() -> None:
+        await asyncio.gather(greedy.report(0.0), modest.report(0.0))
+        burst = asyncio.gather(*(greedy.report(0.004) for _ in range(300)))
+        await asyncio.sleep(0.1)
+        with liferaft.deadline(0.3):
+            await modest.report(0.0)
+        await burst
+
+    cluster.run(read_during_a_burst)
+
+
+@pytest.mark.parametrize("how", ["deadline", "close"])
+def test_the_queued_queries_of_a_client_that_has_given_up_are_not_executed(
+    cluster: SimulatedCluster, how: str
+) -> None:
+    costly = cluster.stub(Costly, timeout=0.5 if how == "deadline" else 60.0)
+
+    async def give_up() -> None:
+        calls = asyncio.gather(*(costly.report(0.04) for _ in range(100)), return_exceptions=True)
+        await asyncio.sleep(0.5)
+        if how == "close":
+            core_of(costly).connection.close()
+        await calls
+
+    cluster.run(give_up)
+    cluster.sleep(5.0)
+
+    assert 1.0 > work_of(cluster)
+
+
+@pytest.mark.parametrize("connections", [1, 30])
+def test_waiting_queries_return_to_a_new_leader_after_the_commands(
+    cluster: SimulatedCluster, connections: int
+) -> None:
+    stubs: list[Any] = [cluster.stub(Costly, timeout=60.0) for _ in range(connections)]
+
+    async def replace_the_leader() -> None:
+        calls = [asyncio.ensure_future(each.wait(0.004)) for each in stubs * (300 // connections)]
+        await until(lambda: 300 == waiting_on_leader(cluster), within=5.0)
+        cluster.kill(str(cluster.leader))
+        await stubs[0].touch()
+        assert 150 > waiting_on_leader(cluster)
+        await until(lambda: 300 == waiting_on_leader(cluster), within=5.0)
+        for call in calls:
+            call.cancel()
+
+    cluster.run(replace_the_leader)
+
+    assert 1 == further_elections(cluster)
+
+
+@pytest.mark.parametrize(
+    ("method", "named"),
+    [
+        ("query", "query Tasks.query"),
+        ("command", "command Tasks.command"),
+        ("arm", "timer Tasks._timer"),
+    ],
+)
+def test_the_log_names_a_method_that_blocks_for_longer_than_an_election_timeout(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, method: str, named: str
+) -> None:
+    tasks = cluster.stub(Tasks)
+    for seconds in (0.25, 0.35):
+        cluster.run(getattr(tasks, method)(seconds))
+        cluster.sleep(2.0)
+
+    found = re.findall(r"the (.*) blocked the node for (\S+) s", caplog.text)
+    assert {(named, "0.35")} == set(found)
+
+
+def test_the_queries_of_a_closed_connection_are_removed_in_slices(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    costly, remove = cluster.stub(Costly, timeout=60.0), WaitingQueries._remove
+
+    def remove_slowly(*arguments: Any) -> None:
+        current_machine().work(0.01)
+        remove(*arguments)
+
+    async def close() -> None:
+        calls = asyncio.gather(*(costly.wait(0.0) for _ in range(100)), return_exceptions=True)
+        await until(lambda: 100 == waiting_on_leader(cluster), within=1.0)
+        monkeypatch.setattr(WaitingQueries, "_remove", remove_slowly)
+        core_of(costly).connection.close()
+        await calls
+
+    cluster.run(close)
+
+    assert 0 == further_elections(cluster)
+    assert 0 == waiting_on_leader(cluster)
