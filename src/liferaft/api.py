@@ -165,7 +165,8 @@ def connect(
     is closed by `close`, at the end of a `with` statement, or when it is garbage-collected.
 
     Raises `InterfaceError`, `AddressError`, `ConfigurationError`, `InterfaceMismatch`,
-    `NoSuchObject`, `NoLeader` or `Unreachable`; and `UsageError` while the interpreter exits.
+    `NoSuchObject`, `NoLeader` or `Unreachable`; and `UsageError` in a replicated class and while
+    the interpreter exits.
 
     Args:
         interface: the class that declares the methods.

@@ -16,7 +16,7 @@ from liferaft import api
 from liferaft.operating_system import lease_clock
 from liferaft.ops.settings import ClientSettings, ConfigPath, find_config, read_client_settings
 from liferaft.rpc.client.stub_creator import CallerStubCreator
-from liferaft.rpc.context import deadline
+from liferaft.rpc.context import deadline, replica
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.schema.description import Description
 
@@ -29,7 +29,7 @@ class Client:
 
     A setting that is not given comes from its variable, such as LIFERAFT_ADDRESS, or else from the
     configuration file. Without any, the client finds the cluster of `liferaft up`. Raises
-    `ConfigurationError` for an invalid setting.
+    `ConfigurationError` for an invalid setting, and `UsageError` in a replicated class.
 
     A helper also takes its clocks and its name from the client. The simulator has a subclass that
     replaces them, so the same helper runs in virtual time.
@@ -45,6 +45,7 @@ class Client:
     def __init__(
         self, address: str = "", *, config: ConfigPath = None, token: str = "", **settings: object
     ) -> None:
+        replica.check_outside()  # first, because the settings may differ between nodes
         found = read_client_settings(find_config(config), address=address or None, **settings)
         chosen = ClientSettings(**found)
         self.address = chosen.address

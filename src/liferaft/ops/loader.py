@@ -7,6 +7,7 @@ import importlib
 from collections.abc import Mapping, Sequence
 
 from liferaft.errors import ConfigurationError
+from liferaft.rpc.context import replica
 
 
 def load_objects(
@@ -77,7 +78,8 @@ def _find_class(spec: str, path: str) -> type:
 
 def _make(found: type) -> object:
     try:
-        return found()
+        with replica.in_hook():
+            return found()
     except Exception as error:
         raise ConfigurationError(
             f"{found.__name__}() raised {type(error).__name__}: {error}; "

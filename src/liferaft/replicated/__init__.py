@@ -26,6 +26,7 @@ Other modules and subpackages:
 - `timers`: the pending timers
 - `wakeups`: the keys that wake waiting queries
 - `recursion`: the same recursion limit in every process
+- `event_loops`: refuses tasks in the code of a replicated class
 - `snapshot`: the format of snapshots
 - `state`: the state of one object as bytes, for snapshots and for `cluster.divergence`
 - `versions`: which class may execute an entry, and in which environment

@@ -24,6 +24,7 @@ from liferaft.errors import (
     UsageError,
 )
 from liferaft.replicated import object_api
+from liferaft.replicated.event_loops import explained
 from liferaft.replicated.query_guard import QueryGuard
 from liferaft.replicated.recursion import BUILTINS_USE_DEPTH, call_unspecialized, recursive_methods
 from liferaft.replicated.state.digest import (
@@ -196,7 +197,7 @@ class ReplicatedObject:
             if _is_lack_of_memory(error):
                 # Do not turn this error into a reply: other replicas may have enough memory.
                 raise MemoryError from error
-            return self._failure_of(call, error, signature.declared)
+            return self._failure_of(call, explained(error), signature.declared)
         finally:
             method.calls += 1
             method.seconds += (seconds := self._clock() - began)

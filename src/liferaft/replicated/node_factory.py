@@ -1,5 +1,6 @@
 """Makes a node that hosts replicated objects: a `ClusterNode` with a `ReplicatedMachine`."""
 
+import asyncio
 import os
 import random as random_module
 import time
@@ -14,6 +15,7 @@ from liferaft.cluster.engine.pending import ReadKind
 from liferaft.cluster.members.envelope import LEVEL
 from liferaft.cluster.node import ClusterNode
 from liferaft.raft.types import NodeId
+from liferaft.replicated.event_loops import refuse_tasks_of_classes
 from liferaft.replicated.hosted_object import Supervision
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.query_guard import QueryGuard
@@ -116,6 +118,7 @@ def _dispatchers(
     work_clock: Callable[[], float],
     checks_changed: bool,
 ) -> Mapping[str, Dispatcher]:
+    refuse_tasks_of_classes(asyncio.get_running_loop())
     proposer = Proposer(
         driver,
         machine,

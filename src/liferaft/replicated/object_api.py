@@ -14,7 +14,6 @@ Clients import this module together with a replicated class, so it does not impo
 """
 
 import random as random_module
-import threading
 import time
 import uuid
 from collections.abc import Callable, Hashable, Iterator
@@ -25,6 +24,7 @@ from liferaft.errors import UsageError
 from liferaft.replicated.command import unpack
 from liferaft.replicated.log_time import LogTime
 from liferaft.replicated.wakeups import Wakeups, named_keys
+from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import QUERY
 
 if TYPE_CHECKING:
@@ -87,13 +87,7 @@ class CommandContext:
         return self._generator
 
 
-class _Running(threading.local):
-    # Commands and queries never await, so a thread runs one at a time. A context variable would
-    # allocate memory for each call.
-    context: CommandContext | QueryContext | None = None
-
-
-running: Final = _Running()
+running: Final[replica.Running[CommandContext | QueryContext]] = replica.running
 
 
 @contextmanager

@@ -44,6 +44,7 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.node_factory import replicated_node
 from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.coverage import Coverage
 from liferaft.sim.checks.membership import MembershipTracker, Programs
@@ -314,7 +315,8 @@ class World:
         self._report_writes()
         self.safety.node_started(node_id)
         self._drivers.pop(node_id, None)
-        objects, loop = self._objects(), running_loop()
+        with replica.in_hook():
+            objects, loop = self._objects(), running_loop()
         machine: Callable[..., ReplicatedMachine] = ReplicatedMachine
         if self._replicas is not None:
             machine = partial(CheckedMachine, self._replicas)

@@ -57,6 +57,8 @@ class Blocking(Generic[HelperT]):
     def __enter__(self) -> Self:
         try:
             self._run(lambda helper: helper.__aenter__())
+        except liferaft.UsageError:
+            raise  # Nothing was opened. A global helper must give each command the same error.
         except BaseException:
             self.close()
             raise

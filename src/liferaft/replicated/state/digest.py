@@ -15,6 +15,7 @@ import msgspec
 
 from liferaft.errors import ConfigurationError
 from liferaft.replicated.sessions import Session
+from liferaft.rpc.context import replica
 from liferaft.rpc.wire.custom import CODECS, codec_of
 from liferaft.rpc.wire.records import field_names, is_model
 from liferaft.rpc.wire.values import encode_instance
@@ -29,17 +30,22 @@ CUSTOM_STATE_METHODS: Final = frozenset({"snapshot", "restore"})
 _SCALARS: Final = (str, bytes, int, float, bool, type(None))
 
 
+def custom_state_of(instance: Any) -> Any:
+    """Return the result of the object's `snapshot()`."""
+    with replica.in_hook():
+        return instance.snapshot()
+
+
 def encoded_state(name: str, instance: object, left_out: Collection[str] = ()) -> bytes:
     """Return the state of the object `name` as bytes, which are the same for equal states.
 
     The attributes `left_out` are ignored. Raises `ConfigurationError` if the state cannot be
     encoded.
     """
-    owner: Any = instance
     try:
         has_snapshot = callable(getattr(type(instance), "snapshot", None))
         return _encode(
-            _ordered(owner.snapshot() if has_snapshot else _attributes(instance, left_out))
+            _ordered(custom_state_of(instance) if has_snapshot else _attributes(instance, left_out))
         )
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise _not_encodable(name, instance, error) from error
@@ -59,10 +65,9 @@ def encoded_pieces(
     type from `shapes`, so two versions of a class are compared only in their common attributes. The
     attributes `left_out` are ignored. Raises `ConfigurationError` if the state cannot be encoded.
     """
-    owner: Any = instance
     try:
         if callable(getattr(type(instance), "snapshot", None)):
-            parts = {"snapshot()": owner.snapshot()}
+            parts = {"snapshot()": custom_state_of(instance)}
         else:
             parts = _attributes(instance, left_out)
         for part, value in parts.items():

@@ -26,10 +26,11 @@ from liferaft.replicated.state.attribute_types import (
     declared_types,
     mutable_class_attributes,
 )
-from liferaft.replicated.state.digest import encoded_state, has_custom_state
+from liferaft.replicated.state.digest import custom_state_of, encoded_state, has_custom_state
 from liferaft.replicated.state.encoding_check import EncodingCheck, restore_ints
 from liferaft.replicated.state.field_check import FieldCheck, default_digest, field_defaults
 from liferaft.replicated.state.old_layout import OldLayout
+from liferaft.rpc.context import replica
 from liferaft.rpc.schema.interface import annotation_text
 from liferaft.rpc.wire.converters import Mismatch, encode
 from liferaft.rpc.wire.custom import CODECS
@@ -226,7 +227,7 @@ class CustomState:
         """
         encoding_check.note(self._instance, self.class_name)
         try:
-            state = self._instance.snapshot()
+            state = custom_state_of(self._instance)
         except Exception as error:
             raise ConfigurationError(f"{self._where} failed: {error!r}") from error
         # Parts of this state may share values: `restore` must recreate the sharing.
@@ -248,7 +249,8 @@ class CustomState:
         Raises `InvariantViolated` if it fails, because the state of the object is then unknown.
         """
         try:
-            self._instance.restore(pieces[CUSTOM_STATE])
+            with replica.in_hook():
+                self._instance.restore(pieces[CUSTOM_STATE])
         except Exception as error:
             raise InvariantViolated(
                 f"{self.class_name}.restore() failed on what {CUSTOM_STATE} gave: {error!r}"

@@ -4,4 +4,5 @@
 - `cancellation`: tells a blocking method that its result is no longer needed
 - `reads`: how up to date the reads of a cluster must be
 - `call_chain`: which running calls have caused a call
+- `replica`: refuses clients in the code of a replicated class
 """

@@ -18,6 +18,7 @@ from typing_extensions import override
 
 from liferaft.errors import ConfigurationError, StubClosed, UsageError
 from liferaft.operating_system import after_fork, new_event_loop
+from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.threads import complete
 
 logger = logging.getLogger("liferaft.rpc")
@@ -31,8 +32,10 @@ _CLOSED: Final = "the stub is closed"
 def check_process() -> None:
     """Raise an error if this process cannot start a connection or a server.
 
-    Raises `UsageError` while the interpreter exits, and `ConfigurationError` under gevent.
+    Raises `UsageError` in a replicated class and while the interpreter exits, and
+    `ConfigurationError` under gevent.
     """
+    replica.check_outside()
     _check_real_threads()
     main = threading.main_thread()
     # `is_alive()` is False for the main thread while it runs the `atexit` functions.
@@ -97,7 +100,11 @@ class LoopRunner:
         return threading.get_ident() == self._thread_id
 
     def check(self) -> None:
-        """Raise `StubClosed` or `ConfigurationError` if this thread cannot wait for the loop."""
+        """Raise an error if this thread cannot wait for the loop.
+
+        The error is `UsageError` in a replicated class, `StubClosed` or `ConfigurationError`.
+        """
+        replica.check_outside()
         if self.is_gone:
             raise StubClosed(f"the stub {FORKED}" if self.is_forked else _CLOSED)
         if self.is_own_thread:
@@ -111,7 +118,7 @@ class LoopRunner:
         """Run a coroutine on the loop and wait for its result. An interrupt cancels it."""
         try:
             future = self.submit(_carrying(work))
-        except (StubClosed, ConfigurationError):
+        except (StubClosed, ConfigurationError, UsageError):
             work.close()
             raise
         try:
@@ -128,7 +135,7 @@ class LoopRunner:
             return await work
         try:
             future = self.submit(_carrying(work))
-        except (StubClosed, ConfigurationError):
+        except (StubClosed, ConfigurationError, UsageError):
             work.close()
             raise
         try:

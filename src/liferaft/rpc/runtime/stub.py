@@ -20,6 +20,7 @@ import msgspec
 from liferaft.errors import InvalidArgument, StubClosed, UsageError
 from liferaft.operating_system import after_fork
 from liferaft.rpc.context import deadline as ambient
+from liferaft.rpc.context import replica
 from liferaft.rpc.runtime.bridge import (
     FORKED,
     Bridge,
@@ -80,6 +81,7 @@ class StubCore:
         cls, new_connection: Callable[[], Connection], *, is_async: bool
     ) -> "StubCore":
         """Start to connect, on the running loop if `is_async`. Calls wait for the connection."""
+        replica.check_outside()
         connection = new_connection()
         if is_async:
             try:
@@ -113,6 +115,7 @@ class StubCore:
 
     def close(self) -> None:
         """Close the stub, from any thread. A blocking stub waits until its socket is closed."""
+        replica.check_outside()
         if not self._begin_closing():
             return
         runner = self.runner
@@ -151,6 +154,7 @@ class StubCore:
 
     def on_running_loop(self, method: MethodSignature) -> Connection:
         """Return the connection; raises `ConfigurationError` if it is on another event loop."""
+        replica.check_outside()
         loop = asyncio.get_running_loop()
         if self.runner.loop is not loop:
             self._check_open(method)
