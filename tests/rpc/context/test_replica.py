@@ -33,7 +33,7 @@ class Plain:
 
 
 class Outside:
-    """What the methods of `Shop` do. The check at a node's start cannot follow this."""
+    """Holds the function that the methods of `Shop` call."""
 
     action: Callable[[], object] = staticmethod(lambda: None)
 

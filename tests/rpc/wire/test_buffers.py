@@ -414,7 +414,7 @@ def test_large_buffers_work_with_blocking_stubs_over_real_sockets(
         assert array.sum() == store.put(array)
         assert np.array_equal(array, store.back(array))
         assert 5 * LARGE_BYTES == store.count(bytes(5 * LARGE_BYTES))
-        with pytest.raises(InvalidArgument, match=r"put\(values\): an array of object"):
+        with pytest.raises(InvalidArgument, match=r"put\(values\): .* got one of `object`"):
             store.put(np.array([None]))
         store.remember(array)
         array[:] = 2.0

@@ -18,7 +18,7 @@ ContextT = TypeVar("ContextT")
 
 
 class Running(threading.local, Generic[ContextT]):
-    """What a thread does for a replicated object."""
+    """The kind of method of a replicated object that a thread runs."""
 
     # Commands and queries never await, so a thread runs one at a time. A context variable would
     # allocate memory for each call.

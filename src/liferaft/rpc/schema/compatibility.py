@@ -24,6 +24,7 @@ from liferaft.rpc.schema import description as described
 from liferaft.rpc.schema.description import FieldsDescription, MethodDescription, Type
 from liferaft.rpc.schema.interface import Interface, describe
 from liferaft.rpc.schema.reference_types import CACHED_CLASSES_MAX
+from liferaft.rpc.wire.array_types import ArrayType
 from liferaft.rpc.wire.codec import encode, mark_as_call_error
 from liferaft.rpc.wire.values import ENCODING_ERRORS
 
@@ -119,6 +120,10 @@ class _Translator:
                 return lambda items: {_key(key, each): item(items[each]) for each in items}
             case described.Reference() | described.Function():
                 self._link(source, target)
+            case described.Plain(name="ndarray"):
+                own, other = (msgspec.convert(e.constraints, ArrayType) for e in (source, target))
+                if not own.shares_elements_with(other):
+                    raise InterfaceMismatch(f"{where} is an array of other elements")
             case _:
                 self.is_by_name &= source == target
         return _unchanged

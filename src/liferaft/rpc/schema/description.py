@@ -21,6 +21,7 @@ from msgspec import inspect as types
 from liferaft.errors import InterfaceError
 from liferaft.rpc.schema.reference_types import Marker, ReferenceTarget, replace_references
 from liferaft.rpc.wire.arrays import ARRAY_NAME, is_array_type
+from liferaft.rpc.wire.constraints import CONSTRAINTS
 from liferaft.rpc.wire.converters import STAND_IN, UnsupportedType, unsupported_text
 from liferaft.rpc.wire.generics import class_name
 from liferaft.rpc.wire.records import Field, layout_of
@@ -243,7 +244,6 @@ PLAIN_NAMES: dict[type[types.Type], str] = {
     types.FrozenSetType: "frozenset",
 }
 _BUFFERS: Final = (bytes, bytearray, memoryview)
-CONSTRAINTS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
 _RECORD_KINDS: Final[Mapping[type, str]] = {
     types.StructType: "struct",
     types.TypedDictType: "typed_dict",
@@ -339,6 +339,8 @@ class TypeDescriber:
     def known(self, info: types.Type) -> Type:
         """Return the description of a type that msgspec has reflected."""
         match info:
+            case types.Metadata(extra=extra) if extra and ARRAY_NAME in extra:
+                return Plain(ARRAY_NAME, extra[ARRAY_NAME].constraints)
             case types.Metadata():
                 return self.known(info.type)
             case types.CustomType(cls=cls) if is_array_type(cls):

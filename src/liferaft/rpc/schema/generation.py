@@ -51,6 +51,7 @@ from liferaft.rpc.schema.description import (
 )
 from liferaft.rpc.schema.interface import QUERY, idempotent, oneway, raises
 from liferaft.rpc.schema.members import SETTER_MARK, SPECIAL_METHODS, declared_method
+from liferaft.rpc.wire.array_types import MORE, ArrayType
 from liferaft.rpc.wire.arrays import array_type
 
 MODULE: Final = "liferaft.described"
@@ -118,7 +119,7 @@ class Classes:
         """Return the annotation for a described type."""
         match described:
             case Plain(name="ndarray"):
-                return _array_type()
+                return _array_annotation(described.constraints)
             case Plain():
                 return _constrained(_look_up(_PLAIN, described.name), described.constraints)
             case Items(name="tuple"):
@@ -345,11 +346,14 @@ def _constrained(made: Any, constraints: Mapping[str, Any]) -> Any:
         raise ProtocolError(f"a type has an invalid description: {error}") from error
 
 
-def _array_type() -> Any:
+def _array_annotation(constraints: Mapping[str, Any]) -> Any:
     try:
-        return array_type()
+        allowed = msgspec.convert(constraints, ArrayType)
+        return allowed.annotation(array_type())
     except ImportError as error:
         raise ProtocolError("the interface uses arrays: pip install numpy") from error
+    except msgspec.ValidationError as error:
+        raise ProtocolError(f"a type has an invalid description: {error}") from error
 
 
 def _subscript(generic: Any, *arguments: Any) -> Any:
@@ -582,8 +586,22 @@ class _Writer:
         # that they cannot end the quoted annotation and inject code.
         return repr(text) if '"' in text or "\\" in text else f'"{text}"'
 
+    def _array(self, allowed: ArrayType) -> str:
+        def size(each: object) -> str:
+            if each in (None, MORE):
+                return "int" if each is None else "*tuple[int, ...]"
+            return f"{self._use('Literal')}[{each}]"
+
+        self._modules["numpy"] = None
+        shapes = [f"tuple[{', '.join(map(size, each)) or '()'}]" for each in allowed.shapes]
+        shape = " | ".join(shapes) or "tuple[int, ...]"
+        element = " | ".join(f"numpy.{each}" for each in allowed.dtypes) or self._use("Any")
+        return f"numpy.ndarray[{shape}, numpy.dtype[{element}]]"
+
     def _unquoted(self, described: Type) -> str:
         match described:
+            case Plain(name="ndarray") if described.constraints:
+                return self._array(msgspec.convert(described.constraints, ArrayType))
             case Plain(name=name) if name in _QUALIFIED:
                 self._modules[_QUALIFIED[name].partition(".")[0]] = None
                 return _QUALIFIED[name]

@@ -11,6 +11,8 @@ docs/reference/wire.md describes the format for other implementations. The modul
 - `custom`: the codecs that users register with `liferaft.codec`
 - `exceptions`: the attributes, notes and causes of declared exceptions
 - `arrays`: NumPy arrays and other arrays of numbers
+- `array_types`: the element types and shapes that the annotation of an array allows
+- `constraints`: the bounds, lengths and patterns in `Annotated`
 - `buffers`: sends large buffers without copying them
 - `call_limits`: refuses a call whose arguments together are too large, before it is sent
 - `nesting`: refuses frames that are nested too deeply for the decoder

@@ -17,6 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
+from liferaft.rpc.wire.array_types import array_type_of
+
 ARRAY_NAME: Final = "ndarray"
 
 EXTENSION: Final = 1
@@ -120,7 +122,9 @@ def decode_array(hint: Any, value: object) -> Any:
     """Decode an array where the annotation has one; msgspec's `dec_hook`."""
     if not is_array_type(typing.get_origin(hint) or hint):
         raise NotImplementedError(f"the type {hint} cannot be decoded")
-    return read_array(value)
+    array = read_array(value)
+    array_type_of(hint).check(array)
+    return array
 
 
 def read_array(value: object) -> Any:

@@ -1,4 +1,4 @@
-"""What the sender of a call or a stream checks before it sends.
+"""The limits that the sender of a call or a stream checks before it sends.
 
 The receiver closes the connection because of an invalid frame. That would disturb all other calls
 on it, and again each time the frame is resent.

@@ -33,6 +33,8 @@ from msgspec import UNSET
 from msgspec.msgpack import Ext
 
 from liferaft.rpc.wire import arrays
+from liferaft.rpc.wire.array_types import array_type_of
+from liferaft.rpc.wire.constraints import is_translated, restricts, translated
 from liferaft.rpc.wire.custom import CODECS, CustomCodec, codec_of
 from liferaft.rpc.wire.generics import class_name, is_alias, without_aliases
 from liferaft.rpc.wire.records import (
@@ -244,6 +246,37 @@ def _zones() -> set[str]:
     import zoneinfo  # noqa: PLC0415 - few programs need it
 
     return zoneinfo.available_timezones() - {"localtime"}
+
+
+class _Array(Converter):
+    """A NumPy array. The receiver checks its elements and its shape in `arrays.decode_array`."""
+
+    name = arrays.ARRAY_NAME
+
+    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+        super().__init__(hint, compiler)
+        self.outline = typing.get_origin(hint) or hint
+        self._type = array_type_of(hint)
+        if self._type.constraints:
+            # `msgspec.inspect` drops the arguments of `ndarray`, so a description needs a wire type
+            # that has them as metadata.
+            self.is_native = self.is_exact
+        else:
+            self.plain = frozenset({self.outline})
+
+    def pack(self, value: Any) -> Any:
+        if type(value) is not self.outline:
+            raise self._mismatch(value, self.outline)
+        try:
+            self._type.check(value)
+        except ValueError as error:
+            raise Mismatch(str(error)) from None
+        return value
+
+    def _wire_type(self) -> Any:
+        if self.is_exact:
+            return self.hint
+        return typing.Annotated[self.hint, msgspec.Meta(extra={self.name: self._type})]
 
 
 class _Literal(Converter):
@@ -862,7 +895,9 @@ class Compiler:
         origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
         if origin is typing.Annotated:
             found = [each for each in arguments[1:] if isinstance(each, msgspec.Meta)]
-            return self.compile(arguments[0], [*constraints, *found])
+            # Inside a model, pydantic checks its own constraints.
+            inner = translated(arguments[0], arguments[1:] if self._model is None else ())
+            return self.compile(inner, [*constraints, *found])
         if origin in _QUALIFIERS:
             return self.compile((*arguments, Any)[0], constraints)
         if isinstance(hint, typing.TypeVar):
@@ -876,11 +911,19 @@ class Compiler:
             return converter
         hint = _NONE if hint is None else hint
         try:
-            return self._compile_generic(hint, constraints) or self._compile_class(
+            converter = self._compile_generic(hint, constraints) or self._compile_class(
                 hint, constraints
             )
         except (TypeError, ValueError, NameError, RecursionError) as error:
             raise UnsupportedType(str(error)) from error
+        if any(map(restricts, constraints)) and not isinstance(converter, _Scalar | _Items | _Dict):
+            raise UnsupportedType(
+                f"the constraint on `{converter.name}` cannot be checked: set it on a number, a"
+                " string or a collection, as in `Annotated[int, msgspec.Meta(ge=0)] | None`"
+            )
+        if any(map(is_translated, constraints)):
+            converter.is_native = False
+        return converter
 
     def compile_field(self, owner: Any, name: str, hint: Any) -> Converter:
         """Return the converter of a field of the record class `owner`."""
@@ -913,6 +956,8 @@ class Compiler:
             return _Custom(hint, self, CODECS[cls])
         if hint in self.records:
             return self.records[hint]
+        if arrays.is_array_type(cls):
+            return _Array(hint, self)
         if self._is_scalar(hint):
             return (
                 _Literal(hint, self) if cls is typing.Literal else _Scalar(hint, self, constraints)
@@ -935,7 +980,7 @@ class Compiler:
         cls = typing.get_origin(hint) or hint
         if cls is not typing.Literal and not isinstance(cls, enum.EnumType):
             is_opaque = isinstance(cls, type) and issubclass(cls, Opaque)
-            return cls in _SCALARS or is_opaque or arrays.is_array_type(cls)
+            return cls in _SCALARS or is_opaque
         try:
             msgspec.msgpack.Decoder(hint)
         except TypeError:

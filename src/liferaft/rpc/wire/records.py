@@ -113,11 +113,10 @@ def _field_hints(cls: type, hint: Any) -> dict[str, Any]:
     """Return the annotations of a class, with the values of its type variables."""
     bindings = bindings_by_class(cls, typing.get_args(hint))
     hints = hints_of(cls)
-    owners = {
-        name: owner
-        for owner in reversed(cls.__mro__)
-        for name in getattr(owner, "__annotations__", ())
-    }
+    # A TypedDict copies the annotations of its bases, which are not in its `__mro__`. `bindings`
+    # has each base after the classes that derive from it.
+    classes = bindings if hasattr(cls, "__required_keys__") else reversed(cls.__mro__)
+    owners = {name: owner for owner in classes for name in getattr(owner, "__annotations__", ())}
     return {name: substitute(hints[name], bindings.get(owners[name], {})) for name in hints}
 
 
@@ -231,7 +230,19 @@ def _typed_dict_layout(cls: Any, hint: Any) -> Layout:
         Field(name, each, marks.get(typing.get_origin(each), name in cls.__required_keys__))
         for name, each in _field_hints(cls, hint).items()
     ]
-    return Layout(dict, fields, dict, read=dict.get)
+    # msgspec would not replace the type variables of a base.
+    is_native = not any(map(typing.get_args, _bases_with_fields(cls)))
+    return Layout(dict, fields, dict, read=dict.get, is_native=is_native)
+
+
+def _bases_with_fields(cls: Any) -> list[Any]:
+    """Return the direct and indirect bases of a TypedDict, with their type arguments."""
+    found = []
+    for base in getattr(cls, "__orig_bases__", ()):
+        origin = typing.get_origin(base) or base
+        if hasattr(origin, "__required_keys__"):
+            found += [base, *_bases_with_fields(origin)]
+    return found
 
 
 def _named_tuple_layout(cls: Any, hint: Any) -> Layout:
