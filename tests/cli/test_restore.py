@@ -5,16 +5,20 @@ import os
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import pytest
 
 import liferaft
 from liferaft.cli import main, snapshot
+from liferaft.ops.auto_join import AutoJoin
+from liferaft.ops.settings import NodeSettings, read_settings
 from liferaft.raft.types import Configuration
 from liferaft.recipes import Store
 from liferaft.recipes.todo import Todo
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import SnapshotHead, verify_snapshot, write_snapshot
+from liferaft.transport.memory import MemoryNetwork
 from tests.cli.harness import TODO
 from tests.cli.provisioned import NODES, Provisioned
 
@@ -78,6 +82,19 @@ def test_a_cluster_with_another_name_has_its_configured_peers(
 
     assert 0 == restore("n1", "--json")
     assert ["n1", "n2", "n3"] == json.loads(capsys.readouterr().out)["voters"]
+
+
+async def test_a_restored_node_does_not_add_itself_to_the_previous_cluster() -> None:
+    provision("n1", "n3", "n4")
+    assert 0 == restore("n4")
+    config = NodeSettings(**read_settings("cluster/n4/liferaft.toml")).node_config()
+    joining, disk = AutoJoin(config, MemoryNetwork(), "n2"), SystemDisk()
+    await joining.choose_identity(disk)
+    await disk.close()
+    unfounded = Mock(config=config, configuration=Configuration(()))
+
+    with patch.object(joining, "_ask_contacts", side_effect=AssertionError("it asks to join")):
+        await joining.join(unfounded)
 
 
 def test_root_does_not_restore_into_the_folder_of_another_user(

@@ -378,6 +378,30 @@ async def test_a_cluster_is_founded_when_all_founders_see_the_same_disks() -> No
         assert founding == FOUNDING
 
 
+async def test_a_restored_node_does_not_ask_former_members_in_its_peers(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Its successor may have the same address, and the log would call that address wrong."""
+    disk, answers = FaultyDisk(Random(1)), Answers(n2=founder("n2", origin="old 5 ab"))
+    directory = await open_directory(disk, "/data", Identity("blue", "n1"), disk_id="d1")
+    search = ClusterDiscovery(
+        replace(directory, origin="old 5 ab"),
+        founders=THREE,
+        addresses={"n0": "n2", "n1": "n1", "n2": "n2", "n3": "n3"},
+        disk=disk,
+        reach=answers.reach,
+        membership=answers,
+        on_joined=lambda _: None,
+        on_failure=lambda _: None,
+    )
+    search.start()
+    await asyncio.sleep(10)
+    await search.stop()
+
+    assert "node n3 at n3 does not answer" in caplog.text
+    assert "n0" not in caplog.text
+
+
 async def test_a_late_founder_joins_the_cluster_of_the_others() -> None:
     members = {"n1": "d1", "n2": "d2", "n3": "d3"}
     async with searching(Answers(n2=founder("n2", founding=FOUNDING, members=members))) as seat:
