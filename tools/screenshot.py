@@ -31,6 +31,7 @@ from liferaft.playground.app import playground_app
 from liferaft.playground.lessons import LESSONS
 from liferaft.recipes import KeyValue
 from liferaft.recipes.todo import TodoList
+from liferaft.transport.exposure import Exposure
 
 KILLS: Final = 5
 PAUSE: Final = 40.0
@@ -95,14 +96,18 @@ async def _steps(url: str, lesson: int) -> AsyncIterator[tuple[int, Page]]:
 
 
 async def _playground(picture: Path) -> None:
-    async with serving(playground_app(TodoList), "the playground", "127.0.0.1:0") as url:
+    async with serving(
+        playground_app(TodoList), Exposure(name="the playground"), "127.0.0.1:0"
+    ) as url:
         async for step, page in _steps(url, SHOWN[0]):
             if step == SHOWN[1]:
                 await page.screenshot(path=picture, full_page=True)
 
 
 async def _lessons(directory: Path) -> None:
-    async with serving(playground_app(TodoList), "the playground", "127.0.0.1:0") as url:
+    async with serving(
+        playground_app(TodoList), Exposure(name="the playground"), "127.0.0.1:0"
+    ) as url:
         for lesson in range(1, len(LESSONS) + 1):
             async for step, page in _steps(url, lesson):
                 await page.screenshot(path=directory / f"{lesson}-{step}.png", full_page=True)
