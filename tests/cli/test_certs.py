@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Protocol
 
 import pytest
+from cryptography import x509
 
 import liferaft
 from liferaft.cli import main
@@ -56,3 +57,15 @@ def test_existing_files_are_only_overwritten_with_force(
     assert ExitStatus.USAGE == main.run(["certs", "authority", directory])
     assert 0 == main.run(["certs", "authority", directory, "--force"])
     assert "make one with `liferaft certs authority`" in capsys.readouterr().err
+
+
+def test_a_certificate_that_is_issued_again_keeps_its_roles(tmp_path: Path) -> None:
+    issue = ["certs", "issue", str(tmp_path), "web", "--force"]
+    assert 0 == main.run(["certs", "authority", str(tmp_path)])
+    subjects = []
+    for options in (["--role=admin"], [], ["--role=client"]):
+        assert 0 == main.run([*issue, *options])
+        found = x509.load_pem_x509_certificate((tmp_path / "web.crt").read_bytes())
+        subjects.append(found.subject.rfc4514_string())
+
+    assert ["CN=web,OU=liferaft:admin"] * 2 + ["CN=web,OU=liferaft:client"] == subjects

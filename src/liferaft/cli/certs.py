@@ -68,7 +68,8 @@ def issue(
         Role that the certificate grants without a token, such as peer, admin or client; may be
         repeated.
     force
-        Replace an existing certificate. Running servers and clients load the new one.
+        Replace an existing certificate, and keep its roles unless --role is given. Running servers
+        and clients load the new one.
     """
     from liferaft.ops.certificates import issue_certificate  # noqa: PLC0415 - an optional extra
 

@@ -61,8 +61,9 @@ def issue_certificate(
 ) -> Path:
     """Issue a certificate for `hosts` (names and addresses) with `roles`, and return its path.
 
-    The certificate is valid for both clients and servers. Raises `ConfigurationError` if there is
-    no authority, if the name is taken and `force` is not set, or if a host is invalid.
+    The certificate is valid for both clients and servers. Without `roles`, it keeps those of the
+    certificate that it replaces. Raises `ConfigurationError` if there is no authority, if the name
+    is taken and `force` is not set, or if a host is invalid.
     """
     if not name or name == AUTHORITY or Path(name).name != name:
         raise ConfigurationError(f"{name!r} cannot be used as a file name: choose another name")
@@ -73,6 +74,10 @@ def issue_certificate(
     _check_free(certificate_path, key_path, force=force)
     key = ec.generate_private_key(ec.SECP256R1())
     units = [(NameOID.ORGANIZATIONAL_UNIT_NAME, ROLE_PREFIX + role) for role in roles]
+    if not roles and certificate_path.exists():
+        earlier = _load(certificate_path)[0].subject
+        found = earlier.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
+        units = [(each.oid, str(each.value)) for each in found]
     subject = x509.Name(x509.NameAttribute(*each) for each in (*units, (NameOID.COMMON_NAME, name)))
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key())
@@ -96,7 +101,6 @@ def renew_certificate(directory: Path, name: str, *, days: int, hosts: Sequence[
     path = _paths(directory, name)[0]
     old = _load(path)[0]
     known = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    units = old.subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
     copies = (directory / "replaced" / f"{name}.{number}.crt" for number in itertools.count(1))
     copy = next(each for each in copies if not each.exists())
     copy.parent.mkdir(exist_ok=True)
@@ -106,7 +110,6 @@ def renew_certificate(directory: Path, name: str, *, days: int, hosts: Sequence[
         name,
         hosts=list(dict.fromkeys([*(str(each.value) for each in known), *hosts])),
         days=days,
-        roles=[str(each.value).removeprefix(ROLE_PREFIX) for each in units],
         force=True,
     )
     return copy
