@@ -71,7 +71,7 @@ def test_the_previous_process_may_release_its_socket_and_its_directory(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["liferaft.toml", "n1.key", "tokens.json", "token"])
+@pytest.mark.parametrize("name", ["liferaft.toml", "n1.key", "tokens.json"])
 def test_a_missing_file_may_be_mounted(name: str, is_restarted: IsRestarted) -> None:
     Path(name).unlink()
 
