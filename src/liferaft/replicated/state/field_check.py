@@ -35,20 +35,22 @@ def default_digest(name: str, encoded: bytes) -> bytes:
 
 def field_defaults(hint: Any) -> frozenset[bytes]:
     """Return the digests of the constant defaults of all record fields in a type."""
-    fields: list[tuple[str, Field]] = []
+    fields: list[tuple[str, type, Field]] = []
 
     def note(struct: Any, layout: Layout) -> Any:
-        names = (f"{struct.__name__}.{key}" for key in struct.__struct_encode_fields__)
-        fields.extend(zip(names, layout.fields, strict=True))
+        for key, field in zip(struct.__struct_encode_fields__, layout.fields, strict=True):
+            fields.append((f"{struct.__name__}.{key}", layout.cls, field))
         return struct
 
     Compiler(is_exact=True, adapt=note).compile(hint)
     return frozenset(
-        default_digest(name, each) for name, field in fields for each in _encoded_defaults(field)
+        default_digest(name, each)
+        for name, owner, field in fields
+        for each in _encoded_defaults(owner, field)
     )
 
 
-def _encoded_defaults(field: Field) -> list[bytes]:
+def _encoded_defaults(owner: type, field: Field) -> list[bytes]:
     """Return the forms in which a snapshot may have the default of a field."""
     factory: Any = field.factory
     is_constant = factory is None or factory in _CONSTANT_FACTORIES or _returns_literal(factory)
@@ -56,7 +58,7 @@ def _encoded_defaults(field: Field) -> list[bytes]:
         return []
     default = field.default if factory is None else factory()
     try:
-        packed = Compiler(is_exact=True).compile(field.hint).pack(default)
+        packed = Compiler(is_exact=True).compile_field(owner, field.name, field.hint).pack(default)
         # In `price: float = 0`, the default becomes 0.0 when the record passes through a call.
         return [encode(packed), *([encode(float(packed))] if type(packed) is int else [])]
     except ENCODING_ERRORS:
