@@ -75,9 +75,13 @@ def test_the_node_that_times_out_first_is_elected(
     cluster = simulated_cluster(Bank)
     cluster.sleep(2)
     old = cluster.run(cluster.wait_leader)
-    node_id = [each for each in cluster.nodes if each != old][chosen]
+    followers = [each for each in cluster.nodes if each != old]
+    node_id = followers[chosen]
     cluster.kill(old)
-    cluster.sleep(0.3)  # Until the election timeout has passed, a follower refuses to vote.
+    # Until the election timeout has passed, a follower refuses to vote. Neither may win meanwhile.
+    reconnect = cluster.world.network.cut(*zip(followers, reversed(followers), strict=True))
+    cluster.sleep(0.3)
+    reconnect()
     cluster.time_out(node_id)
 
     assert node_id == cluster.run(cluster.wait_leader)

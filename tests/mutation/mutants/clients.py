@@ -223,7 +223,7 @@ MUTANTS = (
     Mutant(
         "replay_in_a_new_environment",
         Edit(
-            "VersionGate.difference", "self.report.environment not in active.environments", "False"
+            "VersionGate._difference", "self.report.environment not in active.environments", "False"
         ),
         failure=46,
         test="test_after_a_crash_no_entry_is_replayed_in_a_new_environment",
