@@ -165,5 +165,7 @@ async def _watch(address: str, keys: range, connections: int) -> None:
 
 if __name__ == "__main__":
     first, end, step, count = map(int, sys.argv[2:])
+    # On a busy machine, some watches would always be renewing, and could not be counted as waiting.
+    vars(sys.modules[liferaft.watch.__module__])["RENEW_INTERVAL"] = 10 * TIMEOUT
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(_watch(sys.argv[1], range(first, end, step), count))

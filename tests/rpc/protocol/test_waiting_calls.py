@@ -91,17 +91,16 @@ def test_waiting_queries_return_a_few_at_a_time_and_after_the_commands() -> None
         batches.append(len(numbers))
         client.give(*(wire.Working(number, is_waiting=True) for number in numbers))
         queries = client.sent()
-    assert [128] * 7 + [104] == batches
+    assert [256, 256, 256, 232] == batches
 
 
 def test_a_query_that_has_not_returned_yet_ends_at_its_deadline() -> None:
     client = ManualClient()
     client.bind(is_durable=True)
-    for deadline in [None] * 200 + [0.2]:
+    for deadline in [None] * 300 + [0.2]:
         client.give(wire.Working(client.call(VALUE, deadline).number, is_waiting=True))
     client.protocol.connection_lost(ConnectionLost("reset"))
     client.bind(is_durable=True)
 
-    client.pass_time(0.2)
-
+    assert [] == numbers_of([frame for _, frame in client.pass_time(0.3)]), "none is resent early"
     assert [DeadlineExceeded] == [type(outcome) for _, outcome in client.protocol.answers]

@@ -404,7 +404,8 @@ class OutgoingCalls(Generic[WaiterT]):
         """Send the next waiting queries that the server does not have."""
         while call := self.waiting.take_missing(self.session.pending):
             self.session.take_over(call)
-            self._send_call(call, self.round_trip.interval, now)
+            # The server is busy with the others, and early repetitions would multiply its work.
+            self._send_call(call, max(self.round_trip.interval, BACKOFF_MAX), now)
             due = call.due(now, is_sending=True)
             if due is not None and (self.due is None or due < self.due):
                 self.due = due

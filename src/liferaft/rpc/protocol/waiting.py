@@ -11,7 +11,7 @@ from liferaft.rpc.protocol.session import PendingCall, WaiterT
 LIST_INTERVAL: Final = 1.0
 """Seconds between two pings that list the waiting queries of a connection."""
 
-RETURNING_MAX: Final = 128
+RETURNING_MAX: Final = 256
 """The maximum number of waiting queries that were sent again, and that the server has neither
 answered nor reported as waiting. The others are sent as these are confirmed."""
 
