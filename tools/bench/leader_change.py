@@ -6,6 +6,7 @@ module, so that they do not delay the client whose calls are measured.
 
 import asyncio
 import contextlib
+import os
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -24,7 +25,9 @@ TIMEOUT: Final = 90.0
 """Seconds after which the watches count as not returned, and a call as failed."""
 
 CONNECTIONS_PER_PROCESS: Final = 2_500
-CONNECTED_AT_ONCE: Final = 100
+STARTED_AT_ONCE: Final = 200
+"""Connections and watches are started in groups of this size."""
+
 CALL_INTERVAL: Final = 0.01
 QUIET_SECONDS: Final = 2.0
 """Seconds for which the calls continue after all watches are back, to notice late elections."""
@@ -148,19 +151,24 @@ async def _calling(
 async def _watch(address: str, keys: range, connections: int) -> None:
     """Watch the keys until stdin is closed."""
 
+    starting = asyncio.Semaphore(STARTED_AT_ONCE)
+
     async def follow(board: Board, key: int) -> None:
-        async for _ in liferaft.watch(board.value, key):
-            pass
+        values = liferaft.watch(board.value, key)
+        await anext(values)
+        starting.release()
+        await anext(values)
 
     boards: list[Board] = []
-    while left := min(connections - len(boards), CONNECTED_AT_ONCE):
+    while left := min(connections - len(boards), STARTED_AT_ONCE):
         connecting = (liferaft.aconnect(Board, address, timeout=TIMEOUT) for _ in range(left))
         boards += await asyncio.gather(*connecting)
     async with asyncio.TaskGroup() as tasks:
         for number, key in enumerate(keys):
+            await starting.acquire()
             tasks.create_task(follow(boards[number % connections], key))
         await asyncio.to_thread(sys.stdin.read)
-        sys.exit()
+        os._exit(0)  # Cancelling the watches would take seconds.
 
 
 if __name__ == "__main__":
