@@ -7,8 +7,9 @@ from typing import Protocol
 import pytest
 
 import liferaft
+from liferaft.cluster.engine.apply_queue import Halt
 from liferaft.cluster.upgrades.state_transfer import StateTransfer
-from liferaft.errors import LiferaftError, Refused, RemoteError
+from liferaft.errors import CannotApply, LiferaftError, Refused, RemoteError
 from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.world import Settings
@@ -204,6 +205,17 @@ def test_the_last_node_with_the_old_code_leaves_its_state_to_the_others(
     cluster.run(stop_in_order(cluster, old))
 
     assert 510 == cluster.run(cluster.stub(Till, "Till", timeout=30.0).sell(100))
+
+
+def test_a_source_that_has_ended_meanwhile_is_given_up_within_seconds(
+    cluster: SimulatedCluster,
+) -> None:
+    transfer = cluster.world.nodes["n1"]._state_transfer
+    cluster.kill("n2")
+    began = cluster.now
+
+    assert not cluster.run(transfer._take_state("n2", Halt(1, CannotApply("other code"))))
+    assert cluster.now - began < 10
 
 
 def test_without_a_majority_that_runs_the_same_code_no_commands_are_taken(

@@ -171,6 +171,10 @@ class StateTransfer:
 
     async def _take_state(self, source: NodeId, halt: Halt) -> bool:
         """Fetch and install a snapshot from the member `source`; return True on success."""
+        # The member may have ended while another one was tried. Its offer would then take the whole
+        # of `OFFER_SECONDS_MAX` to fail.
+        if await applied_index_of(self._reach, source, self._cluster()) is None:
+            return False
         try:
             with deadline(OFFER_SECONDS_MAX):
                 async with self._reach(source) as stub:
