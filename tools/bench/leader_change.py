@@ -150,7 +150,6 @@ async def _calling(
 
 async def _watch(address: str, keys: range, connections: int) -> None:
     """Watch the keys until stdin is closed."""
-
     starting = asyncio.Semaphore(STARTED_AT_ONCE)
 
     async def follow(board: Board, key: int) -> None:
