@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import os
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, Literal
@@ -149,7 +150,7 @@ async def _calling(
 
 
 async def _watch(address: str, keys: range, connections: int) -> None:
-    """Watch the keys until stdin is closed."""
+    """Watch the keys, whose values never change."""
     starting = asyncio.Semaphore(STARTED_AT_ONCE)
 
     async def follow(board: Board, key: int) -> None:
@@ -166,12 +167,16 @@ async def _watch(address: str, keys: range, connections: int) -> None:
         for number, key in enumerate(keys):
             await starting.acquire()
             tasks.create_task(follow(boards[number % connections], key))
-        await asyncio.to_thread(sys.stdin.read)
-        os._exit(0)  # Cancelling the watches would take seconds.
+
+
+def _exit_with_stdin() -> None:
+    sys.stdin.read()
+    os._exit(0)  # Cancelling the watches would take seconds.
 
 
 if __name__ == "__main__":
     first, end, step, count = map(int, sys.argv[2:])
+    threading.Thread(target=_exit_with_stdin, daemon=True).start()
     # On a busy machine, some watches would always be renewing, and could not be counted as waiting.
     vars(sys.modules[liferaft.watch.__module__])["RENEW_INTERVAL"] = 10 * TIMEOUT
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
