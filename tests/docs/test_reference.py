@@ -5,13 +5,13 @@ import io
 import json
 import re
 import struct
+import sys
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
-import zstandard
 
 import liferaft
 from liferaft import errors
@@ -24,6 +24,11 @@ from liferaft.storage.checksum import checksum
 from liferaft.testing.local import LocalClusterFactory
 from tests.docs.pages import PAGES, ROOT
 from tools import cli_reference
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
 
 
 def rows(page: str, section: str = "") -> list[list[str]]:
@@ -152,9 +157,7 @@ def section_kinds_in(snapshot: io.BytesIO) -> set[int]:
     outer = read("File header", snapshot)
     head = json.loads(snapshot.read(outer["length"]))
     assert ["cluster_id", "index", "term", "configuration"] == list(head)
-    state = io.BytesIO(
-        zstandard.ZstdDecompressor().decompressobj().decompress(snapshot.read()[:-4])
-    )
+    state = io.BytesIO(zstd.decompress(snapshot.read()[:-4]))
     previous = read("State header", state)
     assert {(b"LIFESNAP", 1)} == {(each["magic"], each["version"]) for each in (outer, previous)}
     kinds: set[int] = set()

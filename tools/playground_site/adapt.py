@@ -7,23 +7,12 @@ import sys
 import time
 import types
 import warnings
-from typing import Any
 
 # The simulator never asks for the limits of the process.
 sys.modules["resource"] = types.ModuleType("resource")
 
 # The constant exists, but reading that clock raises OSError.
 vars(time).pop("CLOCK_BOOTTIME", None)
-
-# Python 3.14 has zstd, with nearly the same methods as the package zstandard.
-zstd: Any = importlib.import_module("compression.zstd")
-zstandard: Any = types.ModuleType("zstandard")
-zstandard.ZstdError = zstd.ZstdError
-zstandard.ZstdCompressor = lambda level: types.SimpleNamespace(
-    compressobj=lambda: zstd.ZstdCompressor(level)
-)
-zstandard.ZstdDecompressor = lambda: types.SimpleNamespace(decompressobj=zstd.ZstdDecompressor)
-sys.modules["zstandard"] = zstandard
 
 # The checksums are computed in Python, which is fast enough for these small logs.
 warnings.filterwarnings("ignore", module="google_crc32c")

@@ -11,15 +11,20 @@ defined in `liferaft.replicated`.
 """
 
 import struct
+import sys
 from collections.abc import Iterable, Iterator
 
 import msgspec
-import zstandard
 
 from liferaft.errors import DamagedSnapshot, DataDirectoryError
 from liferaft.raft.types import Configuration, Snapshot
 from liferaft.storage.checksum import checksum
 from liferaft.storage.disk import Disk, File, sync
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
 
 MAGIC = b"LIFESNAP"
 VERSION = 1
@@ -92,7 +97,7 @@ def write_snapshot(
         writer = _Writer(file, path)
         encoded = msgspec.json.encode(head)
         writer.write(_PRELUDE.pack(MAGIC, VERSION, len(encoded)) + encoded)
-        compressor = zstandard.ZstdCompressor(level=_ZSTD_LEVEL).compressobj()
+        compressor = zstd.ZstdCompressor(level=_ZSTD_LEVEL)
         for chunk in _slices(state):
             if data := compressor.compress(chunk):
                 writer.write(data)
@@ -166,14 +171,14 @@ def read_state(disk: Disk, path: str) -> Iterator[bytes]:
     try:
         _, start = _read_head(file, path)
         end = file.size() - _CHECKSUM.size
-        decompressor = zstandard.ZstdDecompressor().decompressobj()
+        decompressor = zstd.ZstdDecompressor()
         for offset in range(start, end, _SLICE_BYTES):
             piece = decompressor.decompress(file.read(offset, min(_SLICE_BYTES, end - offset)))
             if piece:
                 yield piece
         if not decompressor.eof:
             raise _damaged(path, "its state is incomplete")
-    except zstandard.ZstdError as error:
+    except zstd.ZstdError as error:
         raise _damaged(path, f"its state cannot be decompressed ({error})") from error
     finally:
         file.close()
