@@ -254,7 +254,7 @@ def nested(levels: int, *, padding: int = 0) -> bytes:
 def test_the_nesting_depth_of_a_frame_is_limited(padding: int) -> None:
     """An accepted frame is decoded again deeper in the call stack, where less stack is left."""
     decode_frame(nested(NESTING_MAX, padding=padding))
-    for levels in (700, 900, 990, 10_000):
+    for levels in (257, 700, 990, 10_000):
         with pytest.raises(ProtocolError, match="nested"):
             decode_frame(nested(levels, padding=padding))
 

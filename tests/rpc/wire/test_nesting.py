@@ -1,3 +1,6 @@
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
 import msgspec
 import pytest
 from hypothesis import given
@@ -19,12 +22,6 @@ def call(*arguments: object) -> bytes:
 
 def nested(depth: int, innermost: bytes = b"\x01") -> msgspec.Raw:
     return msgspec.Raw(b"\x91" * depth + innermost)
-
-
-@pytest.fixture(params=["by the limit", "by rows"], autouse=True)
-def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Check the nesting of frames as on Python up to 3.13, and as on 3.14 and later."""
-    monkeypatch.setattr(nesting, "_HAS_FIXED_LIMIT", request.param == "by the limit")
 
 
 KINDS = {
@@ -90,14 +87,14 @@ def test_a_tail_too_short_to_exceed_the_depth_limit_is_not_counted() -> None:
 @pytest.mark.parametrize("head", [b"\x91", b"\xdc\x00\x01", b"\xdd\x00\x00\x00\x01"])
 @pytest.mark.parametrize("beside", ["", LONG, LONG[:4_000], LONG * 20])
 def test_the_depth_limit_is_exact_for_each_array_format(head: bytes, beside: str) -> None:
-    assert not is_nested_too_deep(call(beside, msgspec.Raw(head * (NESTING_MAX - 8) + b"\x01")))
-    assert is_nested_too_deep(call(beside, msgspec.Raw(head * 700 + b"\x01")))
+    assert not is_nested_too_deep(call(beside, msgspec.Raw(head * 254 + b"\x01")))
+    assert is_nested_too_deep(call(beside, msgspec.Raw(head * 255 + b"\x01")))
 
 
 @pytest.mark.parametrize("head", [b"\x81\xa1k", b"\xde\x00\x01\xa1k", b"\xdf\x00\x00\x00\x01\xa1k"])
 def test_the_depth_limit_is_exact_for_each_map_format(head: bytes) -> None:
-    assert not is_nested_too_deep(call(LONG, msgspec.Raw(head * (NESTING_MAX - 8) + b"\x01")))
-    assert is_nested_too_deep(call(LONG, msgspec.Raw(head * 700 + b"\x01")))
+    assert not is_nested_too_deep(call(LONG, msgspec.Raw(head * 254 + b"\x01")))
+    assert is_nested_too_deep(call(LONG, msgspec.Raw(head * 255 + b"\x01")))
 
 
 @pytest.mark.parametrize("times", [1, 20])
@@ -150,33 +147,45 @@ def test_the_depth_of_a_row_adds_to_the_depth_of_its_contents() -> None:
     assert is_nested_too_deep(call(nested(5, bytes(innermost))))
 
 
-def test_the_limit_does_not_depend_on_the_stack_of_the_first_check() -> None:
-    def check_below(levels: int) -> bool:
-        # `any` is written in C, so each level also takes room on the C stack.
-        return any(map(check_below, [levels - 1])) if levels else is_nested_too_deep(deep)
+@pytest.mark.parametrize("recursion_limit", [200, 1_000, 100_000])
+def test_the_limit_does_not_depend_on_the_recursion_limit(recursion_limit: int) -> None:
+    frames = [call(nested(levels)) for levels in (254, 255, 50_000)]
+    before = sys.getrecursionlimit()
+    sys.setrecursionlimit(recursion_limit)
+    try:
+        found = [*map(is_nested_too_deep, frames)]
+    finally:
+        sys.setrecursionlimit(before)
 
-    deep = call(nested(601))
-    nesting._spare.cache_clear()
-
-    assert check_below(10)
-    assert check_below(0)
+    assert [False, True, True] == found
 
 
-def test_the_bytes_scanned_are_linear_in_the_frame_size(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    bytes_seen = 0
+def test_a_hostile_frame_does_not_overflow_the_stack_of_a_thread() -> None:
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(is_nested_too_deep, call(nested(10_000_000))).result()
 
-    def rows(part: bytes) -> list[msgspec.Raw]:
-        nonlocal bytes_seen
-        bytes_seen += len(part)
-        return msgspec.msgpack.decode(part, type=list[msgspec.Raw])
 
-    monkeypatch.setattr(nesting, "_rows", rows)
-    frame = call(msgspec.Raw(b"\x91" * 200 + encode(list(range(20_000)))))
+def test_an_empty_container_is_a_level() -> None:
+    for empty in (b"\x90", b"\x80", b"\xdc\x00\x00"):
+        assert not is_nested_too_deep(b"\x91" * 255 + empty)
+        assert is_nested_too_deep(b"\x91" * 256 + empty)
 
-    assert not is_nested_too_deep(frame)
-    assert bytes_seen <= 8 * len(frame)
+
+def test_a_map_key_can_be_too_deep() -> None:
+    assert is_nested_too_deep(b"\x81" * 257 + b"\x01" * 258)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        b"\xa1\xff",  # not UTF-8
+        b"\xd4\xff\x00",  # a timestamp with an invalid length
+        b"\xdd\xff\xff\xff\xff",  # more elements than the frame has bytes
+        b"\xdf\xff\xff\xff\xff",
+    ],
+)
+def test_an_invalid_value_does_not_hide_the_nesting_after_it(value: bytes) -> None:
+    assert is_nested_too_deep(b"\x92" + value + b"\x91" * 300 + b"\x01")
 
 
 def test_container_bytes_inside_a_long_string_are_ignored() -> None:
@@ -193,3 +202,4 @@ def test_a_truncated_frame_is_left_for_the_decoder_to_refuse() -> None:
     assert not is_nested_too_deep(call(LONG)[:-10])
     assert not is_nested_too_deep(call(*range(20_000))[:-10])
     assert not is_nested_too_deep(b"\xdb\xff" * 200)
+    assert not is_nested_too_deep(b"\x92\xc1" + b"\x91" * 300)

@@ -15,5 +15,5 @@ docs/reference/wire.md describes the format for other implementations. The modul
 - `constraints`: the bounds, lengths and patterns in `Annotated`
 - `buffers`: sends large buffers without copying them
 - `call_limits`: refuses a call whose arguments together are too large, before it is sent
-- `nesting`: refuses frames that are nested too deeply for the decoder
+- `nesting`: refuses frames that are nested too deeply
 """
