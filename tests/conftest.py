@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -12,6 +13,31 @@ load_profile()
 
 # A shell starts background jobs with SIGINT ignored, and test processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+NEED_MORE_TOOLS = {
+    Path(__file__).parent / name
+    for name in (
+        "dashboard/test_page.py",
+        "deploy/test_kubernetes.py",
+        "docs/test_site.py",
+        "etcd/test_gateway.py",
+        "playground/test_page.py",
+        "tools/test_picture.py",
+    )
+}
+"""Modules that import packages which `make test` does not install. All their tests are slow."""
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import those modules if slow tests are deselected. None leaves it to other rules."""
+    is_fast = config.getoption("markexpr").startswith("not slow")
+    return True if is_fast and collection_path in NEED_MORE_TOOLS else None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Without this mark, a test in such a module would run in neither target."""
+    if item.path in NEED_MORE_TOOLS:
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

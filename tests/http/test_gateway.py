@@ -12,7 +12,6 @@ import httpx
 import hypothesis
 import msgspec
 import pytest
-import schemathesis
 from fastapi import FastAPI
 from openapi_spec_validator import validate
 from starlette.applications import Starlette
@@ -345,6 +344,8 @@ def test_the_openapi_document_describes_the_interface(gateway: Gateway) -> None:
 
 @pytest.mark.slow
 def test_responses_agree_with_the_openapi_document(gateway: Gateway) -> None:
+    import schemathesis  # `make test` does not install it
+
     document = gateway.openapi()
     del document["paths"]["/todo/total"]  # schemathesis does not generate lines of JSON
     for path in document["paths"].values():
