@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -22,3 +23,13 @@ def test_the_tests_that_the_workflow_names_exist() -> None:
 
     assert paths
     assert [] == [path for path in paths if not (ROOT / path).exists()]
+
+
+def test_the_workflow_tests_each_python_of_the_classifiers() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    supported = re.findall(r"Python :: (3\.\d+)", " ".join(project["classifiers"]))
+    workflow = WORKFLOW.read_text(encoding="utf-8")
+    (all_tests,) = re.findall(r"image: python:([\d.]+)", workflow)
+    (matrix,) = re.findall(r"python: \[(.*)\]", workflow)
+
+    assert supported == [all_tests, *re.findall(r"[\d.]+", matrix)]

@@ -44,18 +44,18 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.12", "3.13"]
+        python: ["3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: make test
+      - run: make demo test
 
   packages:
     name: Linux, source distribution and wheel
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
@@ -64,6 +64,8 @@ jobs:
             3.11
             3.12
             3.13
+            3.14
+            3.15
       - run: make release-check
 
   other-systems:
@@ -80,11 +82,11 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
-      - name: Install liferaft and the development tools
+          python-version: "3.15"
+      - name: Install liferaft and the tools of the fast tests
         run: |
           python -m pip install --upgrade 'pip>=25.1'
-          python -m pip install -c constraints.txt -e '.[all]' --group dev
+          python -m pip install -c constraints.txt -e '.[all]' --group test
       # The other directories have tests that use /proc, signals, fork or Unix sockets.
       - name: Test Raft, clients, servers and the simulator
         run: >-
