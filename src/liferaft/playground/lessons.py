@@ -233,6 +233,7 @@ def _election(sim: Simulation) -> Script:
     )
     yield lambda: sim.traffic.find("PreVote")
     first = sim.traffic.find("PreVote")[0].source
+    sim.perform(StopTimers())  # A second candidate could win, and the texts name the first one.
     yield MIDWAY
     yield Text(
         f"The timer of {first} has expired first. {first} asks the others whether they would vote"
@@ -253,6 +254,7 @@ def _election(sim: Simulation) -> Script:
         "Count the votes",
     )
     yield _has_role(sim, first, "leader")
+    sim.perform(StopTimers(is_stopped=False))
     yield MIDWAY
     yield Text(
         f"{first} became the leader when it had counted 3 votes. Why a majority? Two leaders of"
