@@ -138,7 +138,11 @@ async def hold_briefly(
 def test_a_lock_is_free_after_acquire_was_cancelled_at_any_await(seed: int) -> None:
     with SimulatedCluster(Lock, seed=seed) as cluster:
         draw = cluster.world.random("schedule")
-        holder, lock = cluster.stub(Lock), cluster.stub(Lock)
+        holder = cluster.stub(Lock)
+        # The first session brings the active code. Two such entries overload the smallest queue.
+        cluster.run(holder.claim("holder"))
+        cluster.run(holder.release("holder"))
+        lock = cluster.stub(Lock)
 
         async def cancel_at(step: str, delay: float, *, is_released: bool) -> None:
             steps: list[str] = []
