@@ -36,6 +36,7 @@ _VERSION: Final = 4
 
 _IDENTITY: Final = "identity"
 _LOCK: Final = "lock"
+SNAPSHOTS_DIRECTORY: Final = "snapshots"
 PEERS_FILE: Final = "peers"
 # The suffix of a file that is still being written. The file is renamed when it is complete.
 NEW_SUFFIX: Final = ".new"
@@ -224,6 +225,13 @@ def _bind(disk: Disk, path: str, identity: Identity, disk_id: str) -> _Content:
     if not has_identity(disk, path):
         if segment_numbers(disk.names(path)):
             raise _identity_missing(path)
+        snapshots = f"{path}/{SNAPSHOTS_DIRECTORY}"
+        if disk.exists(snapshots) and disk.names(snapshots):
+            # As a new node, it would found a cluster with others that lack this state.
+            raise DataDirectoryError(
+                f"{path} has snapshots but no file {_IDENTITY!r}. A restore was probably"
+                " interrupted: repeat `liferaft snapshot restore` with --replace"
+            )
         return write_identity(disk, path, identity, disk_id=disk_id)
     content = _read(disk, path)
     found = Identity(content.cluster_id, content.node_id)

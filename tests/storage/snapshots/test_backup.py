@@ -81,6 +81,17 @@ async def test_a_full_disk_leaves_the_old_data_in_place() -> None:
     assert before == disk.image()
 
 
+async def test_a_restored_snapshot_without_its_identity_starts_no_node() -> None:
+    disk = disk_with(await used_files())
+    restore(disk)
+    disk.forget("/data/identity")
+
+    with pytest.raises(DataDirectoryError, match="restore was probably interrupted"):
+        await open_directory(disk, "/data", OWNER, disk_id="new")
+    restore(disk)
+    (await open_directory(disk, "/data", OWNER, disk_id="new")).close()
+
+
 async def test_an_interrupted_restore_loses_no_file_and_starts_no_partial_node() -> None:
     files, outcomes = await used_files(), set()
     for seed in range(60):

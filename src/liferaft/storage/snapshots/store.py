@@ -33,7 +33,7 @@ from liferaft.errors import (
     StorageError,
 )
 from liferaft.raft.types import Configuration, EntryId, Snapshot
-from liferaft.storage.directory import NEW_SUFFIX, rejoin_advice
+from liferaft.storage.directory import NEW_SUFFIX, SNAPSHOTS_DIRECTORY, rejoin_advice
 from liferaft.storage.disk import (
     Disk,
     File,
@@ -63,7 +63,6 @@ Otherwise a node that fetches slowly would never get a complete snapshot, becaus
 replace each one that it has begun to fetch.
 """
 
-_DIRECTORY = "snapshots"
 _SUFFIX = ".snapshot"
 _FETCHED_SUFFIX = ".fetched"
 _DAMAGED_SUFFIX = ".damaged"
@@ -74,7 +73,7 @@ _log = logging.getLogger("liferaft.storage")
 
 def snapshot_directory(directory: str) -> str:
     """Return the directory of the snapshots in a data directory."""
-    return f"{directory}/{_DIRECTORY}"
+    return f"{directory}/{SNAPSHOTS_DIRECTORY}"
 
 
 def snapshot_name(snapshot: Snapshot | SnapshotHead) -> str:
