@@ -61,6 +61,16 @@ def test_all_nodes_take_the_voters_from_the_backup_although_their_peers_differ(f
         assert (PRESENT, ("n2",)) == (members.addresses, members.retired)
 
 
+def test_an_address_that_differs_from_the_backup_is_named(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    provision("n1", "n2", "n3")
+
+    assert 0 == restore("n1", "--peers=n1=h1:7400,n3=elsewhere:7400")
+    (warning,) = (line for line in capsys.readouterr().err.splitlines() if "backup has" in line)
+    assert "n3 at h3:7400, but this node will look for it at elsewhere:7400" in warning
+
+
 def test_a_node_that_is_newer_than_the_backup_says_how_to_name_the_voters(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

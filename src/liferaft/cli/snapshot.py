@@ -153,6 +153,14 @@ def restore(
     lines += [f"  {node} at {address}" for node, address in configuration.addresses]
     lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
     report(json, restored, "\n".join(lines))
+    stored = dict(head.configuration.addresses) if head.cluster_id == identity.cluster_id else {}
+    for node, address in configuration.addresses:
+        if stored.get(node, address) != address:
+            print(
+                f"Warning: the backup has {node} at {stored[node]}, but this node will look for it"
+                f" at {address}. If that is wrong, correct its peers before you start it.",
+                file=sys.stderr,
+            )
     print(RESTORE_WARNING, file=sys.stderr)
     print(
         f"Warning: the backup locks out {', '.join(configuration.revoked) or 'no name'}. Later"
