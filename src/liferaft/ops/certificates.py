@@ -171,16 +171,21 @@ def check_hosts(hosts: Sequence[str]) -> None:
         _host_name(host)
 
 
-def expiry_wall(*files: str) -> float:
-    """Return when the first certificate in one of these files expires, in seconds since 1970.
+def expiry_wall(certificate: str, authority: str) -> float:
+    """Return when a certificate or its authority expires, in seconds since 1970.
 
-    Empty names are skipped. Raises `OSError`, and `ConfigurationError` for an invalid file.
+    The arguments are paths, and `authority` may be empty. Raises `OSError`, and
+    `ConfigurationError` for an invalid file.
     """
     try:
-        first = [x509.load_pem_x509_certificate(Path(each).read_bytes()) for each in files if each]
+        own = x509.load_pem_x509_certificate(Path(certificate).read_bytes())
+        trusted = x509.load_pem_x509_certificates(Path(authority).read_bytes()) if authority else []
     except ValueError as error:
-        raise ConfigurationError(f"{' or '.join(files)} holds no certificate") from error
-    return min(each.not_valid_after_utc.timestamp() for each in first)
+        raise ConfigurationError(f"{certificate} or {authority} holds no certificate") from error
+    # During a change of the authority, its file has the new one first, and the old one may still
+    # be the issuer.
+    issuers = [each for each in trusted if each.subject == own.issuer] or trusted
+    return min(each.not_valid_after_utc.timestamp() for each in (own, *issuers[:1]))
 
 
 def _certificate(
