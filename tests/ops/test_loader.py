@@ -48,3 +48,14 @@ def test_an_exception_of_the_users_module_is_shown(
 
     with pytest.raises(ConfigurationError, match="raised RuntimeError: no disk"):
         load_objects(["broken_module_of_a_user:Thing"])
+
+
+def test_a_module_that_exits_is_a_wrong_configuration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its status 1 would tell a supervisor that the node was removed."""
+    (tmp_path / "exiting.py").write_text("import sys\nsys.exit('no database')\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    with pytest.raises(ConfigurationError, match="raised SystemExit: no database"):
+        load_objects(["exiting:Shop"])

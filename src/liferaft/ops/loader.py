@@ -56,7 +56,7 @@ def find_named(path: str) -> object:
         raise ConfigurationError(
             f"{path!r}: there is no module {error.name!r} in the current directory or installed"
         ) from error
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         # The user's module may raise anything; the message shows it.
         raise ConfigurationError(
             f"{path!r}: importing {module_name} raised {type(error).__name__}: {error}"
