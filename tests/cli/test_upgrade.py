@@ -46,6 +46,8 @@ def check(name: str, data: Path, old: Path = ROOT) -> int:
         ("Pretending", "Till.sell(100) has a different result\n  old class: 100\n  new class: 110"),
         ("Strict", "Strict.sell(customer) has no default, and the sender lacks it"),
         ("Printing", "Till.sell was removed"),
+        ("Reduced", "was removed\nthe new class loads and migrates the state"),
+        ("Printing", "\nthe snapshot has Printing.sum"),
         ("Retyped", "the snapshot's Retyped.sum does not fit the class"),
         ("FailingUndeclared", "liferaft_upgrade raises ZeroDivisionError"),
         ("Impatient", "the final state differs in Till.sum, the timers"),

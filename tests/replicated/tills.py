@@ -100,6 +100,16 @@ class Retyped(Till):
         self.sum = ""
 
 
+class Reduced:
+    """Has the state of `Till`, and only one of its methods."""
+
+    def __init__(self) -> None:
+        self.sum: int = 0
+
+    def sell(self, price: int) -> int:
+        return price
+
+
 class Extended(Till):
     """Adds an attribute, and allows more values for another one."""
 

@@ -169,8 +169,9 @@ def check_upgrade(
             on_step(f"checking the new code for {checked}; names of objects are not checked")
         is_compared = can_execute(ids_of(machine.versions.own), ids_of(recording.active.classes))
         report = Report(None, recording.base + 1, recording.last, "")
-        if problem := _interface_problems(machine, recording.active):
-            return replace(report, problem=problem)
+        broken_calls = _interface_problems(machine, recording.active)
+        if broken_calls and is_compared:
+            return replace(report, problem=broken_calls)  # The log could not be replayed.
         on_step("computing the present state with the old code")
         expected = _replay_old_code(copy, old_code, is_compared=is_compared)
         try:
@@ -190,6 +191,10 @@ def check_upgrade(
                 problem = _try_upgrade(machine, recording.last + 1)
         except (ConfigurationError, InvariantViolated) as error:
             problem = str(error)
+        if broken_calls:
+            # The operator may know that no client makes these calls, and must still learn whether
+            # the new class can start.
+            problem = f"{broken_calls}\n{problem or 'the new class loads and migrates the state'}"
         if problem:
             return replace(report, problem=problem)
         on_step("trying to go back to the old code")
