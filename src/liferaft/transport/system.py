@@ -106,7 +106,10 @@ def refusal_of(network: Network) -> str:
     if not isinstance(network, SystemNetwork):
         return ""
     if network.tls is None:
-        return ": it probably requires TLS, which this client does not use (tls=, --tls-authority)"
+        return (
+            ": it probably requires TLS, which this client does not use (tls=, --tls-authority, or"
+            " liferaft.Client(config=...) for a folder of `liferaft init`)"
+        )
     if not network.tls.certificate:
         return ": it probably requires a client certificate, and none is set (--tls-certificate)"
     return f": it probably does not accept the client certificate {network.tls.certificate}"
