@@ -53,6 +53,16 @@ def test_a_query_that_catches_the_interruption_is_interrupted_again(guard: Query
         guard.call(stubborn, ())
 
 
+def test_a_query_that_hides_the_interruption_has_no_result(guard: QueryGuard) -> None:
+    def partial_result() -> str:
+        with contextlib.suppress(QueryInterrupted):
+            spin()
+        return "incomplete"
+
+    with pytest.raises(QueryInterrupted):
+        guard.call(partial_result, ())
+
+
 @pytest.mark.slow
 def test_an_interruption_never_arrives_after_the_query(guard: QueryGuard) -> None:
     """The queries end at about the moment of their interruption, in code without Python frames."""

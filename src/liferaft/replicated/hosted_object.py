@@ -158,10 +158,7 @@ class ReplicatedObject:
         method.signature.arguments.decode(call.arguments, method.check)
 
     def execute(self, call: Call) -> CallFrame:
-        """Execute a method and return the encoded reply.
-
-        The reply to a query refers to a large result instead of copying it on the event loop.
-        """
+        """Execute a method and return the encoded reply."""
         method = self.methods.get(call.method)
         if method is None:
             missing = NoSuchObject(f"{self.name} has no method {call.method}")
@@ -169,13 +166,11 @@ class ReplicatedObject:
         signature, began = method.signature, self._clock()
         result: Any
         try:
+            if method.is_query:
+                return self._guard.call(self._execute_query, (signature, call))
             arguments = signature.arguments.decode(call.arguments, method.check)
             function = signature.implementation_in(self.instance)
-            if method.is_query:
-                if signature.keyword_only:
-                    function, arguments = signature.prepare(function, arguments), ()
-                result = self._guard.call(function, arguments)
-            elif method.is_unspecialized:
+            if method.is_unspecialized:
                 result = call_unspecialized(signature.prepare(function, arguments))
             elif signature.keyword_only:
                 result = signature.prepare(function, arguments)()
@@ -184,8 +179,6 @@ class ReplicatedObject:
             try:
                 if type(result) not in signature.result.plain:
                     result = signature.result.pack(result)
-                if method.is_query:
-                    return encode_reply(call.number, result)
                 return encode(Reply(call.number, result))
             except ENCODING_ERRORS as error:
                 raise signature.result.error(error) from error
@@ -203,6 +196,23 @@ class ReplicatedObject:
             method.seconds += (seconds := self._clock() - began)
             if seconds > self._election_timeout:
                 self._log_slow("query" if method.is_query else "command", call.method, seconds)
+
+    def _execute_query(self, signature: MethodSignature, call: Call) -> CallFrame:
+        """Do the parts of a query that may be interrupted: decode, call the method, and encode.
+
+        The reply refers to a large result instead of copying it on the event loop.
+        """
+        arguments = signature.arguments.decode(call.arguments)
+        function = signature.implementation_in(self.instance)
+        if signature.keyword_only:
+            function, arguments = signature.prepare(function, arguments), ()
+        result = function(*arguments)
+        try:
+            if type(result) not in signature.result.plain:
+                result = signature.result.pack(result)
+            return encode_reply(call.number, result)
+        except ENCODING_ERRORS as error:
+            raise signature.result.error(error) from error
 
     def execute_timer(self, timers: Timers, timer: TimerCall) -> None:
         """Execute the method of a timer. No client waits for it, so any exception is logged."""

@@ -13,11 +13,13 @@ import ctypes
 import math
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final, TypeVar
 
 from typing_extensions import override
 
 from liferaft.rpc.protocol.dispatch import Request
+
+ResultT = TypeVar("ResultT")
 
 QUERY_SECONDS_MAX: Final = 8.0
 """Seconds after which a query is interrupted. The error then arrives before a stub's default
@@ -48,12 +50,13 @@ class QueryInterrupted(BaseException):
 class QueryGuard:
     """The query that one state machine is executing, shared between two threads.
 
-    Invariant: `QueryInterrupted` is raised only inside `call`.
+    Clients are notified from `begin` to `end`. Invariant: `QueryInterrupted` is raised only inside
+    `call`, so the node logs and counts outside of it.
     """
 
     def __init__(self) -> None:
         self.requests: Iterable[Request] = ()
-        """The calls that wait for the running query. The event loop sets them before `call`."""
+        """The calls that wait for the running query."""
         # The thread that is inside a query. `check` passes this mutable value to the interpreter,
         # which reads it and sets the exception in one step. With a separate test, the query could
         # end between the two, and the exception would hit whichever code runs next.
@@ -62,19 +65,42 @@ class QueryGuard:
         self._lock = threading.Lock()
         # How long the running query has been observed; None until `check` has seen it.
         self._seconds: float | None = None
+        self._has_interrupted = False
 
-    def call(self, query: Callable[..., Any], arguments: Iterable[object]) -> Any:
-        """Call the method of a query, and return its result."""
+    def begin(self, requests: Iterable[Request]) -> None:
+        """Start to notify the clients of `requests`. The node must send no frame until `end`."""
+        self.requests = requests
+
+    def end(self) -> None:
+        """Stop notifying the clients."""
+        with self._lock:
+            self.requests, self._seconds = (), None
+
+    def call(self, query: Callable[..., ResultT], arguments: Iterable[object]) -> ResultT:
+        """Call `query`, and return its result.
+
+        `query` may stop at any line, so it must fill a cache only by storing a finished value.
+        After an interruption, this method raises `QueryInterrupted` whatever `query` has done with
+        the exception: decoders and pydantic convert it to an error about the value.
+        """
         try:
             try:
                 self._thread.value = threading.get_ident()
-                return query(*arguments)
+                result = query(*arguments)
             finally:
                 self._thread.value = _NO_THREAD
                 _raise_pending()
+        except BaseException as error:
+            if not self._has_interrupted or isinstance(error, QueryInterrupted):
+                raise
+            raise QueryInterrupted from error
+        else:
+            if self._has_interrupted:
+                raise QueryInterrupted
+            return result
         finally:
             with self._lock:
-                self._seconds = None
+                self._seconds, self._has_interrupted = None, False
 
     def check(self, elapsed: float) -> None:
         """Notify the clients of a slow query, and interrupt it if its time is up.
@@ -83,7 +109,8 @@ class QueryGuard:
         exception is interrupted again at each later check.
         """
         with self._lock:
-            if self._thread.value == _NO_THREAD:
+            is_in_call = self._thread.value != _NO_THREAD
+            if not is_in_call and not self.requests:
                 return
             if self._seconds is None:
                 self._seconds = 0.0
@@ -92,7 +119,8 @@ class QueryGuard:
             # One frame is enough for all calls of a client.
             for request in {each.session: each for each in self.requests}.values():
                 request.working_now()
-            if self._seconds >= self._seconds_max():
+            if is_in_call and self._seconds >= self._seconds_max():
+                self._has_interrupted = True
                 error = ctypes.py_object(QueryInterrupted)
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(self._thread, error)
 

@@ -1,21 +1,86 @@
 """A query that blocks its node costs at most one election, and floods of queries cost none."""
 
 import asyncio
+import contextlib
 import re
 from collections.abc import Iterator
-from typing import Any
+from typing import Annotated, Any
 
+import msgspec
 import pytest
 
 import liferaft
+from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.waiting import WaitingQueries
 from liferaft.rpc.context.reads import Reads, Within
+from liferaft.rpc.context.replica import running
 from liferaft.rpc.runtime.stub import core_of
 from liferaft.sim.costly import Costly
 from liferaft.sim.environment.loop import current_machine
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import until
+
+
+class Parcel:
+    """A value that takes some seconds to encode and to decode on a node."""
+
+    def __init__(self, encoding: float = 0.0, decoding: float = 0.0) -> None:
+        self.encoding, self.decoding = encoding, decoding
+
+
+def encode_parcel(parcel: Parcel) -> tuple[float, float]:
+    compute_on_node(parcel.encoding)
+    return parcel.encoding, parcel.decoding
+
+
+def decode_parcel(seconds: tuple[float, float]) -> Parcel:
+    compute_on_node(seconds[1])
+    return Parcel(*seconds)
+
+
+def compute_on_node(seconds: float) -> None:
+    if running.context is not None:
+        current_machine().compute(seconds)
+
+
+liferaft.codec(Parcel, encode_parcel, decode_parcel)
+
+
+class Undeliverable(Exception):
+    parcel: Parcel
+
+    def __init__(self, parcel: Parcel) -> None:
+        super().__init__()
+        self.parcel = parcel
+
+
+class Post:
+    """Queries whose methods take no time."""
+
+    @liferaft.query
+    def argument(self, parcel: Parcel) -> None:
+        pass
+
+    @liferaft.query
+    def result(self, seconds: float) -> Parcel:
+        return Parcel(encoding=seconds)
+
+    @liferaft.query
+    def checked_result(self, seconds: float) -> Annotated[list[Parcel], msgspec.Meta(min_length=1)]:
+        """The node decodes this result as a trial, because of the constraint."""
+        return [Parcel(decoding=seconds)]
+
+    @liferaft.query
+    @liferaft.raises(Undeliverable)
+    def exception(self, seconds: float) -> None:
+        raise Undeliverable(Parcel(encoding=seconds))
+
+
+def send_parcel(cluster: SimulatedCluster, method: str, seconds: float) -> None:
+    argument = Parcel(decoding=seconds) if method == "argument" else seconds
+    with contextlib.suppress(Undeliverable):
+        cluster.run(getattr(cluster.stub(Post), method)(argument))
 
 
 class Tasks:
@@ -49,11 +114,11 @@ class Tasks:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCluster]:
     monkeypatch.setattr(WaitingQueries, "_check_changed", lambda *_: None)
-    objects = {"Costly": Costly, "Tasks": Tasks}
-    with SimulatedCluster(objects, settings=Settings(), checks_class=False) as running:
-        running.run(running.wait_leader)
-        running.sleep(1.0)
-        yield running
+    objects = {"Costly": Costly, "Tasks": Tasks, "Post": Post}
+    with SimulatedCluster(objects, settings=Settings(), checks_class=False) as started:
+        started.run(started.wait_leader)
+        started.sleep(1.0)
+        yield started
 
 
 def further_elections(cluster: SimulatedCluster) -> int:
@@ -82,6 +147,33 @@ def test_a_slow_query_is_executed_once_and_its_client_gets_the_result(
     assert seconds == cluster.run(costly.report(seconds))
     assert 1 >= further_elections(cluster)
     assert pytest.approx(seconds) == work_of(cluster)
+
+
+@pytest.mark.parametrize("method", ["argument", "result", "checked_result", "exception"])
+def test_a_query_with_a_slow_codec_blocks_only_one_node(
+    cluster: SimulatedCluster, method: str
+) -> None:
+    send_parcel(cluster, method, 2.0)
+
+    assert 1 == further_elections(cluster)
+    assert 1 == sum(machine.work_seconds > 0 for machine in cluster.world.machines.values())
+
+
+@pytest.mark.parametrize("method", ["argument", "result", "checked_result"])
+def test_a_slow_codec_is_interrupted_and_works_afterwards(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, method: str
+) -> None:
+    machine = cluster.world.nodes[str(cluster.leader)].machine
+    assert isinstance(machine, ReplicatedMachine)
+    hosted = machine.objects["Post"].methods[method]
+    with pytest.raises(liferaft.RemoteError, match="QueryInterrupted: the query ran for 8 s"):
+        send_parcel(cluster, method, 60.0)
+
+    assert (1, 1) == (hosted.calls, hosted.errors)
+    assert f"Post.{method} raised QueryInterrupted" in caplog.text
+    assert f"the query Post.{method} blocked the node for 8." in caplog.text
+    for _ in range(2):
+        send_parcel(cluster, method, 0.0)
 
 
 def test_other_clients_leave_a_node_that_executes_a_slow_query(cluster: SimulatedCluster) -> None:

@@ -404,13 +404,13 @@ class WaitingQueries:
     def _execute(self, call: Call, keys: Keys, requests: Iterable[Request]) -> CallFrame | None:
         """Return the reply of a query, None after `NotYet`. Its keys are added to `keys`."""
         token = named_keys.set(keys)
-        self._guard.requests = requests
+        self._guard.begin(requests)
         try:
             return self._machine.execute_query(call)
         except NotYet:
             return None
         finally:
-            self._guard.requests = ()
+            self._guard.end()
             named_keys.reset(token)
 
     def _check_changed(self, command: str) -> None:
