@@ -173,7 +173,7 @@ def check_upgrade(
         if broken_calls and is_compared:
             return replace(report, problem=broken_calls)  # The log could not be replayed.
         on_step("computing the present state with the old code")
-        expected = _replay_old_code(copy, old_code, is_compared=is_compared)
+        expected, problem = _replay_old_code(copy, old_code, is_compared=is_compared), ""
         try:
             if is_compared:
                 on_step("replaying the log with the new code")
