@@ -71,6 +71,17 @@ def test_an_address_that_differs_from_the_backup_is_named(
     assert "n3 at h3:7400, but this node will look for it at elsewhere:7400" in warning
 
 
+def test_a_backup_is_opened_only_for_reading(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Root may write any file, so the test observes the flags instead of the permissions."""
+    provision("n1", "n2", "n3")
+    opened = Mock(wraps=os.open)
+    monkeypatch.setattr(os, "open", opened)
+
+    assert 0 == restore("n1")
+    flags = {call.args[1] for call in opened.call_args_list if call.args[0] == "backup"}
+    assert {os.O_RDONLY | os.O_CLOEXEC} == flags
+
+
 def test_a_node_that_is_newer_than_the_backup_says_how_to_name_the_voters(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

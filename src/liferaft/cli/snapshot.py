@@ -133,13 +133,19 @@ def restore(
                 f"--{name} is missing: run the command in the folder of a node, or pass --config"
             )
     identity = Identity(settings.get("cluster", CLUSTER_ID_DEFAULT), settings["id"])
-    directory, disk = settings["data"], SystemDisk()
+    directory, source = settings["data"], SystemDisk(is_read_only=True)
     _check_user(Path(directory))
-    head = verify_snapshot(disk, str(file)).head
+    head = verify_snapshot(source, str(file)).head
     known = parse_peers(settings["peers"])
     configuration = _first_members(head, identity, known, is_given=bool(peers))
     restored = restore_backup(
-        disk, str(file), directory, identity, configuration, may_replace=replace
+        SystemDisk(),
+        str(file),
+        directory,
+        identity,
+        configuration,
+        may_replace=replace,
+        source=source,
     )
     summary = (
         f"{directory} is now the data directory of node {identity.node_id} of cluster"

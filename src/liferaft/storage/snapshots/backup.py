@@ -7,6 +7,7 @@ never mistake each other for members.
 
 import itertools
 import secrets
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -57,18 +58,21 @@ def restore_backup(
     configuration: Configuration,
     *,
     may_replace: bool = False,
+    source: Disk | None = None,
 ) -> Restored:
     """Create the data directory of one node of a new cluster that starts from a backup; blocking.
 
     Call it for each node of the new cluster with the same backup and `configuration`. With
     `may_replace`, the files of a node that the directory already has are moved to its subdirectory
-    `replaced-NUMBER`. After an interruption, the call can be repeated.
+    `replaced-NUMBER`. After an interruption, the call can be repeated. `source` reads the backup
+    instead of `disk`, which would open it for writing too.
 
     Raises `DataDirectoryError` if the directory is in use, or has data that may not be replaced,
     `DamagedSnapshot`, and `DiskFailed`.
     """
+    source = source or disk
     try:
-        content = verify_snapshot(disk, backup)
+        content = verify_snapshot(source, backup)
         disk.make_directory(directory)
         unlock = lock_directory(disk, directory)
         try:
@@ -83,7 +87,7 @@ def restore_backup(
             )
             # Copy the backup first: it may be one of the files that are moved, and the disk may
             # have no room for it.
-            _stage(disk, backup, directory, head)
+            _stage(disk, read_state(source, backup), directory, head)
             replaced = _move_aside(disk, directory) if has_data else ""
             origin = f"{content.head.cluster_id} {content.head.index} {content.checksum:08x}"
             _publish(disk, directory, head, identity, origin=origin)
@@ -107,10 +111,10 @@ def _snapshots(disk: Disk, directory: str) -> list[str]:
     return disk.names(place) if disk.exists(place) else []
 
 
-def _stage(disk: Disk, backup: str, directory: str, head: SnapshotHead) -> None:
+def _stage(disk: Disk, state: Iterable[bytes], directory: str, head: SnapshotHead) -> None:
     staged = f"{directory}/{_STAGED}"
     try:
-        write_snapshot(disk, staged, head, read_state(disk, backup))
+        write_snapshot(disk, staged, head, state)
     except OSError:
         with suppress(FileNotFoundError):
             disk.remove(staged)
