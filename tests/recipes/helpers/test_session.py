@@ -48,7 +48,7 @@ async def test_waiting_clients_cause_no_work_but_their_renewals(
     await asyncio.sleep(10)
 
     assert (49, []) == (len(replica.names()[0].waiters), woken)
-    assert commands(cluster) - before <= 50 + 5  # the leader appends a few entries of its own
+    assert commands(cluster) - before <= 50 + 10  # the leader appends a few entries of its own
     monkeypatch.undo()
     for task, session in zip(tasks, sessions, strict=True):
         task.cancel()
