@@ -1,8 +1,10 @@
 """A constraint is checked at both ends, or refused with the interface."""
 
 import dataclasses
+import math
+import re
 from decimal import Decimal
-from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NewType, TypedDict, TypeVar
 
 import annotated_types
 import msgspec
@@ -14,6 +16,7 @@ from liferaft.rpc.wire.converters import UnsupportedType
 from liferaft.rpc.wire.values import JsonCodec, ValueCodec
 
 ItemT = TypeVar("ItemT")
+Count = NewType("Count", int)
 
 
 @dataclasses.dataclass
@@ -40,7 +43,31 @@ class Model(pydantic.BaseModel):
         (pydantic.PositiveInt | None, None, 0),
         (Annotated[int | None, pydantic.Field(ge=0)], None, -1),
         (Annotated[float, annotated_types.Interval(ge=0, le=1)], 0.5, 1.5),
-        (Annotated[str, pydantic.Field(max_length=2, pattern="^a")], "ab", "ba"),
+        (Annotated[str, pydantic.Field(max_length=2, pattern=r"^\p{L}+$")], "ab", "abc"),
+        (Annotated[str, pydantic.Field(max_length=2, pattern=re.compile("a"))], "ab", "abc"),
+        (Annotated[int, pydantic.Field(ge=0, le=1e6)], 1_000_000, -1),
+        (Annotated[int, pydantic.Field(ge=0, le=1e6)], 0, 1_000_001),
+        (Annotated[int, annotated_types.Ge(0.5)], 1, 0),
+        (Annotated[int, annotated_types.Lt(1.5)], 1, 2),
+        (Annotated[int, pydantic.Field(ge=0, le=2**64 - 1)], 2**64 - 1, -1),
+        (Annotated[int, pydantic.Field(le=2**63 - 1)], 2**63 - 1, 2**63),
+        (Annotated[float, pydantic.Field(ge=0, le=math.inf)], 1e308, -1.0),
+        (Annotated[pydantic.PositiveInt, pydantic.Field(ge=10)], 10, 9),
+        (Annotated[pydantic.NonNegativeInt, pydantic.Field(gt=0)], 1, 0),
+        (Annotated[pydantic.PositiveInt | None, annotated_types.Lt(10)], 9, 10),
+        (Annotated[pydantic.PositiveInt | None, annotated_types.Lt(10)], 1, 0),
+        (Annotated[pydantic.PositiveInt | None, annotated_types.Gt(-5)], -4, -5),
+        (Annotated[pydantic.PositiveInt, msgspec.Meta(ge=3)], 3, 2),
+        (Annotated[pydantic.PositiveInt, msgspec.Meta(ge=-3, multiple_of=2)], 2, 0),
+        (Annotated[pydantic.PositiveInt, msgspec.Meta(ge=-3, multiple_of=2)], 2, 3),
+        (Annotated[int | str, annotated_types.Gt(0), annotated_types.MaxLen(1)], 10, "ab"),
+        (Annotated[Count, annotated_types.Gt(0)], 1, 0),
+        (Annotated[dict[str, int], annotated_types.MaxLen(1)], {"a": 1}, {"a": 1, "b": 2}),
+        (
+            tuple[Annotated[int, pydantic.BeforeValidator(abs)], pydantic.PositiveInt],
+            (0, 1),
+            (0, 0),
+        ),
         (Annotated[list[int], annotated_types.MinLen(1)], [1], []),
         (list[Order], [Order(1)], [Order(0)]),
         (NumberPage, {"item": 1, "title": "a"}, {"item": "one", "title": "a"}),
@@ -67,6 +94,25 @@ def test_both_ends_and_the_gateway_check_a_value(hint: Any, accepted: Any, refus
     ],
 )
 def test_other_metadata_is_allowed(hint: Any, value: Any) -> None:
+    codec = ValueCodec(hint)
+
+    assert value == codec.decode(encode(codec.pack(value)))
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Annotated[float, pydantic.Field(multiple_of=0.01)], 19.99),
+        (Annotated[str, pydantic.StringConstraints(strip_whitespace=True, max_length=3)], " abc "),
+        (Annotated[str, pydantic.StringConstraints(to_lower=True, pattern="^[A-Z]+$")], "ABC"),
+        (Annotated[pydantic.PositiveInt, pydantic.Field(gt=-5)], -1),
+        (Annotated[pydantic.PositiveInt, pydantic.BeforeValidator(abs)], -1),
+        (Annotated[Annotated[int, pydantic.AfterValidator(abs)] | None, annotated_types.Gt(0)], -1),
+        (Annotated[list[pydantic.PositiveInt], pydantic.SkipValidation], [-1]),
+    ],
+)
+def test_a_value_that_pydantic_accepts_arrives_unchanged(hint: Any, value: Any) -> None:
+    pydantic.TypeAdapter(hint).validate_python(value)
     codec = ValueCodec(hint)
 
     assert value == codec.decode(encode(codec.pack(value)))

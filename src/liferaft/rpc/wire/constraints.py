@@ -1,10 +1,13 @@
-"""Constraints in `Annotated`: those of msgspec, and those of pydantic and annotated-types."""
+"""Constraints in `Annotated`: those of msgspec, and the limits of pydantic and annotated-types.
 
-import re
-import types
-import typing
-from collections.abc import Sequence
-from typing import Any, Final
+A *limit* is a bound of a number, or a length. Limits are translated to a `msgspec.Meta`. Patterns
+and `multiple_of` are not, because msgspec would refuse some values that pydantic accepts.
+"""
+
+import math
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -12,7 +15,18 @@ CONSTRAINTS: Final = (
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz",
 )  # fmt: skip
 
-_TRANSLATED: Final = {"liferaft": "translated"}
+Limits: TypeAlias = Mapping[str, Any]
+"""The values of limits by name, such as `{"gt": 0}`."""
+
+_BOUNDS: Final = ("gt", "ge", "lt", "le")
+_LENGTHS: Final = ("min_length", "max_length")
+_SIDES: Final = ((1, ("gt", "ge", "min_length")), (-1, ("lt", "le", "max_length")))
+"""The lower and the upper limits, each with the sign that makes a stricter limit the larger one."""
+
+_META_FIELDS: Final = (
+    *CONSTRAINTS, "title", "description", "examples", "extra_json_schema", "extra",
+)  # fmt: skip
+_CHANGING: Final = ("__get_pydantic_core_schema__", "strip_whitespace", "to_lower", "to_upper")
 
 
 def restricts(meta: msgspec.Meta) -> bool:
@@ -20,42 +34,68 @@ def restricts(meta: msgspec.Meta) -> bool:
     return any(getattr(meta, name) is not None for name in CONSTRAINTS)
 
 
-def is_translated(meta: msgspec.Meta) -> bool:
-    """Return whether `translated` made `meta`, so that msgspec does not find it in the original."""
-    return meta.extra == _TRANSLATED
+def may_change_value(metadata: Iterable[object]) -> bool:
+    """Return whether pydantic may compare the limits with another value than the one it gets."""
+    return any(getattr(each, name, None) for each in _flattened(metadata) for name in _CHANGING)
 
 
-def translated(hint: Any, metadata: Sequence[object]) -> Any:
-    """Return `hint` with a `msgspec.Meta` for the bounds, lengths and patterns in `metadata`.
-
-    As in pydantic, they apply to each member of a union. A type for which msgspec lacks the
-    constraint, such as `Decimal`, stays unchanged.
-    """
-    limits = _limits_in(metadata)
-    if not limits:
-        return hint
-    if typing.get_origin(hint) not in (typing.Union, types.UnionType):
-        return _limited(hint, limits)
-    return typing.Union[tuple(_limited(each, limits) for each in typing.get_args(hint))]  # noqa: UP007 - of any length
+def limits_in(metadata: Iterable[object]) -> dict[str, Any]:
+    """Return the limits in `metadata`. As in pydantic, the last one of each name counts."""
+    return {
+        name: value
+        for each in _flattened(metadata)
+        if _is_foreign(each)
+        for name in (*_BOUNDS, *_LENGTHS)
+        if (value := getattr(each, name, None)) is not None
+    }
 
 
-def _limits_in(metadata: Sequence[object]) -> dict[str, Any]:
-    limits: dict[str, Any] = {}
+def _is_foreign(metadata: object) -> bool:
+    return type(metadata).__module__.partition(".")[0] in ("annotated_types", "pydantic")
+
+
+def _flattened(metadata: Iterable[object]) -> Iterator[object]:
     for each in metadata:
-        if type(each).__module__.partition(".")[0] in ("annotated_types", "pydantic"):
-            limits |= _limits_in(getattr(each, "metadata", ()))  # `pydantic.Field` has a list.
-            found = {name: getattr(each, name, None) for name in CONSTRAINTS if name != "tz"}
-            limits |= {name: value for name, value in found.items() if value is not None}
-    return limits
+        yield each
+        if _is_foreign(each):
+            yield from getattr(each, "metadata", ())  # `pydantic.Field` has a list.
 
 
-def _limited(hint: Any, limits: dict[str, Any]) -> Any:
-    origin = typing.get_origin(hint) or hint
-    # Leave out the types of the items, which msgspec may not support without a converter.
-    outline: Any = hint if origin is tuple and ... not in typing.get_args(hint) else origin
-    try:
-        meta = msgspec.Meta(**limits, extra=_TRANSLATED)
-        msgspec.msgpack.Decoder(typing.Annotated[outline, meta])
-    except (TypeError, ValueError, re.error):
-        return hint
-    return typing.Annotated[hint, meta]
+def checkable(limits: Limits, cls: object, *, has_length: bool) -> dict[str, Any]:
+    """Return those limits that msgspec can check for values of `cls`, in the form that it needs."""
+    numbers = {
+        name: value
+        for name, value in limits.items()
+        if name in (_LENGTHS if has_length else _BOUNDS)
+        and isinstance(value, int | float)
+        and abs(value) <= sys.float_info.max
+    }
+    if cls is float:
+        return numbers
+    if cls is not int and not has_length:
+        return {}
+    found = {}
+    for name, value in numbers.items():
+        whole = math.floor(value) if name in ("gt", "le", "max_length") else math.ceil(value)
+        nearest_allowed = whole + (name == "gt") - (name == "lt")
+        lowest = 0 if has_length else -(2**63)
+        if all(lowest <= each < 2**63 for each in (whole, nearest_allowed)):
+            found[name] = whole
+    return found
+
+
+def merged(constraints: Sequence[msgspec.Meta], limits: Limits) -> list[msgspec.Meta]:
+    """Return `constraints` with `limits` added.
+
+    msgspec allows only one lower and one upper limit, so only the strictest of each remains.
+    """
+    metas = [{name: getattr(each, name) for name in _META_FIELDS} for each in constraints]
+    strictest = {}
+    for sign, names in _SIDES:
+        side = [(name, limits[name]) for name in names if name in limits]
+        if side:
+            given = [(name, each.pop(name)) for each in metas for name in names]
+            side += [(name, value) for name, value in given if value is not None]
+            name, value = max(side, key=lambda each: (sign * each[1], each[0] in ("gt", "lt")))
+            strictest[name] = value
+    return [msgspec.Meta(**each) for each in (*metas, strictest)]

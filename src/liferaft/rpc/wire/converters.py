@@ -34,7 +34,14 @@ from msgspec.msgpack import Ext
 
 from liferaft.rpc.wire import arrays
 from liferaft.rpc.wire.array_types import array_type_of
-from liferaft.rpc.wire.constraints import is_translated, restricts, translated
+from liferaft.rpc.wire.constraints import (
+    Limits,
+    checkable,
+    limits_in,
+    may_change_value,
+    merged,
+    restricts,
+)
 from liferaft.rpc.wire.custom import CODECS, CustomCodec, codec_of
 from liferaft.rpc.wire.generics import class_name, is_alias, without_aliases
 from liferaft.rpc.wire.records import (
@@ -73,6 +80,8 @@ _COLLECTIONS: Final[dict[Any, type]] = {
     tuple: tuple,
 }
 """Maps each collection annotation to the class of the value that the receiver gets."""
+_MAPPINGS: Final = (dict, abc.Mapping, abc.MutableMapping)
+_NO_LIMITS: Final[Limits] = {}
 
 
 class UnsupportedType(Exception):
@@ -591,9 +600,9 @@ class _Union(Converter):
 
     outline = Any
 
-    def __init__(self, hint: Any, compiler: "Compiler") -> None:
+    def __init__(self, hint: Any, compiler: "Compiler", limits: Limits) -> None:
         super().__init__(hint, compiler)
-        members = [compiler.compile(each) for each in typing.get_args(hint)]
+        members = [compiler.compile(each, limits=limits) for each in typing.get_args(hint)]
         self._members: list[Converter] = []
         for member in members:
             self._members += member._members if isinstance(member, _Union) else [member]  # noqa: SLF001
@@ -770,6 +779,7 @@ class Untyped(Converter):
     def __init__(self, compiler: "Compiler") -> None:
         super().__init__(Any, compiler)
         self._known = (*_TEXTUAL, bytearray, memoryview, *_STANDARD_CODECS, *compiler.known)
+        self._has_limits = compiler.has_limits
         self._compiled: dict[type, tuple[Converter, Callable[[bytes], Any]]] = {}
 
     def pack(self, value: Any) -> Any:
@@ -851,7 +861,8 @@ class Untyped(Converter):
 
     def _compile(self, cls: type) -> tuple[Converter, Callable[[bytes], Any]]:
         if cls not in self._compiled:
-            compiler, codec = Compiler(is_exact=self.is_exact), _STANDARD_CODECS.get(cls)
+            compiler = Compiler(is_exact=self.is_exact, has_limits=self._has_limits)
+            codec = _STANDARD_CODECS.get(cls)
             converter = (
                 _call(compiler.compile, cls) if codec is None else _Custom(cls, compiler, codec)
             )
@@ -871,6 +882,10 @@ class Compiler:
 
     With `is_strict`, the wire types refuse unknown fields. `adapt` may replace the wire type of
     each record by a subclass.
+
+    With `has_limits`, the limits of pydantic and annotated-types are checked (`constraints`). The
+    state of a replicated object is compiled without them: nothing stops a command from exceeding a
+    limit, and the node must still be able to take a snapshot.
     """
 
     def __init__(
@@ -878,40 +893,45 @@ class Compiler:
         *,
         is_exact: bool,
         is_strict: bool = False,
+        has_limits: bool = True,
         known: Iterable[type] = (),
         adapt: Callable[[Any, Layout], Any] = lambda struct, _: struct,
     ) -> None:
         self.adapt = adapt
         self.is_strict = is_strict
         self.is_exact = is_exact
+        self.has_limits = has_limits
+        self._is_translating = has_limits
         self.known = tuple(known)
         self.records: dict[Any, Converter] = {}
         self.tagged_structs: dict[tuple[str, str], Any] = {}
         self._model: Any = None
         self._aliases: list[Any] = []
 
-    def compile(self, hint: Any, constraints: Sequence[Any] = ()) -> Converter:
+    def compile(
+        self, hint: Any, constraints: Sequence[Any] = (), limits: Limits = _NO_LIMITS
+    ) -> Converter:
         """Return the converter of an annotation; raises `UnsupportedType`."""
         origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
         if origin is typing.Annotated:
-            found = [each for each in arguments[1:] if isinstance(each, msgspec.Meta)]
-            # Inside a model, pydantic checks its own constraints.
-            inner = translated(arguments[0], arguments[1:] if self._model is None else ())
-            return self.compile(inner, [*constraints, *found])
+            return self._compile_annotated(arguments[0], arguments[1:], constraints, limits)
         if origin in _QUALIFIERS:
-            return self.compile((*arguments, Any)[0], constraints)
+            return self.compile((*arguments, Any)[0], constraints, limits)
         if isinstance(hint, typing.TypeVar):
-            return self.compile(hint.__bound__ or Any, constraints)
+            return self.compile(hint.__bound__ or Any, constraints, limits)
         if isinstance(hint, typing.NewType):
-            return self.compile(hint.__supertype__, constraints)
+            return self.compile(hint.__supertype__, constraints, limits)
         if is_alias(hint) and origin not in self._aliases:
             self._aliases.append(origin)
-            converter = self.compile(without_aliases(hint), constraints)
+            converter = self.compile(without_aliases(hint), constraints, limits)
             self._aliases.pop()
             return converter
         hint = _NONE if hint is None else hint
+        checked = checkable(limits, hint, has_length=_has_length(hint)) if limits else {}
+        if checked:
+            constraints = merged(constraints, checked)
         try:
-            converter = self._compile_generic(hint, constraints) or self._compile_class(
+            converter = self._compile_generic(hint, constraints, limits) or self._compile_class(
                 hint, constraints
             )
         except (TypeError, ValueError, NameError, RecursionError) as error:
@@ -921,32 +941,48 @@ class Compiler:
                 f"the constraint on `{converter.name}` cannot be checked: set it on a number, a"
                 " string or a collection, as in `Annotated[int, msgspec.Meta(ge=0)] | None`"
             )
-        if any(map(is_translated, constraints)):
-            converter.is_native = False
+        if checked:
+            converter.is_native = False  # msgspec does not find the limits in the annotation.
         return converter
+
+    def _compile_annotated(
+        self, hint: Any, metadata: Sequence[object], constraints: Sequence[Any], limits: Limits
+    ) -> Converter:
+        found = [each for each in metadata if isinstance(each, msgspec.Meta)]
+        outer = self._is_translating
+        self._is_translating = outer and not may_change_value(metadata)
+        try:
+            limits = {**limits_in(metadata), **limits} if self._is_translating else _NO_LIMITS
+            return self.compile(hint, [*constraints, *found], limits)
+        finally:
+            self._is_translating = outer
 
     def compile_field(self, owner: Any, name: str, hint: Any) -> Converter:
         """Return the converter of a field of the record class `owner`."""
-        outer = self._model, self._aliases
+        outer = self._model, self._aliases, self._is_translating
         self._model, self._aliases = owner if is_model(owner) else self._model, []
+        # Inside a model, pydantic checks its own constraints.
+        self._is_translating = self.has_limits and self._model is None
         try:
             return self.compile(hint)
         except UnsupportedType as error:
             raise UnsupportedType(f"{class_name(owner)}.{name}: {error}") from error
         finally:
-            self._model, self._aliases = outer
+            self._model, self._aliases, self._is_translating = outer
 
-    def _compile_generic(self, hint: Any, constraints: Sequence[Any]) -> Converter | None:
+    def _compile_generic(
+        self, hint: Any, constraints: Sequence[Any], limits: Limits
+    ) -> Converter | None:
         origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
         if hint is Any or (origin in _UNIONS and Any in arguments):
             return Untyped(self)
         if origin in _UNIONS:
-            return _Union(hint, self)
-        if origin is tuple and hasattr(hint, "__args__") and Ellipsis not in arguments:
+            return _Union(hint, self, limits)
+        if _is_fixed_tuple(hint):
             return _Tuple(hint, self)
         if origin in _COLLECTIONS:
             return _Items(hint, self, constraints)
-        if origin in (dict, abc.Mapping, abc.MutableMapping):
+        if origin in _MAPPINGS:
             return _Dict(hint, self, constraints)
         return None
 
@@ -990,6 +1026,17 @@ class Compiler:
             return False
         holds_values = self._model is not None and self._model.model_config.get("use_enum_values")
         return cls is typing.Literal or not holds_values
+
+
+def _is_fixed_tuple(hint: Any) -> bool:
+    is_tuple = typing.get_origin(hint) is tuple and hasattr(hint, "__args__")
+    return is_tuple and Ellipsis not in typing.get_args(hint)
+
+
+def _has_length(hint: Any) -> bool:
+    """Return whether msgspec can check the length of values of this type."""
+    origin = typing.get_origin(hint) or hint
+    return origin in (str, *_BUFFERS, *_COLLECTIONS, *_MAPPINGS) and not _is_fixed_tuple(hint)
 
 
 def unsupported_text(cls: Any) -> str:

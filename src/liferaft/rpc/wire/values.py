@@ -47,12 +47,13 @@ class ValueCodec:
     """The MessagePack codec of an annotation; raises `UnsupportedType` for an unsupported type.
 
     `pack` checks a value and prepares it for `encode`. It raises one of `ENCODING_ERRORS`.
-    Instances of the `known` classes are allowed where the annotation is `Any`.
+    Instances of the `known` classes are allowed where the annotation is `Any`. For `has_limits`,
+    see `Compiler`.
     """
 
-    def __init__(self, hint: Any, known: Iterable[type] = ()) -> None:
+    def __init__(self, hint: Any, known: Iterable[type] = (), *, has_limits: bool = True) -> None:
         self.hint: Final = hint
-        self._converter = Compiler(is_exact=True, known=known).compile(hint)
+        self._converter = Compiler(is_exact=True, has_limits=has_limits, known=known).compile(hint)
         converters = reachable([self._converter])
         has_any = any(isinstance(each, Untyped) for each in converters)
         self._may_be_deep = has_any or any(each in reachable(each.parts) for each in converters)
