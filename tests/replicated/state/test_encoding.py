@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 import msgspec
+import pydantic
 import pytest
 
 from liferaft.errors import ConfigurationError, InvariantViolated
@@ -53,6 +54,27 @@ def move(source: object, target: object) -> None:
     """Copy the state of one object to another, as a snapshot does."""
     writer, reader = state_of(source), state_of(target)
     reader.install({name: reader.decode(name, body) for name, body in pieces_of(writer).items()})
+
+
+@dataclass
+class Loan:
+    amount: pydantic.PositiveInt
+
+
+class Bank:
+    def __init__(self) -> None:
+        self.balance: pydantic.NonNegativeInt = 0
+        self.loans: list[Loan] = []
+
+
+def test_a_state_beyond_the_limits_of_pydantic_is_restored() -> None:
+    bank, other = Bank(), Bank()
+    writer, reader = state_of(bank), state_of(other)
+    bank.balance, bank.loans = -1, [Loan(-2)]
+
+    reader.install({name: reader.decode(name, body) for name, body in pieces_of(writer).items()})
+
+    assert (-1, [Loan(-2)]) == (other.balance, other.loans)
 
 
 def test_the_attributes_come_back_in_their_order_with_their_types() -> None:

@@ -152,7 +152,7 @@ def check_restorable(where: str, hint: Any) -> None:
     try:
         fault = _find_fault(types.type_info(hint))
         if fault is None:
-            ValueCodec(hint)
+            ValueCodec(hint, has_limits=False)
     except (UnsupportedType, TypeError, RecursionError) as error:
         fault = str(error)
     if fault is not None:

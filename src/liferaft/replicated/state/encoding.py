@@ -324,7 +324,7 @@ def _codec_for(where: str, hint: Any) -> ValueCodec:
 @functools.lru_cache  # a simulation starts thousands of nodes with the same classes
 def _make_codec(where: str, hint: Any, _key: object) -> ValueCodec:
     check_restorable(where, hint)
-    return ValueCodec(tuple[hint, dict[int, int]])
+    return ValueCodec(tuple[hint, dict[int, int]], has_limits=False)
 
 
 def _shape(hint: object) -> str:

@@ -58,7 +58,8 @@ def _encoded_defaults(owner: type, field: Field) -> list[bytes]:
         return []
     default = field.default if factory is None else factory()
     try:
-        packed = Compiler(is_exact=True).compile_field(owner, field.name, field.hint).pack(default)
+        compiler = Compiler(is_exact=True, has_limits=False)
+        packed = compiler.compile_field(owner, field.name, field.hint).pack(default)
         # In `price: float = 0`, the default becomes 0.0 when the record passes through a call.
         return [encode(packed), *([encode(float(packed))] if type(packed) is int else [])]
     except ENCODING_ERRORS:
@@ -106,6 +107,7 @@ class FieldCheck:
     ) -> msgspec.msgpack.Decoder[Any]:
         compiler = Compiler(
             is_exact=True,
+            has_limits=not self._is_snapshot,
             adapt=lambda struct, layout: self._stricter(struct, layout, removed, defaults),
         )
         return make_decoder(compiler.compile(self._hint).wire_type())

@@ -55,7 +55,7 @@ class OldLayout:
 
     def without_new_fields(self, hint: object, body: bytes) -> Any:
         """Decode `body` to a value whose encoding lacks the new fields."""
-        compiler = Compiler(is_exact=True, adapt=self._adapt)
+        compiler = Compiler(is_exact=True, has_limits=False, adapt=self._adapt)
         return make_decoder(compiler.compile(hint).wire_type()).decode(body)
 
     def _adapt(self, struct: Any, layout: Layout) -> Any:
