@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from liferaft.errors import ProtocolError
+from liferaft.rpc.protocol import stream_delivery
 from liferaft.rpc.protocol.retransmission import LARGE_BYTES_PER_SECOND
 from liferaft.rpc.protocol.stream_delivery import (
     RESEND_FIRST,
@@ -325,6 +326,15 @@ def test_chunks_behind_a_gap_are_kept_only_up_to_the_credit() -> None:
     receiver.take_chunk(Chunk(1, CHANNEL, 0, [raw(1)], is_last=False))
 
     assert 8 == receiver.credit(1, CHANNEL).received
+
+
+def test_only_so_many_chunks_wait_for_a_missing_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stream_delivery, "EARLY_CHUNKS_MAX", 3)
+    receiver = Receiver()
+    for sequence in (1, 2, 3, 4, 5, 0):
+        receiver.take_chunk(Chunk(1, CHANNEL, sequence, [raw(1)], is_last=False))
+
+    assert 4 == receiver.credit(1, CHANNEL).received
 
 
 def test_a_chunk_that_came_early_must_not_exceed_the_credit_either() -> None:
