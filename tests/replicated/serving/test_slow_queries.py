@@ -12,6 +12,8 @@ import pytest
 import liferaft
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.serving.waiting import WaitingQueries
+from liferaft.rpc.client.connection import ClientConnection
+from liferaft.rpc.client.router import Router
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.rpc.context.replica import running
 from liferaft.rpc.runtime.stub import core_of
@@ -196,6 +198,77 @@ def test_a_query_that_holds_the_gil_blocks_at_most_two_leaders(
 ) -> None:
     assert seconds == cluster.run(cluster.stub(Costly).report(seconds, holds_gil=True))
     assert 2 >= further_elections(cluster)
+
+
+async def pause_leader(cluster: SimulatedCluster, stub: Any) -> str:
+    """Pause the leader, and return its id as soon as `stub` has reached the next one.
+
+    Raises `TimeoutError` unless the stub leaves the paused node within 2 s.
+    """
+    leader, connection = str(cluster.leader), core_of(stub).connection
+    if isinstance(connection, Router):
+        connection = connection._pick()
+    assert isinstance(connection, ClientConnection)
+    cluster.world.pause(leader)
+    await until(lambda: not connection.is_bound, within=2.0, step=0.0001)
+    await until(lambda: connection.is_bound, within=1.5, step=0.0001)
+    return leader
+
+
+def test_a_command_leaves_two_paused_leaders_in_a_row() -> None:
+    with SimulatedCluster(Costly, size=5, settings=Settings(), checks_class=False) as cluster:
+        costly = cluster.stub(Costly)
+
+        async def meet_two_pauses() -> None:
+            await costly.touch()
+            command = asyncio.ensure_future(costly.touch())
+            paused = [await pause_leader(cluster, costly) for _ in range(2)]
+            await command
+            for node_id in paused:
+                cluster.world.resume(node_id)
+
+        cluster.run(meet_two_pauses)
+
+
+@pytest.mark.slow
+def test_a_query_that_has_waited_since_its_last_paused_leader_leaves_the_next_one() -> None:
+    with SimulatedCluster(Costly, size=5, settings=Settings(), checks_class=False) as cluster:
+        costly = cluster.stub(Costly, timeout=60.0)
+
+        async def meet_three_pauses() -> None:
+            await costly.touch()
+            query = asyncio.ensure_future(costly.wait(0.0))
+            cluster.world.resume(await pause_leader(cluster, costly))
+            await until(lambda: waiting_on_leader(cluster), within=1.0)
+            await asyncio.sleep(0.1)
+            paused = [await pause_leader(cluster, costly) for _ in range(2)]
+            query.cancel()
+            for node_id in paused:
+                cluster.world.resume(node_id)
+
+        cluster.run(meet_three_pauses)
+
+
+@pytest.mark.parametrize("reads", ["linearizable", "stale"])
+def test_a_node_that_has_failed_executes_no_queued_query(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, reads: Reads
+) -> None:
+    """The node may have failed in the middle of a command."""
+    leader = str(cluster.leader)
+    costly = cluster.stub(Costly, reads=reads, nodes=[leader], timeout=1.0)
+    driver, machine = cluster.world.nodes[leader].driver, cluster.world.machines[leader]
+    monkeypatch.setattr(driver, "_on_failure", lambda _: None)  # The node ends only slowly.
+
+    async def fail_during_a_burst() -> None:
+        calls = asyncio.gather(*(costly.report(0.01) for _ in range(50)), return_exceptions=True)
+        await until(lambda: machine.work_seconds, within=0.5)
+        driver.fail(liferaft.LiferaftError("failed"))
+        work_seconds = machine.work_seconds
+        await calls
+        assert work_seconds == machine.work_seconds < 0.5
+
+    cluster.run(fail_during_a_burst)
+    cluster.kill(leader)
 
 
 def test_an_endless_query_ends_with_an_error_on_its_first_node(cluster: SimulatedCluster) -> None:

@@ -544,7 +544,7 @@ class ClientConnection(CallDriver):
         found = await self._find_another()
         if found is not None:
             for call in self._calls.session.pending.values():
-                call.has_left_silent = True
+                call.has_left_silent = call.method.is_query
             self._book.redirected(found)
             events.end(Unreachable(f"{found} serves the object meanwhile"))
             return

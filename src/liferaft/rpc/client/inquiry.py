@@ -37,8 +37,8 @@ def is_silent(calls: OutgoingCalls[object], now: float) -> bool:
         return calls.is_waiting_unconfirmed and now - calls.waiting.listed_at >= SILENCE_MIN
     if now - calls.received_at < SILENCE_MIN:
         return False
-    # If two servers in a row stop answering during one call, the call is probably the cause, and
-    # would block a third one too. A slow query does that if it holds the GIL.
+    # If two servers in a row stop answering during one query, the query probably holds the GIL, and
+    # would block a third one too. Waiting does not help with a command, which all nodes execute.
     return not any(call.has_left_silent for call in calls.session.pending.values())
 
 

@@ -51,7 +51,7 @@ class PendingCall(msgspec.Struct, Generic[WaiterT], eq=False):
     object_name: str | None = None
     # Whether a server has reported the call as a waiting query. Queries are safe to repeat.
     has_waited: bool = False
-    # Whether the client has left a silent server while the call was unanswered.
+    # Whether the call is a query, and the client has left a silent server while it was unanswered.
     has_left_silent: bool = False
     # Whether the server has refused a copy of the call.
     was_refused: bool = False
