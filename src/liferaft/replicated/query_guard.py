@@ -80,7 +80,7 @@ class QueryGuard:
         """Call `query`, and return its result.
 
         `query` may stop at any line, so it must fill a cache only by storing a finished value.
-        After an interruption, this method raises `QueryInterrupted` whatever `query` has done with
+        After an interruption, this method raises `QueryInterrupted` even if `query` has caught
         the exception: decoders and pydantic convert it to an error about the value.
         """
         try:
