@@ -171,7 +171,7 @@ def check_hosts(hosts: Sequence[str]) -> None:
         _host_name(host)
 
 
-def expiry_wall(certificate: str, authority: str) -> float:
+def expiry_wall(certificate: str, authority: str = "") -> float:
     """Return when a certificate or its authority expires, in seconds since 1970.
 
     The arguments are paths, and `authority` may be empty. Raises `OSError`, and
