@@ -5,6 +5,8 @@ import re
 import signal
 import socket
 import ssl
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +17,7 @@ from liferaft import AddressError, ConfigurationError, Tls
 from liferaft.cluster.config import NodeConfig
 from liferaft.etcd.messages import pb
 from liferaft.ops.certificates import issue_certificate, make_authority
-from liferaft.ops.etcd_process import EtcdProcess
+from liferaft.ops.etcd_process import EtcdProcess, _send
 from tests.etcd.harness import EtcdCluster, connected, eventually
 
 
@@ -39,6 +41,19 @@ def test_an_unsafe_or_useless_address_is_refused(
 ) -> None:
     with pytest.raises((ConfigurationError, AddressError), match=message):
         opened(address, **settings)
+
+
+@pytest.mark.processes
+def test_a_process_that_does_not_read_the_revoked_names_is_killed() -> None:
+    command = [sys.executable, "-S", "-c", "import signal; signal.pause()"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as process:
+        try:
+            assert process.stdin is not None
+            os.set_blocking(process.stdin.fileno(), False)
+            _send(process, ["more than a pipe holds" * 100_000])
+        finally:
+            process.terminate()
+    assert -signal.SIGKILL == process.returncode
 
 
 @pytest.mark.slow

@@ -125,9 +125,16 @@ def test_a_revoked_client_loses_every_port_also_after_a_restore(
     cluster.start("n3")
     cluster.assert_locked_out("web", *NODES)
 
-    assert "spelling" not in capsys.readouterr().err
-    assert 0 == cluster.run("admin", "revoke", "wbe")
+    assert ExitStatus.USAGE == cluster.run("admin", "revoke", "wbe")
     assert "Check the spelling" in capsys.readouterr().err
+    for node in NODES:
+        in_use = f"--certificate={cluster.tls(node).certificate}"
+        assert 0 != cluster.run("admin", "revoke", in_use)
+        assert f"{node} uses the certificate or token {node}#" in capsys.readouterr().err
+    assert 0 == cluster.run("admin", "revoke")
+    assert "web\n" == capsys.readouterr().out
+    copy = shutil.copytree(cluster.directory / "admin", tmp_path / "copy")
+    assert 0 == cluster.run(str(copy), "revoke", "wbe")
 
     # The last admin can be replaced.
     assert ExitStatus.UNKNOWN == cluster.run("admin", "revoke", "admin"), "it gets no reply"

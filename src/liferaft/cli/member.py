@@ -103,7 +103,8 @@ def remove(
     node
         Name of the member. Its process exits if it is running.
     force
-        Remove the member even if one further failure could then stop the cluster.
+        Remove the member even if one further failure could then stop the cluster. Also remove
+        members that have its name and its credentials, such as n2.3f9a for n2.
     """
     asyncio.run(Admin(connection.client()).remove(node, is_forced=force))
     report(json, {"removed": node}, f"{node} was removed")

@@ -1,7 +1,6 @@
 """`liferaft revoke`: locks a client, or a single certificate, out of a cluster."""
 
 import asyncio
-import sys
 from pathlib import Path
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
@@ -42,20 +41,20 @@ def revoke(
         names = asyncio.run(admin.revoked())
         report(json, {"revoked": names}, "\n".join(names) or "no name is revoked")
         return ExitStatus.OK
+    else:
+        _check_issued(name, connection.config)
     asyncio.run(admin.revoke(name))
     report(json, {"revoked": [name]}, f"{name} is revoked")
-    if certificate is None:
-        _warn_if_unknown(name, connection.config)
     return ExitStatus.OK
 
 
-def _warn_if_unknown(name: str, config: str) -> None:
-    """Warn of a misspelled name. Only the folders of `liferaft init` know all names."""
+def _check_issued(name: str, config: str) -> None:
+    """Refuse a misspelled name. Only the folders of `liferaft init` know all names."""
     authority = Path(find_config(config) or "").absolute().parent.parent / "authority"
     issued = sorted(each.stem for each in authority.glob("*.crt") if each.stem != "authority")
-    if issued and name not in issued:
-        print(
-            f"Warning: {authority} has issued no certificate to {name}, but to"
-            f" {', '.join(issued)}. Check the spelling.",
-            file=sys.stderr,
+    if issued and name.partition("#")[0] not in issued:
+        raise ConfigurationError(
+            f"nothing was revoked: {authority} has issued no certificate to {name}, but to"
+            f" {', '.join(issued)}. Check the spelling. To revoke this name anyway, copy your"
+            f" folder out of {authority.parent}, and use the copy in --config"
         )

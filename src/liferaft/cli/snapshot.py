@@ -14,7 +14,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT, parse_peers
-from liferaft.cluster.members.revocation import configured_name, revoked_names
+from liferaft.cluster.members.revocation import configured_name, with_revocations
 from liferaft.errors import ConfigurationError
 from liferaft.operating_system import is_root
 from liferaft.ops.admin import Admin
@@ -211,12 +211,12 @@ def _first_members(
             " not fit them. Nothing was changed. Name the present voters, and pass the same list on"
             f" each node, for example: --peers {listed}"
         )
-    return Configuration(
+    first = Configuration(
         voters=tuple(sorted(addresses)),
         addresses=tuple(sorted((node, str(parse_address(at))) for node, at in addresses.items())),
-        retired=tuple(node for node in old.retired if is_continued and node not in addresses),
-        revoked=tuple(sorted(revoked_names(old) - addresses.keys())),
+        retired=old.retired if is_continued else (),
     )
+    return with_revocations(first, old)
 
 
 def _description(content: SnapshotContent) -> str:

@@ -81,7 +81,7 @@ from liferaft.raft.types import Configuration, EntryId, NodeId
 from liferaft.rpc.protocol.dispatch import Dispatcher
 from liferaft.rpc.runtime.object_dispatcher import ObjectDispatcher
 from liferaft.rpc.schema.interface import Interface
-from liferaft.rpc.server.access import Tokens, read_token
+from liferaft.rpc.server.access import Tokens, read_token, token_name
 from liferaft.rpc.server.directory import serve_directory
 from liferaft.rpc.server.server import Server
 from liferaft.storage.directory import (
@@ -136,7 +136,7 @@ class ClusterNode:
     revocations: Revocations
     """The names that the node refuses. Exists from `start` on."""
 
-    peer_network: Network
+    peer_network: CheckedNetwork
     """The network for connections to other nodes. Exists from `start` on."""
 
     comparison: Comparison
@@ -156,6 +156,7 @@ class ClusterNode:
         level: int = LEVEL,
     ) -> None:
         self.config = checked(config)
+        self._token_name = ""
         self.on_role: Callable[[RoleChanged], None] | None = None
         """Called when the node's role, its term or its leader has changed."""
         self._level = level
@@ -212,13 +213,16 @@ class ClusterNode:
         committed = core.configuration_at(core.commit_index)
         self.revocations = Revocations(latest, committed, self._cluster)
         self.peer_network = CheckedNetwork(self._network, self.revocations)
+        token = read_token(config.token) if config.token else ""
+        tokens = Tokens.from_file(config.tokens) if config.tokens else None
+        self._token_name = token_name(tokens, token)
 
         peers = self.peers = Peers(
             {node: at for node, at in self.addresses.items() if node != config.node_id},
             network=self.peer_network,
             random=self._random,
             member_table=self.member_table,
-            token=read_token(config.token) if config.token else "",
+            token=token,
         )
         self.event_log.unreached = lambda: peers.unreached
         self._parts.push_async_callback(peers.stop)
@@ -226,7 +230,7 @@ class ClusterNode:
             parse_address(config.address),
             network=self._network,
             random=self._random,
-            tokens=Tokens.from_file(config.tokens) if config.tokens else None,
+            tokens=tokens,
             redirect_reason=self._describe_reach,
             cluster=self._cluster,
         )
@@ -543,7 +547,18 @@ class ClusterNode:
             difference=self.comparison.recent_difference,
             versions=self._upgrades.status(),
             revoked=self.revoked,
+            token_name=self._token_name,
         )
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether the nodes have certificates or tokens, which a change could revoke."""
+        return bool(self.config.tls or self.config.tokens)
+
+    def certificate_names(self, address: str) -> tuple[str, ...]:
+        """Return the names in the certificate that the node at an address has presented last."""
+        found = self.peer_network.certificates.get(parse_address(address))
+        return () if found is None else found.names
 
     async def hold_version(self, *, is_held: bool) -> None:
         """Block version upgrades of the hosted classes if `is_held`, or allow them again."""

@@ -23,7 +23,6 @@ import msgspec
 from typing_extensions import override
 
 from liferaft.api import aserve
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.node import ClusterNode
@@ -39,7 +38,6 @@ from liferaft.ops.monitoring.logs import ElectionLog
 from liferaft.ops.monitoring.recorder import Recorder, TimedDisk
 from liferaft.ops.monitoring.service import StatusService
 from liferaft.ops.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
-from liferaft.ops.node_connection import peer_creator
 from liferaft.ops.settings import NodeSettings
 from liferaft.ops.watchdog import Watchdog, guarding
 from liferaft.raft.effects import Effect, RoleChanged
@@ -159,7 +157,7 @@ async def serve_node(
         await node.start()
         stack.push_async_callback(node.stop)
 
-        links = Links(node, peer_creator(config, node.peer_network, NodeAdmin, ADMIN_OBJECT))
+        links = Links(node)
         name, policy = options.config.node_id, options.backups
         backups = None if policy is None else Backups(node, name, policy)
         service = StatusService(node, disk, recorder, links, backups.figures if backups else None)

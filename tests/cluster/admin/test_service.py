@@ -38,6 +38,8 @@ class FakeDriver:
 class FakeNode:
     """The parts of a node that `Admin` uses."""
 
+    has_credentials = False
+
     def __init__(self, driver: FakeDriver, node_id: str) -> None:
         self.driver = driver
         self.addresses = ADDRESSES

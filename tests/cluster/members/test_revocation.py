@@ -3,13 +3,16 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 import liferaft
+from liferaft.cli.snapshot import _first_members
 from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
 from liferaft.cluster.admin.service import Admin
 from liferaft.cluster.members.force_new import recover_alone
@@ -21,11 +24,15 @@ from liferaft.cluster.members.revocation import (
 )
 from liferaft.errors import CannotApply, ChangeRefused, Removed, Unauthenticated
 from liferaft.ops.monitoring.links import Links
-from liferaft.raft.configuration import first_step
+from liferaft.raft.configuration import after_joint, first_step
 from liferaft.raft.types import Configuration
-from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.server.access import add_token
 from liferaft.sim.environment.faulty_disk import FaultyDisk
+from liferaft.storage.directory import Identity
+from liferaft.storage.snapshots.backup import restore_backup
+from liferaft.storage.snapshots.file import SnapshotHead, write_snapshot
+from liferaft.transport.memory import MemoryTransport
+from liferaft.transport.tls import Certificate
 from tests.cluster.harness import NodeCluster
 from tests.rpc.objects import connection_of
 
@@ -49,15 +56,19 @@ class SecuredCluster(NodeCluster):
         await self.write(1)
         await asyncio.sleep(3)  # The leader records the disks, which is a change too.
 
-    async def start_new(self, name: str, *, host: str) -> None:
-        """Start a node that waits to be added, with a token that is named like its host."""
+    def token_file(self, host: str) -> str:
         file = Path(self.tokens["n1"])
         own = file.with_name(host)
         if not own.exists():
-            own.write_text(add_token(file, host, ["peer"]))
+            self.secrets[host] = add_token(file, host, ["peer"])
+            own.write_text(self.secrets[host])
+        return str(own)
+
+    async def start_new(self, name: str, *, host: str) -> None:
+        """Start a node that waits to be added, with a token that is named like its host."""
         self.given[name], self.data[name] = {name: f"memory:{host}"}, "/data"
         self.disks[name] = FaultyDisk(Random(name))
-        self.tokens[name], self.own_tokens[name] = str(file), str(own)
+        self.tokens[name], self.own_tokens[name] = self.tokens["n1"], self.token_file(host)
         await self.start(name, is_joining=True)
 
     async def connect(
@@ -167,18 +178,35 @@ async def test_a_node_that_gets_no_entries_learns_revocations_from_the_status_of
     await asyncio.sleep(1)
     await cluster.connect("web", node.config.node_id)
 
-    links = Links(node, CallerStubCreator(NodeAdmin))
-    monkeypatch.setattr(links, "reach", node.peers.reach_admin)
+    monkeypatch.setattr("liferaft.ops.node_connection.probe", AsyncMock())  # It needs a socket.
     with suppress(TimeoutError):
-        await asyncio.wait_for(links.run(), 1.5)
+        await asyncio.wait_for(Links(node).run(), 1.5)
 
     await cluster.assert_refused("web", node.config.node_id)
 
 
-async def test_an_uncommitted_revocation_does_not_count(cluster: SecuredCluster) -> None:
+async def test_a_node_takes_no_status_from_a_server_with_a_revoked_certificate(
+    cluster: SecuredCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cluster.found()
+    monkeypatch.setattr(MemoryTransport, "certificate", Certificate("old", 1))
+    node = cluster.nodes["n1"]
+    node.revocations.note_reported(node.member_table.cluster, ["old"])
+    monkeypatch.setattr("liferaft.ops.node_connection.probe", AsyncMock())  # It needs a socket.
+    links = Links(node)
+    with suppress(TimeoutError):
+        await asyncio.wait_for(links.run(), 2.5)
+
+    assert "the certificate of the server at memory:n2 was revoked" in links.last["n2"].problem
+
+
+async def test_an_uncommitted_revocation_does_not_count(
+    cluster: SecuredCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await cluster.found()
     leader, admin = await cluster.leader(), await cluster.admin()
-    await cluster.stop(*cluster.others(leader.config.node_id))
+    for node in cluster.others(leader.config.node_id):
+        monkeypatch.setattr(cluster.nodes[node].driver, "post", lambda _: None)
     with pytest.raises(liferaft.OutcomeUnknown):
         await admin.revoke("web")
 
@@ -225,6 +253,20 @@ async def test_a_refused_member_that_was_not_removed_keeps_running(
     assert cluster.nodes[node].failure is None
 
 
+async def test_a_member_that_is_locked_out_blocks_no_other_revocation(
+    cluster: SecuredCluster,
+) -> None:
+    await cluster.found()
+    node, admin = await cluster.follower(), await cluster.admin()
+    await admin.revoke("web")
+    await cluster.stop(node)
+    cluster.own_tokens[node] = cluster.own_tokens["web"]
+    await cluster.start(node)
+    await admin.revoke("billing")
+
+    assert ("billing", "web") == (await admin.status()).revoked
+
+
 async def test_a_revoked_client_can_hold_no_connection_to_the_public_object(
     cluster: SecuredCluster,
 ) -> None:
@@ -240,7 +282,10 @@ async def test_a_revoked_client_can_hold_no_connection_to_the_public_object(
     assert transport.is_closed
 
 
-@pytest.mark.parametrize(("name", "advice"), [("n2", "member remove n2"), ("cluster/web", "name")])
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [("n2", "member remove n2"), ("cluster/web", "give the name"), ("web\n", "give the name")],
+)
 async def test_a_member_or_a_path_cannot_be_revoked(
     cluster: SecuredCluster, name: str, advice: str
 ) -> None:
@@ -290,13 +335,192 @@ async def test_a_renamed_member_is_replaced_and_revoked_by_its_configured_name(
         await asyncio.sleep(5)
 
     leader = await cluster.leader()
-    assert (("n1", "n2", "n3", "n5"), ("n4",)) == (leader.configuration.voters, leader.revoked)
+    assert ("n1", "n2", "n3", "n5") == leader.configuration.voters
+    assert ("n4", "n4.3f9a") == leader.revoked
+
+
+@pytest.mark.parametrize("way", ["replace", "join", "add after the removal"])
+async def test_a_new_node_cannot_use_the_credentials_of_the_member_that_it_replaces(
+    cluster: SecuredCluster, way: str
+) -> None:
+    await cluster.found()
+    old, admin = await cluster.follower(), await cluster.admin()
+    await cluster.stop(old)
+    await cluster.start_new("n4", host=old)
+    if way == "add after the removal":
+        await admin.remove(old, is_forced=True)
+    replaces = old if way == "replace" else ""
+    change = admin.join if way == "join" else partial(admin.add, is_learner=False)
+
+    with pytest.raises(ChangeRefused, match=f"n4 uses .* {old}, .*`liferaft init n4=HOST"):
+        await change("n4", f"memory:{old}", replaces=replaces)
+    assert "n4" not in (await cluster.leader()).status().members
+
+
+async def test_shared_credentials_are_revoked_by_no_change(cluster: SecuredCluster) -> None:
+    cluster.own_tokens["n3"] = cluster.own_tokens["n2"]
+    await cluster.found()
+    admin = await cluster.admin()
+    await cluster.start_new("n4", host="n4")
+
+    with pytest.raises(ChangeRefused, match=r"n2 was not removed: n3 uses .* n2,"):
+        await admin.remove("n2", is_forced=True)
+    with pytest.raises(ChangeRefused, match=r"n4 was not added: n3 uses .* n2,"):
+        await admin.add("n4", "memory:n4", is_learner=False, replaces="n2")
+
+
+@pytest.mark.parametrize("user", ["leader", "follower"])
+async def test_the_credentials_of_a_running_member_cannot_be_revoked(
+    cluster: SecuredCluster, user: str
+) -> None:
+    cluster.own_tokens["n1"] = cluster.token_file("node")
+    await cluster.found()
+    wanted = "n1" if user == "leader" else "n2"
+    if (await cluster.leader()).config.node_id != wanted:
+        await (await cluster.admin()).transfer(wanted)
+
+    with pytest.raises(ChangeRefused, match=r"nothing was revoked: n1 uses .* node,"):
+        await (await cluster.admin()).revoke("node")
+    await cluster.stop("n1")
+    await asyncio.sleep(3)
+    await (await cluster.admin()).revoke("node")
+
+
+async def test_the_configured_name_of_a_member_that_is_down_cannot_be_revoked(
+    cluster: SecuredCluster,
+) -> None:
+    await cluster.found()
+    admin = await cluster.admin()
+    await cluster.start_new("n4.3f9a", host="n4")
+    await admin.add("n4.3f9a", "memory:n4", is_learner=True, replaces="")
+    await cluster.stop("n4.3f9a")
+
+    with pytest.raises(ChangeRefused, match=r"member remove n4\.3f9a"):
+        await admin.revoke("n4")
+
+
+async def test_a_member_whose_id_ends_like_a_suffix_is_locked_out(cluster: SecuredCluster) -> None:
+    await cluster.found()
+    admin = await cluster.admin()
+    for name in ("db.0004", "db.0005"):
+        await cluster.start_new(name, host=name)
+        await admin.add(name, f"memory:{name}", is_learner=True, replaces="")
+        await asyncio.sleep(3)
+    await admin.remove("db.0004", is_forced=True)
+    await cluster.write(1)
+
+    await cluster.assert_refused("db.0004", *cluster.peers)
+    assert ("db.0005",) == (await cluster.leader()).configuration.learners
+
+
+@pytest.mark.parametrize("has_same_token", [False, True])
+async def test_a_second_member_with_its_name_does_not_shield_a_removed_member(
+    cluster: SecuredCluster, *, has_same_token: bool
+) -> None:
+    await cluster.found()
+    bad, admin = await cluster.follower(), await cluster.admin()
+    if has_same_token:
+        Path(cluster.own_tokens[bad]).with_name("elsewhere").write_text(cluster.secrets[bad])
+    await cluster.start_new(f"{bad}.aaaa", host="elsewhere")
+    await admin.join(f"{bad}.aaaa", "memory:elsewhere", replaces="")
+    await asyncio.sleep(5)
+    if has_same_token:
+        with pytest.raises(ChangeRefused, match="--force to remove both"):
+            await admin.remove(bad, is_forced=False)
+    await admin.remove(bad, is_forced=True)
+    await asyncio.sleep(1)
+
+    await cluster.assert_refused(bad, *cluster.others(bad))
+    assert has_same_token == (f"{bad}.aaaa" not in (await admin.status()).members)
+
+
+async def test_the_leader_of_two_voters_can_remove_itself(cluster: SecuredCluster) -> None:
+    await cluster.found()
+    await (await cluster.admin()).remove(await cluster.follower(), is_forced=True)
+    leader = await cluster.leader()
+    await (await cluster.admin()).remove(leader.config.node_id, is_forced=True)
+
+    assert 1 == len(leader.configuration.voters)
+    assert not leader.configuration.voters_outgoing
+
+
+async def test_a_new_member_does_not_end_the_revocation_of_its_name(
+    cluster: SecuredCluster,
+) -> None:
+    await cluster.found()
+    old, admin = await cluster.follower(), await cluster.admin()
+    for name, replaces in (("n4", old), (f"{old}.aaaa", "")):
+        await cluster.start_new(name, host=name)
+        await admin.join(name, f"memory:{name}", replaces=replaces)
+        await asyncio.sleep(5)
+
+    assert {old} == revoked_names((await cluster.leader()).configuration)
+
+
+async def test_a_recovery_does_not_revoke_the_host_of_a_renamed_member(
+    cluster: SecuredCluster,
+) -> None:
+    await cluster.found()
+    await cluster.stop("n3")
+    await asyncio.sleep(5)
+    await cluster.start_new("n3.3f9a", host="n3")
+    await (await cluster.admin()).join("n3.3f9a", "memory:n3", replaces="")
+    await asyncio.sleep(5)
+    await cluster.stop()
+    await recover_alone(cluster.disks["n1"], "/data", "recovered")
+    cluster.cluster_id = "recovered"
+    await cluster.start("n1")
+    await cluster.write(1)
+
+    assert () == cluster.nodes["n1"].revoked
+
+
+def restored(old: Configuration, *nodes: str) -> Configuration:
+    peers = {node: f"memory:{node}" for node in nodes}
+    head, identity = SnapshotHead("liferaft", 9, 1, old), Identity("liferaft", "n1")
+    return _first_members(head, identity, peers, is_given=True)
+
+
+def test_a_restore_revokes_neither_a_renamed_learner_nor_its_own_members() -> None:
+    old = Configuration(("n1",), learners=("n4.3f9a",), retired=("n2", "n3", "n4"))
+    first = restored(old, "n1", "n2")
+
+    assert ("n3",) == first.retired == first.revoked
+    assert {"n3"} == revoked_names(first)
+
+
+async def test_a_restored_node_refuses_revoked_names_before_its_cluster_is_founded(
+    cluster: SecuredCluster,
+) -> None:
+    old, disk = Configuration(("n1",), revoked=("web",)), cluster.disks["n1"]
+    disk.make_directory("/backups")
+    write_snapshot(disk, "/backups/b", SnapshotHead("liferaft", 9, 1, old), [b"9\n00"])
+    first = restored(old, *cluster.peers)
+    restore_backup(disk, "/backups/b", "/data", Identity("liferaft", "n1"), first)
+    await cluster.start("n1")
+
+    await cluster.assert_refused("web", "n1")
+
+
+def test_a_revocation_on_the_disk_ends_if_the_leader_has_overwritten_it() -> None:
+    committed = Configuration(("n1",))
+    revocations = Revocations(Configuration(("n1",), revoked=("web",)), committed, lambda: "ours")
+    assert {"web"} == revocations.names
+
+    revocations.note_committed(committed)
+    assert not revocations.names
 
 
 def test_a_name_is_revoked_with_the_last_member_that_has_it() -> None:
     renamed = Configuration(("n1", "n2.3f9a"), retired=("n2", "n3.77aa"), revoked=("web",))
 
-    assert {"n3", "web"} == revoked_names(renamed)
+    assert {"n3", "n3.77aa", "web"} == revoked_names(renamed)
+
+
+def test_a_removed_voter_is_refused_only_after_joint_consensus() -> None:
+    joint = first_step(Configuration(("n1", "n2")), Configuration(("n1",), revoked=("n2",)))
+
+    assert [set(), {"n2"}] == [revoked_names(joint), revoked_names(after_joint(joint))]
 
 
 def test_a_change_from_an_outdated_configuration_keeps_the_revocations() -> None:

@@ -40,8 +40,8 @@ MUTANTS = (
     ),
     Mutant(
         "let_a_removed_member_connect",
-        Edit("revoked_names", "{*configuration.revoked, *removed}", "configuration.revoked"),
-        test="test_a_removed_member_is_refused_and_learns_of_its_removal",
+        Edit("revoked_names", "{*configuration.revoked, *removed}", "{*configuration.revoked}"),
+        test="test_a_renamed_member_is_replaced_and_revoked_by_its_configured_name",
     ),
     Mutant(
         "count_an_uncommitted_revocation",
@@ -54,7 +54,7 @@ MUTANTS = (
     ),
     Mutant(
         "revoke_the_name_of_a_renamed_member",
-        Edit("revoked_names", "set(map(configured_name, members(configuration)))", "set()"),
+        Edit("revoked_names", "names_of(members(configuration))", "set()"),
         test="test_a_learner_that_lost_its_disk_joins_with_its_old_credentials",
     ),
     Mutant(
@@ -64,7 +64,7 @@ MUTANTS = (
     ),
     Mutant(
         "revoke_a_member",
-        Edit("service:Admin.revoke", "name in (member, configured_name(member))", "False"),
+        Edit("service:Admin.revoke", "name in names_of([member])", "False"),
         test="test_a_member_or_a_path_cannot_be_revoked",
     ),
     Mutant(
@@ -74,8 +74,92 @@ MUTANTS = (
     ),
     Mutant(
         "lose_revocations_in_a_recovery",
-        Edit("_Locked.append_configuration", "self._configuration.revoked", "()"),
+        Edit("with_revocations", "revoked_names(old)", "set()"),
         test="test_a_recovered_cluster_keeps_its_revocations",
+    ),
+    Mutant(
+        "lock_out_the_new_node",
+        Edit("service:Admin._add", "self._locked_out(target, presented)", "{}"),
+        test="test_a_new_node_cannot_use_the_credentials_of_the_member_that_it_replaces",
+    ),
+    Mutant(
+        "lock_out_a_member_by_a_removal",
+        Edit("service:Admin.remove", "self._locked_out(target, presented)", "{}"),
+        test="test_shared_credentials_are_revoked_by_no_change",
+    ),
+    Mutant(
+        "lock_out_a_member_by_a_revocation",
+        Edit("service:Admin.revoke", "self._locked_out(target, presented)", "{}"),
+        test="test_the_credentials_of_a_running_member_cannot_be_revoked",
+    ),
+    Mutant(
+        "let_a_locked_out_member_block_changes",
+        Edit("service:Admin._locked_out", "lost.keys() & members(current)", "()"),
+        test="test_a_member_that_is_locked_out_blocks_no_other_revocation",
+    ),
+    Mutant(
+        "let_a_second_member_shield_a_name",
+        Edit("service:Admin.remove", "names_of([node_id])", "()"),
+        test="test_a_second_member_with_its_name_does_not_shield_a_removed_member",
+    ),
+    Mutant(
+        "end_a_revocation_by_adding_a_member",
+        Edit("service:Admin._configuration", "revoked_names(current)", "current.revoked"),
+        test="test_a_new_member_does_not_end_the_revocation_of_its_name",
+    ),
+    Mutant(
+        "revoke_only_the_configured_name",
+        Edit("names_of", "(node, configured_name(node))", "(configured_name(node),)"),
+        test="test_a_member_whose_id_ends_like_a_suffix_is_locked_out",
+    ),
+    Mutant(
+        "refuse_a_voter_before_it_has_left",
+        Edit("revoked_names", "set(configuration.voters_outgoing)", "set()"),
+        test="test_a_removed_voter_is_refused_only_after_joint_consensus",
+    ),
+    Mutant(
+        "revoke_a_renamed_host_in_a_recovery",
+        Edit("with_revocations", "names_of([node]) <= revoked", "True"),
+        test="test_a_recovery_does_not_revoke_the_host_of_a_renamed_member",
+    ),
+    Mutant(
+        "revoke_a_restored_member",
+        Edit("with_revocations", "names_of(members(first))", "set()"),
+        test="test_a_restore_revokes_neither_a_renamed_learner_nor_its_own_members",
+    ),
+    Mutant(
+        "keep_an_overwritten_revocation",
+        Edit("Revocations.note_committed", "frozenset()", "self._presumed"),
+        test="test_a_revocation_on_the_disk_ends_if_the_leader_has_overwritten_it",
+    ),
+    Mutant(
+        "ignore_the_revocations_of_a_backup",
+        Edit(
+            "ClusterNode._start",
+            "core.configuration if core.configuration.voters else first",
+            "core.configuration",
+        ),
+        test="test_a_restored_node_refuses_revoked_names_before_its_cluster_is_founded",
+    ),
+    Mutant(
+        "ask_a_revoked_server_for_its_status",
+        Edit("Links.__init__", "node.peer_network", "node._network"),
+        test="test_a_node_takes_no_status_from_a_server_with_a_revoked_certificate",
+    ),
+    Mutant(
+        "wait_for_a_refused_client_to_read",
+        Edit("ServedConnection.check_access", "self.transport.abort", "self.transport.close"),
+        test="test_a_client_that_reads_nothing_cannot_keep_its_connection",
+    ),
+    Mutant(
+        "serve_the_data_of_a_refused_etcd_client",
+        Edit("_Connection.data_received", "self._transport.is_closing()", "False"),
+        test="test_data_that_arrives_after_a_refusal_is_not_served",
+    ),
+    Mutant(
+        "keep_an_etcd_process_that_misses_revocations",
+        Edit("etcd_process:_send", "process.kill()", "pass"),
+        test="test_a_process_that_does_not_read_the_revoked_names_is_killed",
     ),
     Mutant(
         "take_revocations_from_another_cluster",

@@ -25,7 +25,7 @@ from liferaft.rpc.server.access import (
 from liferaft.rpc.wire.codec import encode
 from liferaft.rpc.wire.frames import PROTOCOL_NAME, PROTOCOL_VERSION, Hello
 from liferaft.transport.leaky import Leak, LeakyNetwork
-from liferaft.transport.memory import MemoryNetwork
+from liferaft.transport.memory import MemoryNetwork, MemoryTransport
 from liferaft.transport.tls import Certificate
 from tests.rpc.objects import connection_of
 
@@ -216,6 +216,29 @@ async def test_a_running_call_ends_when_its_token_is_dropped(tmp_path: Path) -> 
         with pytest.raises(liferaft.OutcomeUnknown, match="does not accept"):
             await asyncio.wait_for(call, 5)
         await liferaft.aclose(stub)
+
+
+async def test_a_client_that_reads_nothing_cannot_keep_its_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, network = tmp_path / "tokens.json", MemoryNetwork()
+    token = add_token(path, "web", [])
+    async with await liferaft.aserve(
+        WikiObject(), Wiki, "memory:wiki", network=network, tokens=Tokens.from_file(path)
+    ):
+        here = World(network, WikiObject())
+        await here.as_(token)
+        aborted: list[MemoryTransport] = []
+        with monkeypatch.context() as patch:
+            # The `close` of a socket waits until the client has read everything.
+            patch.setattr(MemoryTransport, "send", lambda *_: None)
+            patch.setattr(MemoryTransport, "close", lambda _: None)
+            patch.setattr(MemoryTransport, "abort", lambda self: aborted.append(self))  # noqa: PLW0108
+            path.write_text("[]")
+            await asyncio.sleep(1.5)
+        assert 1 == len(aborted)
+        aborted[0].abort()
+        await here.close()
 
 
 async def test_a_second_hello_does_not_save_a_connection_whose_token_is_dropped(

@@ -50,6 +50,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     - `snapshot_problem`: why the node's last snapshot has failed, empty if it has not.
     - `difference`: the attributes in which the replicas differed recently, empty if they did not.
     - `revoked`: the names of the certificates and tokens that the cluster refuses.
+    - `token_name`: the name of the token that the node presents, empty if it has none.
     """
 
     node_id: NodeId
@@ -75,6 +76,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     waiting_queries: int = 0
     versions: VersionStatus = msgspec.field(default_factory=VersionStatus)
     revoked: tuple[str, ...] = ()
+    token_name: str = ""
 
 
 class QueryCounts(msgspec.Struct):
@@ -170,7 +172,7 @@ class NodeAdmin(Protocol):
 
     A change raises `ChangeRefused` if another one is in progress. Removing a node is also refused
     if the cluster tolerates a failed voter now, but would not afterwards. `is_forced` skips this
-    check.
+    check. No change may revoke the certificate or token of a running member or of the new node.
     """
 
     async def members(self) -> Membership:

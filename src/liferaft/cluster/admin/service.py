@@ -1,7 +1,8 @@
 """Implements `interface.NodeAdmin` for one node.
 
 Before a membership change reaches the Raft core, this module checks that a new node is reachable,
-and that the cluster still tolerates a failure after a removal.
+that the cluster still tolerates a failure after a removal, and that the change revokes no
+certificate or token that a remaining member presents.
 """
 
 import asyncio
@@ -24,9 +25,9 @@ from liferaft.cluster.admin.interface import (
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier
 from liferaft.cluster.engine.snapshots import SnapshotProvider
-from liferaft.cluster.members.revocation import configured_name
+from liferaft.cluster.members.revocation import configured_name, names_of, revoked_names
 from liferaft.errors import AddressError, ChangeRefused, LiferaftError
-from liferaft.raft.configuration import members
+from liferaft.raft.configuration import members, promoted
 from liferaft.raft.core import RaftCore
 from liferaft.raft.state import FollowerStatistics
 from liferaft.raft.types import Configuration, NodeId, Promotion
@@ -34,7 +35,7 @@ from liferaft.rpc.context.deadline import deadline
 from liferaft.transport.address import parse_address
 
 NEW_NODE_SECONDS: Final = 3.0
-"""Timeout for the status request to a node that is about to be added."""
+"""Timeout for the status requests that decide whether a change is safe."""
 
 STATUS_SECONDS: Final = 1.0
 """Timeout for the status request to a member."""
@@ -44,8 +45,15 @@ UP_TO_DATE_ENTRIES: Final = 1000
 
 Under full load, the cluster commits that many entries in a fraction of a second."""
 
+_OWN_CREDENTIALS: Final = (
+    "First install another certificate or token on {node} (docs/guides/access.md), or remove it"
+)
+
 _Problems = dict[NodeId, tuple[MemberState, str]]
 """Maps each member that reports a problem to its `MemberState` and a description of the problem."""
+
+_Credentials = dict[NodeId, set[str]]
+"""Maps nodes to the names of the certificate and the token that they present."""
 
 Reach = Callable[[str], AbstractAsyncContextManager[NodeAdmin]]
 """Connects to the `NodeAdmin` of the node at an address."""
@@ -65,6 +73,13 @@ class AdministeredNode(Protocol):
     @property
     def snapshot_provider(self) -> SnapshotProvider:
         """Gives read access to the node's snapshot files."""
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether the nodes have certificates or tokens, which a change could revoke."""
+
+    def certificate_names(self, address: str) -> tuple[str, ...]:
+        """Return the names in the certificate that the node at an address has presented last."""
 
     def status(self) -> NodeStatus:
         """Return the node's own view of itself and the cluster."""
@@ -144,12 +159,12 @@ class Admin:
         self, node_id: NodeId, address: str, *, is_learner: bool, replaces: NodeId
     ) -> None:
         """Add a learner, which is promoted after catching up unless `is_learner` is set."""
-        at, current = await self._check_candidate(node_id, address, replaces)
-        await self._add(current, Promotion(node_id, replaces), at, is_learner=is_learner)
+        at, current, presented = await self._check_candidate(node_id, address, replaces)
+        await self._add(current, Promotion(node_id, replaces), at, presented, is_learner=is_learner)
 
     async def join(self, node_id: NodeId, address: str, *, replaces: NodeId) -> None:
         """Add a node in place of the members at its address, or else of `replaces`."""
-        at, current = await self._check_candidate(node_id, address, "")
+        at, current, presented = await self._check_candidate(node_id, address, "")
         # A member at the node's address cannot be running, so the node is its successor.
         earlier = [member for member, known in current.addresses if known == at]
         voters = [each for each in earlier if each in current.voters]
@@ -160,23 +175,35 @@ class Admin:
         for learner in [each for each in earlier if each not in current.voters]:
             current = _without(current, learner)
         promotion = Promotion(node_id, next(iter(voters), ""))
-        await self._add(current, promotion, at, is_learner=was_learner)
+        await self._add(current, promotion, at, presented, is_learner=was_learner)
 
     async def _check_candidate(
         self, node_id: NodeId, address: str, replaces: NodeId
-    ) -> tuple[str, Configuration]:
-        """Return a new node's address and the present configuration; raises `ChangeRefused`."""
+    ) -> tuple[str, Configuration, _Credentials]:
+        """Return a new node's address, the present configuration, and the credentials of all nodes.
+
+        Raises `ChangeRefused`.
+        """
         try:
             at = str(parse_address(address))
         except AddressError as error:
             raise ChangeRefused(f"{node_id} has an invalid address: {error}") from error
         self._check_addition(node_id, replaces)
-        await self._check_new_node(node_id, at)
-        # Check again: the members may have changed during the status request to the new node.
-        return at, self._check_addition(node_id, replaces)
+        status = await self._check_new_node(node_id, at)
+        presented = await self._credentials(except_for=replaces)
+        if self._node.has_credentials:
+            presented[node_id] = {status.token_name, *self._node.certificate_names(at)}
+        # Check again: the members may have changed during the status requests.
+        return at, self._check_addition(node_id, replaces), presented
 
     async def _add(
-        self, current: Configuration, promotion: Promotion, at: str, *, is_learner: bool
+        self,
+        current: Configuration,
+        promotion: Promotion,
+        at: str,
+        presented: _Credentials,
+        *,
+        is_learner: bool,
     ) -> None:
         node_id, replaces = promotion.node, promotion.replaces
         for member, known in current.addresses:
@@ -189,17 +216,26 @@ class Admin:
                     f" {member} first"
                 )
         added = () if is_learner else (promotion,)
-        await self._node.driver.change(
-            replace(
-                current,
-                learners=_sorted((*current.learners, node_id)),
-                promotions=tuple(sorted((*current.promotions, *added), key=lambda each: each.node)),
-                addresses=_pairs({**dict(current.addresses), node_id: at}),
-            )
+        target = replace(
+            current,
+            learners=_sorted((*current.learners, node_id)),
+            promotions=tuple(sorted((*current.promotions, *added), key=lambda each: each.node)),
+            addresses=_pairs({**dict(current.addresses), node_id: at}),
         )
+        for node, name in self._locked_out(target, presented).items():
+            advice = (
+                f"Give {node} its own certificate or token. With the folders of `liferaft init`,"
+                f" run `liferaft init {node}=HOST{f' --replaces {replaces}' if replaces else ''}`,"
+                " and start the node from its new folder"
+                if node == node_id
+                else _OWN_CREDENTIALS.format(node=node)
+            )
+            raise ChangeRefused(f"{node_id} was not added: {_describe_lock(node, name)}. {advice}")
+        await self._node.driver.change(target)
 
     async def remove(self, node_id: NodeId, *, is_forced: bool) -> None:
         """Remove a member."""
+        presented = await self._credentials(except_for=node_id)
         problems = {} if is_forced else await self._problems()
         current = self._configuration()
         if node_id not in members(current):
@@ -207,6 +243,19 @@ class Admin:
                 f"{node_id} is not a member: there are {', '.join(members(current))}"
             )
         target = _without(current, node_id)
+        if self._node.has_credentials:
+            # Otherwise a member such as n2.3f9a would keep the name n2 valid.
+            target = replace(target, revoked=_sorted({*target.revoked, *names_of([node_id])}))
+        for node, name in self._locked_out(target, presented).items():
+            # Two members with one name and one key could otherwise block each other's removal.
+            is_same_host = configured_name(node) == configured_name(node_id)
+            if not (is_same_host and is_forced):
+                advice = "Use --force to remove both" if is_same_host else _OWN_CREDENTIALS
+                raise ChangeRefused(
+                    f"{node_id} was not removed: {_describe_lock(node, name)}."
+                    f" {advice.format(node=node)}"
+                )
+            target = _without(target, node)
         if not target.voters:
             raise ChangeRefused(f"{node_id} is the only voter, and a cluster needs one")
         if not is_forced:
@@ -215,18 +264,25 @@ class Admin:
 
     async def revoke(self, name: str) -> None:
         """Add a name to the revoked ones."""
+        presented = await self._credentials()
         current = self._configuration()
         if not re.fullmatch(r"[^/\\]{1,255}", name) or not name.isprintable():
             raise ChangeRefused(
                 f"nothing was revoked: give the name of a certificate or token, not {name[:80]!r}"
             )
         for member in members(current):
-            if name in (member, configured_name(member)):
+            if name in names_of([member]):
                 raise ChangeRefused(
                     f"nothing was revoked, because {member} is a member: use `liferaft member"
                     f" remove {member}`, which also revokes its name"
                 )
-        await self._node.driver.change(replace(current, revoked=(*current.revoked, name)))
+        target = replace(current, revoked=(*current.revoked, name))
+        for node, used in self._locked_out(target, presented).items():
+            raise ChangeRefused(
+                f"nothing was revoked: {_describe_lock(node, used)}."
+                f" {_OWN_CREDENTIALS.format(node=node)}"
+            )
+        await self._node.driver.change(target)
 
     async def promote(self, node_id: NodeId) -> None:
         """Mark a learner for promotion as soon as it has caught up."""
@@ -263,7 +319,10 @@ class Admin:
             )
         known = {**dict(current.addresses), **self._node.addresses}
         return replace(
-            current, addresses=_pairs({n: known[n] for n in members(current) if n in known})
+            current,
+            addresses=_pairs({n: known[n] for n in members(current) if n in known}),
+            # A new member with the name of a removed one must not end its revocation.
+            revoked=_sorted(revoked_names(current)),
         )
 
     def _check_addition(self, node_id: NodeId, replaces: NodeId) -> Configuration:
@@ -280,10 +339,49 @@ class Admin:
             raise ChangeRefused(f"{replaces} cannot be replaced: it is not a voter")
         return current
 
+    # Credentials.
+
+    async def _credentials(self, *, except_for: NodeId = "") -> _Credentials:
+        """Return the credentials of the members that answer, including this one.
+
+        Each request has a new connection, because older ones still show a replaced certificate. A
+        member that is down does not count: its key may be the one that must be revoked.
+        """
+        core, presented = self._node.driver.core, _Credentials()
+        if core.role != "leader" or not self._node.has_credentials:
+            return presented
+
+        async def ask(node: NodeId) -> None:
+            at = self._node.addresses[node]
+            try:
+                status = await self._status_of(at, NEW_NODE_SECONDS)
+            except (LiferaftError, OSError):
+                return
+            if status.node_id == node:
+                presented[node] = {status.token_name, *self._node.certificate_names(at)}
+
+        states = member_states(core, asyncio.get_running_loop().time())
+        asked = states.keys() & self._node.addresses.keys() - {except_for}
+        down = {node for node in asked if states[node] in ("unreachable", "never answered")}
+        await asyncio.gather(*map(ask, sorted(asked - down)))
+        return presented
+
+    def _locked_out(self, target: Configuration, presented: _Credentials) -> dict[NodeId, str]:
+        """Return the members that `target` and its promotions lock out, each with the name."""
+        current = self._node.driver.core.configuration
+        final = promoted(target, [each.node for each in target.promotions])
+        gone = {*members(current)} - {*members(final)}
+        revoked = revoked_names(replace(final, retired=_sorted({*final.retired, *gone})))
+        lost = {node: presented.get(node, set()) & revoked for node in members(final)}
+        # A member that is locked out already must not block other changes.
+        for node in lost.keys() & members(current):
+            lost[node] -= revoked_names(current)
+        return {node: min(names) for node, names in lost.items() if names}
+
     # New nodes.
 
-    async def _check_new_node(self, node_id: NodeId, at: str) -> None:
-        """Check that the node at an address has this name and can join the cluster.
+    async def _check_new_node(self, node_id: NodeId, at: str) -> NodeStatus:
+        """Return the status of the node at an address, if it has this name and can join.
 
         Without this check, a wrong address would create an unreachable member. That member could
         only be removed, and its name could never be used again. Raises `ChangeRefused`.
@@ -305,6 +403,7 @@ class Admin:
                 f"{node_id} was not added: it answers at {at}, but it tells the other nodes to use"
                 f" {announced}, where the leader does not reach it. Start it again with {start}"
             )
+        return status
 
     def _problem_of(self, status: NodeStatus, node_id: NodeId) -> str | None:
         """Return why the node with this status cannot be added under this name."""
@@ -443,6 +542,10 @@ def _up_to_date(states: Mapping[NodeId, MemberState]) -> set[NodeId]:
 def _does_not_lead(leader: NodeId | None) -> ChangeRefused:
     where = f": {leader} does" if leader else ", and knows no leader"
     return ChangeRefused(f"this node does not lead{where}")
+
+
+def _describe_lock(node: NodeId, name: str) -> str:
+    return f"{node} uses the certificate or token {name}, and would be locked out for good"
 
 
 def _without(current: Configuration, node_id: NodeId) -> Configuration:

@@ -11,6 +11,7 @@ from typing import Self
 import msgspec
 
 from liferaft.cluster.members.exclusion import Exclusion, delete_exclusion, stored_exclusion
+from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.configuration import decoded, encoded, members
 from liferaft.raft.types import CONFIGURATION, Configuration, Entry, EntryId, HardState
@@ -124,9 +125,9 @@ class _Locked:
         alone = Configuration(
             voters=(node_id,),
             addresses=((node_id, addresses[node_id]),) if node_id in addresses else (),
-            retired=tuple(n for n in self._configuration.retired if n != node_id),
-            revoked=self._configuration.revoked,
+            retired=self._configuration.retired,
         )
+        alone = with_revocations(alone, self._configuration)
         entry = Entry(term, last.index + 1, CONFIGURATION, encoded(alone))
         failure: list[StorageError] = []
         self._wal.start(on_stored=lambda _: None, on_failure=failure.append)

@@ -398,9 +398,11 @@ def wrong_directory_error(path: str, node_id: NodeId, cluster: str) -> OutdatedD
 def replacement_advice(node_id: NodeId) -> str:
     """Return the instructions for replacing a node that lost its data, as the end of a sentence."""
     return (
-        "if other members of the cluster have the data, start the node under a new name with"
-        " `--join` and a new data directory, and run"
-        f" `liferaft member replace ADDRESSES {node_id} NEW_NAME NEW_ADDRESS`; if a majority has"
+        "if other members of the cluster have the data, replace the node. With the folders of"
+        f" `liferaft init`, run `liferaft init NEW_NAME=HOST --replaces {node_id}`, and start the"
+        " node from the new folder. Otherwise start it under a new name with `--join`, a new data"
+        f" directory and no certificate or token named {node_id}, and run"
+        f" `liferaft member replace ADDRESSES {node_id} NEW_NAME NEW_ADDRESS`. If a majority has"
         " lost its data, use `liferaft recover` on a remaining member instead"
     )
 

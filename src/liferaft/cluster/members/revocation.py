@@ -19,6 +19,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from liferaft.cluster.members.founding import Reach
 from liferaft.errors import LiferaftError, Unreachable
 from liferaft.raft.configuration import members
@@ -26,6 +28,7 @@ from liferaft.raft.types import Configuration, NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.transport.address import Address
 from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.tls import Certificate
 
 REMOVAL_OBJECT: Final = "_removal"
 """The name of every node's `RemovalSource`."""
@@ -44,12 +47,30 @@ def configured_name(node_id: NodeId) -> str:
     return re.sub(r"\.[0-9a-f]{4}$", "", node_id)
 
 
+def names_of(nodes: Iterable[NodeId]) -> set[str]:
+    """Return the names that the certificates and tokens of these nodes may have."""
+    # An `--id` may itself look as if it had a suffix.
+    return {name for node in nodes for name in (node, configured_name(node))}
+
+
 def revoked_names(configuration: Configuration) -> frozenset[str]:
     """Return the names that a configuration locks out."""
     # A node that has lost its disk replaces its old member, and keeps its certificate.
-    in_use = set(map(configured_name, members(configuration)))
-    removed = set(map(configured_name, configuration.retired)) - in_use
-    return frozenset({*configuration.revoked, *removed})
+    removed = names_of(configuration.retired) - names_of(members(configuration))
+    # A voter that is being removed may be needed to commit its removal.
+    leaving = names_of(set(configuration.voters_outgoing) - set(configuration.voters))
+    return frozenset({*configuration.revoked, *removed} - leaving)
+
+
+def with_revocations(first: Configuration, old: Configuration) -> Configuration:
+    """Return the first configuration of a recovered or restored cluster, with `old`'s revocations.
+
+    It locks out none of its members, and no name that `old` has not locked out.
+    """
+    revoked = revoked_names(old) - names_of(members(first))
+    # The earlier id of a renamed member would revoke its host, if that member is left out.
+    retired = tuple(node for node in first.retired if names_of([node]) <= revoked)
+    return replace(first, retired=retired, revoked=tuple(sorted(revoked)))
 
 
 class RemovalSource(Protocol):
@@ -163,6 +184,8 @@ class CheckedNetwork:
     """
 
     def __init__(self, network: Network, revocations: Revocations) -> None:
+        self.certificates: Final[dict[Address, Certificate]] = {}
+        """The certificate that the server at each address has presented last."""
         self._network = network
         self._revocations = revocations
         self._open: list[Transport] = []
@@ -173,8 +196,11 @@ class CheckedNetwork:
         transport = await self._network.connect(address)
         if self._is_revoked(transport):
             transport.abort()
-            raise Unreachable(f"the certificate of the server at {address} was revoked")
+            raise Unreachable(
+                f"the certificate of the server at {address} was revoked: it needs a new one"
+            )
         if transport.certificate is not None:
+            self.certificates[address] = transport.certificate
             self._open = [each for each in (*self._open, transport) if not each.is_closed]
         return transport
 

@@ -10,14 +10,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from liferaft.cluster.admin.interface import NodeAdmin, NodeStatus
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
 from liferaft.cluster.node import ClusterNode
 from liferaft.errors import LiferaftError
 from liferaft.ops.monitoring.report import Histogram, Link
-from liferaft.ops.node_connection import NodeConnection
+from liferaft.ops.node_connection import NodeConnection, peer_creator
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
-from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.deadline import deadline
 
 INTERVAL: Final = 1.0
@@ -27,13 +26,13 @@ TIMEOUT: Final = 2.0
 class Links:
     """The connections of a node to the other members, and the results of its last requests."""
 
-    def __init__(self, node: ClusterNode, creator: CallerStubCreator[NodeAdmin]) -> None:
+    def __init__(self, node: ClusterNode) -> None:
         self.round_trip: Final = Histogram()
         self.last: dict[NodeId, Link] = {}
         self.statuses: dict[NodeId, NodeStatus] = {}
         """The answers of the members that answered the last request."""
         self._node = node
-        self._creator = creator
+        self._creator = peer_creator(node.config, node.peer_network, NodeAdmin, ADMIN_OBJECT)
         self._connections: dict[str, NodeConnection[NodeAdmin]] = {}
 
     @asynccontextmanager

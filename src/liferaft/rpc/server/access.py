@@ -97,6 +97,12 @@ def accepted_tokens(tokens: Tokens) -> Sequence[TokenEntry]:
     return tokens._reloaded()  # noqa: SLF001 - `Tokens` is public, and its entries are not
 
 
+def token_name(tokens: Tokens | None, token: str) -> str:
+    """Return the name of a token, "" if it has none or is unknown."""
+    found = None if tokens is None else _find(accepted_tokens(tokens), token_digest(token))
+    return "" if found is None else found.name
+
+
 def authenticate(
     certificate: Certificate | None,
     digest: str,
