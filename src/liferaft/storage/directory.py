@@ -40,6 +40,8 @@ SNAPSHOTS_DIRECTORY: Final = "snapshots"
 PEERS_FILE: Final = "peers"
 # The suffix of a file that is still being written. The file is renamed when it is complete.
 NEW_SUFFIX: Final = ".new"
+# The copy of a backup while it is being restored.
+STAGED_BACKUP: Final = f"restored{NEW_SUFFIX}"
 
 _SEGMENT_SUFFIX: Final = ".log"
 _SEGMENT_DIGITS: Final = 12
@@ -226,10 +228,12 @@ def _bind(disk: Disk, path: str, identity: Identity, disk_id: str) -> _Content:
         if segment_numbers(disk.names(path)):
             raise _identity_missing(path)
         snapshots = f"{path}/{SNAPSHOTS_DIRECTORY}"
-        if disk.exists(snapshots) and disk.names(snapshots):
-            # As a new node, it would found a cluster with others that lack this state.
+        if disk.exists(f"{path}/{STAGED_BACKUP}") or (
+            disk.exists(snapshots) and disk.names(snapshots)
+        ):
+            # As a new node, it would found a cluster that lacks the restored state.
             raise DataDirectoryError(
-                f"{path} has snapshots but no file {_IDENTITY!r}. A restore was probably"
+                f"{path} has a snapshot but no file {_IDENTITY!r}. A restore was probably"
                 " interrupted: repeat `liferaft snapshot restore` with --replace"
             )
         return write_identity(disk, path, identity, disk_id=disk_id)

@@ -9,7 +9,6 @@ import itertools
 import secrets
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +17,7 @@ from liferaft.errors import DataDirectoryError, DiskFailed, StorageError
 from liferaft.raft.types import Configuration
 from liferaft.storage.directory import (
     NEW_SUFFIX,
+    STAGED_BACKUP,
     Identity,
     has_identity,
     lock_directory,
@@ -34,8 +34,6 @@ from liferaft.storage.snapshots.file import (
     write_snapshot,
 )
 from liferaft.storage.snapshots.store import snapshot_directory, snapshot_name
-
-_STAGED: Final = f"restored{NEW_SUFFIX}"
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -112,7 +110,7 @@ def _snapshots(disk: Disk, directory: str) -> list[str]:
 
 
 def _stage(disk: Disk, state: Iterable[bytes], directory: str, head: SnapshotHead) -> None:
-    staged = f"{directory}/{_STAGED}"
+    staged = f"{directory}/{STAGED_BACKUP}"
     try:
         write_snapshot(disk, staged, head, state)
     except OSError:
@@ -153,6 +151,6 @@ def _publish(
     """Name the snapshot, then write the identity, which says that the directory is restored."""
     place = snapshot_directory(directory)
     disk.make_directory(place)
-    disk.rename(f"{directory}/{_STAGED}", f"{place}/{snapshot_name(head)}")
+    disk.rename(f"{directory}/{STAGED_BACKUP}", f"{place}/{snapshot_name(head)}")
     sync_directory(disk, place)
     write_identity(disk, directory, identity, disk_id=secrets.token_hex(16), origin=origin)
