@@ -88,15 +88,16 @@ def first_step(current: Configuration, target: Configuration) -> Configuration:
     if current.voters == target.voters:
         return replace(target, retired=retired)
     outgoing = set(current.voters)
-    return replace(
+    joint = replace(
         target,
         voters_outgoing=current.voters,
         learners=tuple(node for node in target.learners if node not in outgoing),
         learners_next=tuple(node for node in target.learners if node in outgoing),
         addresses=_sorted_pairs({**dict(current.addresses), **dict(target.addresses)}),
         disks=_sorted_pairs({**dict(current.disks), **dict(target.disks)}),
-        retired=current.retired,
     )
+    # A learner that the same change removes is gone at once.
+    return replace(joint, retired=_retired(current, joint))
 
 
 def after_joint(joint: Configuration) -> Configuration:

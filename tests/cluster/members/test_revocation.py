@@ -21,6 +21,7 @@ from liferaft.cluster.members.revocation import (
     RemovalSource,
     Revocations,
     revoked_names,
+    with_revocations,
 )
 from liferaft.errors import CannotApply, ChangeRefused, Removed, Unauthenticated
 from liferaft.ops.monitoring.links import Links
@@ -434,6 +435,34 @@ async def test_a_second_member_with_its_name_does_not_shield_a_removed_member(
     assert has_same_token == (f"{bad}.aaaa" not in (await admin.status()).members)
 
 
+async def test_the_removal_of_a_second_member_with_its_name_spares_a_voter_that_is_down(
+    cluster: SecuredCluster,
+) -> None:
+    await cluster.found()
+    voter, admin = await cluster.follower(), await cluster.admin()
+    await cluster.start_new(f"{voter}.aaaa", host="elsewhere")
+    await admin.add(f"{voter}.aaaa", "memory:elsewhere", is_learner=True, replaces="")
+    await cluster.stop(voter, f"{voter}.aaaa")
+    await asyncio.sleep(5)
+    await admin.remove(f"{voter}.aaaa", is_forced=False)
+
+    assert (f"{voter}.aaaa",) == (await cluster.leader()).revoked
+
+
+async def test_a_cluster_without_credentials_stores_no_revocation(cluster: SecuredCluster) -> None:
+    """It would lock out a renamed member when the cluster is secured later."""
+    cluster.tokens.clear()
+    cluster.own_tokens.clear()
+    await cluster.found()
+    removed, admin = await cluster.follower(), await cluster.admin()
+    await admin.remove(removed, is_forced=True)
+    await asyncio.sleep(3)
+    leader = await cluster.leader()
+    await admin.prioritize(leader.config.node_id, 1)
+
+    assert () == leader.configuration.revoked
+
+
 async def test_the_leader_of_two_voters_can_remove_itself(cluster: SecuredCluster) -> None:
     await cluster.found()
     await (await cluster.admin()).remove(await cluster.follower(), is_forced=True)
@@ -500,6 +529,18 @@ async def test_a_restored_node_refuses_revoked_names_before_its_cluster_is_found
     await cluster.start("n1")
 
     await cluster.assert_refused("web", "n1")
+
+
+def test_a_recovery_on_a_renamed_member_keeps_the_revocation_of_its_predecessor() -> None:
+    old = Configuration(("n1.aaaa", "n2"), retired=("n1",), revoked=("n1",))
+
+    assert ("n1",) == with_revocations(Configuration(("n1.aaaa",)), old).revoked
+
+
+def test_a_learner_that_is_removed_together_with_a_voter_is_retired() -> None:
+    current = Configuration(("n1", "n2"), learners=("n2.aaaa",))
+
+    assert ("n2", "n2.aaaa") == after_joint(first_step(current, Configuration(("n1",)))).retired
 
 
 def test_a_revocation_on_the_disk_ends_if_the_leader_has_overwritten_it() -> None:

@@ -124,7 +124,7 @@ MUTANTS = (
     ),
     Mutant(
         "revoke_a_restored_member",
-        Edit("with_revocations", "names_of(members(first))", "set()"),
+        Edit("with_revocations", "names_of({*members(first)} - {*members(old)})", "set()"),
         test="test_a_restore_revokes_neither_a_renamed_learner_nor_its_own_members",
     ),
     Mutant(

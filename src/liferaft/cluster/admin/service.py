@@ -244,8 +244,10 @@ class Admin:
             )
         target = _without(current, node_id)
         if self._node.has_credentials:
-            # Otherwise a member such as n2.3f9a would keep the name n2 valid.
-            target = replace(target, revoked=_sorted({*target.revoked, *names_of([node_id])}))
+            # Otherwise a member such as n2.3f9a would keep the name n2 valid. In the other
+            # direction, only force revokes n2, which may be a voter that is down for a moment.
+            names = names_of([node_id]) if is_forced else {node_id}
+            target = replace(target, revoked=_sorted({*target.revoked, *names}))
         for node, name in self._locked_out(target, presented).items():
             # Two members with one name and one key could otherwise block each other's removal.
             is_same_host = configured_name(node) == configured_name(node_id)
@@ -322,7 +324,9 @@ class Admin:
             current,
             addresses=_pairs({n: known[n] for n in members(current) if n in known}),
             # A new member with the name of a removed one must not end its revocation.
-            revoked=_sorted(revoked_names(current)),
+            revoked=_sorted(
+                revoked_names(current) if self._node.has_credentials else current.revoked
+            ),
         )
 
     def _check_addition(self, node_id: NodeId, replaces: NodeId) -> Configuration:

@@ -65,9 +65,9 @@ def revoked_names(configuration: Configuration) -> frozenset[str]:
 def with_revocations(first: Configuration, old: Configuration) -> Configuration:
     """Return the first configuration of a recovered or restored cluster, with `old`'s revocations.
 
-    It locks out none of its members, and no name that `old` has not locked out.
+    It locks out no name that `old` has not locked out, and no node that it makes a member again.
     """
-    revoked = revoked_names(old) - names_of(members(first))
+    revoked = revoked_names(old) - names_of({*members(first)} - {*members(old)})
     # The earlier id of a renamed member would revoke its host, if that member is left out.
     retired = tuple(node for node in first.retired if names_of([node]) <= revoked)
     return replace(first, retired=retired, revoked=tuple(sorted(revoked)))
