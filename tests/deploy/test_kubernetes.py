@@ -230,7 +230,7 @@ def test_new_disks_never_form_a_majority_without_the_data(pods: StatefulSet, til
     pods.start(0)
     for pod in (1, 2):
         # The pod has learnt that its name is taken. Kubernetes restarts it.
-        assert 2 == pods.pods[pod].wait(DEADLINE)
+        assert 75 == pods.pods[pod].wait(DEADLINE)
         pods.start(pod)
 
     for pod in (1, 2):

@@ -42,6 +42,8 @@ async def run_rounds_anywhere(lab: KvLab) -> None:
     """Run fifteen clients that share their keys, with partitions and power cuts."""
     clerks = [lab.clerk() for _ in range(15)]
     keys = [f"{number}" for number in range(10)]
+    # Until the first session is applied, each one brings the active code, which fills segments.
+    await clerks[0].get(keys[0])
     async with lab.logs_watched():
         for _ in range(ROUNDS):
             async with asyncio.TaskGroup() as group:
