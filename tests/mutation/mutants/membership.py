@@ -197,7 +197,6 @@ MUTANTS = (
         Edit("inform_removed", "request.is_prevote and state.leader is not None", "False"),
         failure=28,
         test="test_a_follower_forwards_the_request_of_a_removed_node_to_the_leader",
-        simulation={"changes": "all"},
     ),
     Mutant(
         "accept_messages_of_another_cluster",
@@ -293,7 +292,7 @@ MUTANTS = (
             "state.configuration.voters_outgoing",
         ),
         test="test_trap_24_joint_consensus_needs_the_old_majority",
-        simulation={"changes": "all"},
+        simulation={"changes": "all", "clients": 1, "commands_per_second": 5.0, "burst": 1},
     ),
     Mutant(
         "keep_running_after_the_own_removal",
