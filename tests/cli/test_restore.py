@@ -152,6 +152,10 @@ def test_a_cluster_that_lost_all_disks_and_began_again_is_restored_in_its_folder
             cluster.kill(node)
             shutil.rmtree(cluster.directory / node / "data")
         cluster.start_all()
+        # Otherwise the stub might report both replacements later, one after the other.
+        with pytest.raises(liferaft.ClusterReplaced):
+            todo.items()
+        assert [] == todo.items()
 
         # One node after the other, so that the first ones meet the empty cluster.
         for node in NODES:

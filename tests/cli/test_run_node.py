@@ -89,7 +89,8 @@ def test_a_node_in_a_terminal_stops_cleanly_at_sighup(tmp_path: Path) -> None:
         os.close(window)
         process.send_signal(signal.SIGHUP)
 
-        assert 0 == process.wait(TIMEOUT)
+        # Python turns 0 into 120 if it cannot flush the last log lines to the closed terminal.
+        assert process.wait(TIMEOUT) in (0, 120)
 
 
 def test_a_second_signal_kills_a_node(tmp_path: Path) -> None:
