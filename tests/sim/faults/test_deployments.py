@@ -9,7 +9,7 @@ from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.replicated.versions.gate import VersionGate
 from liferaft.sim.faults.deployments import KINDS, draw_deployments
 from liferaft.sim.options import SimulationOptions
-from liferaft.sim.run import SimulationFailed, simulate
+from liferaft.sim.run import SimulationFailed, run_seed, simulate
 
 OPTIONS = SimulationOptions(changes="all", profile="process", seconds=4.0)
 
@@ -60,3 +60,9 @@ def test_a_node_that_ignores_the_change_is_found(
     monkeypatch.setattr(owner, method, lambda *_: result)
     with pytest.raises(SimulationFailed, match=violated):
         simulate_all()
+
+
+@pytest.mark.slow
+def test_the_operator_finds_the_release_for_a_rise_that_no_node_has_applied() -> None:
+    """All nodes get a new environment while the entry that raises the version is not applied."""
+    run_seed(4300650, SimulationOptions())

@@ -91,6 +91,7 @@ async def finish_deployment(world: World) -> None:
     """Make all members run the target release and apply entries; raises `InvariantViolated`."""
     releases = world.releases
     assert releases is not None
+    tried: set[tuple[int, Release]] = set()
     for _ in range(_INTERVENTIONS_MAX):
         releases.exceptions.clear()
         for node_id in world.node_ids:
@@ -103,7 +104,12 @@ async def finish_deployment(world: World) -> None:
         machine = releases.machines[node_id]
         if machine.versions.difference(machine.versions.active):
             world.counts["the old code is started again"] += 1
-            releases.exceptions[node_id] = _release_for(world, node_id)
+            release = _release_for(world, node_id)
+            if (halted[node_id], release) in tried:
+                # The entry raises the version, so it needs the new class in the old environment.
+                release = Release(releases.target.cls, environment=0)
+            tried.add((halted[node_id], release))
+            releases.exceptions[node_id] = release
             await _restart(world, node_id)
         elif world.may_differ:
             # The only node with the right state was removed or has lost its disk.
