@@ -173,10 +173,11 @@ def test_a_declaration_that_names_another_version_counts_for_nothing(
 
 
 def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster) -> None:
-    """The old class would refuse the new attribute after the rollback."""
+    """The old class might not be able to read it after the rollback."""
     roll(cluster, Undeclared, "n1")
     cluster.run(cluster.stub(Till).version())  # n1 applies the entry that opens the session.
     cluster.sleep(0.5)
+    assert not cluster.world.nodes["n1"].machine.can_snapshot
     roll(cluster, Till, "n1")
 
     assert 100 == cluster.replica("n1").sum
