@@ -170,7 +170,7 @@ def test_a_node_on_windows_refuses_with_one_sentence(command: str, tmp_path: Pat
 @pytest.mark.processes
 def test_windows_refuses_an_embedded_node_and_unix_sockets(tmp_path: Path) -> None:
     program = """
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 for use in (
     lambda: liferaft.Node(Counter),
     lambda: LocalCluster(objects=["counter:Counter"]),

@@ -17,7 +17,7 @@ from typing_extensions import override
 
 from liferaft.demo.display import SilentDisplay, State
 from liferaft.demo.scenario import OBJECT, Demo, DemoOptions, Summary
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 
 COLORS: Final = {
     "leader": "#2e8b57",

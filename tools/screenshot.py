@@ -26,11 +26,11 @@ from playwright.async_api import Page, async_playwright, expect
 import liferaft
 from liferaft.cli.dashboard import for_local_cluster
 from liferaft.cli.pages import serving
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.playground.app import playground_app
 from liferaft.playground.lessons import LESSONS
 from liferaft.recipes import KeyValue
 from liferaft.recipes.todo import TodoList
+from liferaft.testing.processes import LocalCluster
 from liferaft.transport.exposure import Exposure
 
 KILLS: Final = 5

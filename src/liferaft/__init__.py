@@ -5,7 +5,7 @@ is fast.
 
 `serve` and `connect` (in `liferaft.api`) are the place to start. A replicated object is an ordinary
 class whose nodes are started with `liferaft node` or `Node`; clients use the same `connect`.
-For timers, waiting queries and versions, see the package `replicated`. `Node` is in `ops.embedded`.
+For timers, waiting queries and versions, see the package `replicated`. `Node` is in `node`.
 
 The packages, from the highest layer to the lowest:
 
@@ -13,8 +13,9 @@ The packages, from the highest layer to the lowest:
     demo, testing              the demonstration; clusters for your tests
     sim, dashboard             the cluster simulator; the operator's web page
     recipes                    locks, a key-value store, queues and schedules that are ready to use
-    http, interceptors, ops    HTTP access; retries, tracing; node processes, status, administration
-    api                        serve and connect
+    node, client               the process of a node; status and administration of a cluster
+    http, interceptors         HTTP access; retries, tracing
+    api, settings              serve and connect; the configuration file and the variables
     replicated                 runs a class as a replicated state machine
     cluster                    one node: connects raft, storage and rpc
     storage, rpc               write-ahead log and snapshots; remote objects
@@ -39,6 +40,11 @@ if TYPE_CHECKING:
         describe,
         serve,
     )
+    from liferaft.client.admin import Admin
+    from liferaft.client.client import Client
+    from liferaft.client.health import ClusterStatus
+    from liferaft.client.monitor import Monitor, astatus, status
+    from liferaft.cluster.status.report import NodeFigures
     from liferaft.errors import (
         AddressError,
         ChangeRefused,
@@ -76,12 +82,7 @@ if TYPE_CHECKING:
         Unreachable,
         UsageError,
     )
-    from liferaft.ops.admin import Admin
-    from liferaft.ops.client import Client
-    from liferaft.ops.embedded.handle import Node
-    from liferaft.ops.health import ClusterStatus
-    from liferaft.ops.monitoring.report import NodeFigures
-    from liferaft.ops.status import Monitor, astatus, status
+    from liferaft.node.embedded.handle import Node
     from liferaft.replicated.object_api import (
         after,
         cancel_timer,
@@ -224,7 +225,7 @@ _MODULES: Final = {
     "codec": "liferaft.rpc.wire.custom",
     "Limits": "liferaft.rpc.server.server",
     "MemoryLimits": "liferaft.rpc.protocol.incoming",
-    "Node": "liferaft.ops.embedded.handle",
+    "Node": "liferaft.node.embedded.handle",
     **dict.fromkeys(("Leak", "LeakyNetwork", "LeakySocket"), "liferaft.transport.leaky"),
     "SystemNetwork": "liferaft.transport.system",
     "Tls": "liferaft.transport.tls",
@@ -233,11 +234,11 @@ _MODULES: Final = {
     "cancelled": "liferaft.rpc.context.cancellation",
     **dict.fromkeys(("deadline", "time_left"), "liferaft.rpc.context.deadline"),
     "BackgroundLoop": "liferaft.api",
-    "Client": "liferaft.ops.client",
-    "Admin": "liferaft.ops.admin",
-    "ClusterStatus": "liferaft.ops.health",
-    "NodeFigures": "liferaft.ops.monitoring.report",
-    **dict.fromkeys(("Monitor", "astatus", "status"), "liferaft.ops.status"),
+    "Client": "liferaft.client.client",
+    "Admin": "liferaft.client.admin",
+    "ClusterStatus": "liferaft.client.health",
+    "NodeFigures": "liferaft.cluster.status.report",
+    **dict.fromkeys(("Monitor", "astatus", "status"), "liferaft.client.monitor"),
     "Description": "liferaft.rpc.schema.description",
     "interface_class": "liferaft.rpc.schema.generation",
     "Within": "liferaft.rpc.context.reads",

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from liferaft.cli import run_node
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running
 
 TODO = "Todo=liferaft.recipes.todo:TodoList"

@@ -21,7 +21,7 @@ def uninstall(package: str, monkeypatch: pytest.MonkeyPatch) -> None:
         ("demo", "rich", "cli.demo", "cli"),
         ("http 127.0.0.1:1", "uvicorn", "cli.http", "http"),
         ("dashboard", "uvicorn", "cli.dashboard", "http"),
-        ("certs authority certs", "cryptography", "ops.certificates", "tls"),
+        ("certs authority certs", "cryptography", "node.certificates", "tls"),
     ],
 )
 def test_a_command(

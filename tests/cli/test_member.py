@@ -10,7 +10,7 @@ import pytest
 
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 from tests.cli.harness import DEADLINE, Cluster, leader_of, run
 
 pytestmark = pytest.mark.processes

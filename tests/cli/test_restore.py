@@ -11,8 +11,8 @@ import pytest
 
 import liferaft
 from liferaft.cli import main, snapshot
-from liferaft.ops.auto_join import AutoJoin
-from liferaft.ops.settings import NodeSettings, read_settings
+from liferaft.cluster.auto_join import AutoJoin
+from liferaft.node.settings import NodeSettings, read_settings
 from liferaft.raft.types import Configuration
 from liferaft.recipes import Store
 from liferaft.recipes.todo import Todo

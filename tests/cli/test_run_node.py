@@ -14,8 +14,8 @@ import pytest
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
 from liferaft.errors import ConfigurationError
-from liferaft.ops.local_cluster import free_addresses
-from liferaft.ops.runner import check_directory
+from liferaft.node.runner import check_directory
+from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes

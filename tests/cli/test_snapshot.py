@@ -11,9 +11,9 @@ import pytest
 
 import liferaft
 from liferaft.cli.exits import ExitStatus
-from liferaft.ops.local_cluster import free_addresses
 from liferaft.recipes import Compacted, Coordination, LockLost, Store
 from liferaft.recipes.todo import Todo
+from liferaft.testing.processes import free_addresses
 from tests.cli.harness import DEADLINE, TODO, Cluster, leader_of, run, running_node
 
 pytestmark = pytest.mark.processes

@@ -12,15 +12,15 @@ from msgspec.structs import replace
 import liferaft
 from liferaft.cli import main
 from liferaft.cli.status import describe
+from liferaft.client.health import summarize
 from liferaft.cluster.admin.interface import VersionStatus
 from liferaft.errors import ConfigurationError
-from liferaft.ops.health import summarize
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 from liferaft.testing.simulated import SimulatedCluster
+from tests.client.reports import LEADER, report_of
 from tests.cluster.upgrades.test_edited_nodes import cluster_status
 from tests.docs.pages import wait_until
-from tests.ops.embedded.hosted import Alarm
-from tests.ops.reports import LEADER, report_of
+from tests.node.embedded.hosted import Alarm
 from tests.replicated.tills import Till
 
 

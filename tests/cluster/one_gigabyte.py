@@ -24,8 +24,8 @@ import uvloop
 
 import liferaft
 from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.ops.local_cluster import LocalCluster, free_addresses
 from liferaft.sim.dictionary import Dictionary
+from liferaft.testing.processes import LocalCluster, free_addresses
 from tests.cluster.latency_probes import Interval, merged, onlooker
 
 VALUE_BYTES = 1024

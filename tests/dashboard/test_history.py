@@ -2,9 +2,9 @@
 
 import json
 
+from liferaft.client.health import summarize
 from liferaft.dashboard.history import History
-from liferaft.ops.health import summarize
-from tests.ops.reports import follower, report_of
+from tests.client.reports import follower, report_of
 
 ADDRESSES = {"n1": "n1:7400", "n2": "n2:7400"}
 

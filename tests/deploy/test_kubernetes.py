@@ -16,7 +16,7 @@ import yaml
 
 import liferaft
 from liferaft.cli import main
-from liferaft.ops.certificates import issue_certificate, make_authority
+from liferaft.node.certificates import issue_certificate, make_authority
 from tests.cli.harness import DEADLINE
 from tests.cli.provisioned import get, loopback_network
 from tests.cli.recipes import LIFERAFT

@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 
 ROOT = Path(__file__).parents[2]
 PAGES = {

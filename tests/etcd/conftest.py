@@ -2,7 +2,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 from tests.etcd.harness import Client, front_of
 
 

@@ -14,11 +14,11 @@ from grpclib.client import Channel
 from grpclib.const import Cardinality
 from typing_extensions import override
 
+from liferaft.client.client import local_client
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.etcd import serve
 from liferaft.etcd.messages import Message, pb
-from liferaft.ops.client import local_client
-from liferaft.ops.local_cluster import LocalCluster, free_addresses
+from liferaft.testing.processes import LocalCluster, free_addresses
 from tests.cli.harness import DEADLINE
 from tests.running import running
 

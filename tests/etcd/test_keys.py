@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from liferaft.etcd.messages import Message, pb
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 from tests.etcd.harness import Client, eventually, front_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]

@@ -10,8 +10,8 @@ from hyperframe.frame import GoAwayFrame
 import liferaft
 from liferaft.etcd import watches
 from liferaft.etcd.messages import pb
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes import KeyValue
+from liferaft.testing.processes import LocalCluster
 from tests.etcd.harness import Client, connected
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running
 
 pytestmark = pytest.mark.processes

@@ -17,7 +17,7 @@ import numpy as np
 import pytest
 
 import liferaft
-from liferaft.ops.certificates import issue_certificate, make_authority
+from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.rpc.runtime.interception import Invocation, Proceed
 from liferaft.rpc.server.access import add_token
 from liferaft.testing.local import LocalClusterFactory

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import liferaft
-from liferaft.ops.local_cluster import free_addresses
 from liferaft.recipes import CLASSES, BadInput, Counter
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import Walk, class_fingerprint
+from liferaft.testing.processes import free_addresses
 from tests.running import output_of, running
 
 PINNED = tomllib.loads(Path(__file__).with_name("recipes.toml").read_text(encoding="utf-8"))

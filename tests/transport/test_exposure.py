@@ -148,11 +148,11 @@ def test_a_new_listener_cannot_avoid_the_rule() -> None:
                 described.add(name)
 
     # `local_cluster` only looks for free ports of 127.0.0.1.
-    assert {"transport/tcp.py", "transport/system.py", "ops/local_cluster.py"} == opening
+    assert {"transport/tcp.py", "transport/system.py", "testing/processes.py"} == opening
     assert {
         "transport/system.py",
-        "ops/etcd_process.py",
-        "ops/monitoring/endpoints.py",
+        "node/etcd_process.py",
+        "node/endpoints.py",
         "cli/http.py",
         "cli/dashboard.py",
         "cli/playground.py",

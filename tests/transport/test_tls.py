@@ -17,8 +17,8 @@ import uvloop
 
 import liferaft
 from liferaft.errors import AddressError, ConfigurationError, Unreachable
-from liferaft.ops import certificates
-from liferaft.ops.certificates import issue_certificate, make_authority
+from liferaft.node import certificates
+from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.rpc.server.callee_stub import CalleeStub
 from liferaft.transport.address import parse_address
 from liferaft.transport.leaky import Leak, LeakyNetwork

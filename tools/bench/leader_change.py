@@ -16,9 +16,9 @@ from typing import Any, Final, Literal
 import msgspec
 
 import liferaft
+from liferaft.node.child import ChildProcess
 from liferaft.operating_system import new_event_loop
-from liferaft.ops.child import ChildProcess
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 
 Change = Literal["kill", "transfer", "pause", "cut"]
 

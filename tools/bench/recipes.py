@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import liferaft
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.recipes import (
     AsyncSession,
     AsyncStore,
@@ -25,6 +24,7 @@ from liferaft.recipes import (
 )
 from liferaft.recipes.kv import COMPACTION_DELAY, HISTORY_CHANGES, KEYS_MAX, Operation
 from liferaft.testing.clock import ManualClock
+from liferaft.testing.processes import LocalCluster
 from tools.bench.load import CLOSED_WARM_UP, closed_loop, measurement_of
 from tools.bench.samples import Options, Sample
 

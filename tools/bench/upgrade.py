@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import liferaft
-from liferaft.ops.child import ChildProcess
+from liferaft.node.child import ChildProcess
 from tools.bench.builds import Build
 from tools.bench.samples import Options, Sample, in_turns
 

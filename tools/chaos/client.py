@@ -18,7 +18,7 @@ import msgspec
 
 import liferaft
 from liferaft.errors import LiferaftError, Refused, RemoteError, Unreachable
-from liferaft.ops.child import watch_stdin_in_thread
+from liferaft.node.child import watch_stdin_in_thread
 from liferaft.recipes.todo import Todo
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork

@@ -21,9 +21,9 @@ import msgspec
 from liferaft import api
 from liferaft.demo.verification import ClientResults, NodeView, find_problems, inspect
 from liferaft.errors import LiferaftError
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Todo
+from liferaft.testing.processes import LocalCluster
 from tools.chaos.loop_disk import LoopDisk, ToolFailed
 
 TODO: Final = "Todo=liferaft.recipes.todo:TodoList"

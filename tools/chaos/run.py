@@ -14,8 +14,8 @@ from liferaft import api
 from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.demo.verification import PROBLEMS_MAX, NodeView, inspect, longest_gap
 from liferaft.errors import LiferaftError
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
+from liferaft.testing.processes import LocalCluster
 from tools.chaos.checks import check_round, tally, write_times
 from tools.chaos.client_pool import ClientPool
 from tools.chaos.faults.context import Fault, FaultContext, Lane

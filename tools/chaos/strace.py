@@ -10,7 +10,7 @@ from typing import Final, Self
 
 import msgspec
 
-from liferaft.ops.child import ChildProcess
+from liferaft.node.child import ChildProcess
 from tools.chaos.loop_disk import ToolFailed
 
 _TO_STDOUT: Final = 'exec "$@" 2>&1'

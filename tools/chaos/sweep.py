@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from liferaft.errors import ConfigurationError, LiferaftError
-from liferaft.ops.child import ChildProcess
+from liferaft.node.child import ChildProcess
 from liferaft.recipes.todo import Item
 from liferaft.storage.disk import SystemDisk
 from tools.chaos.loop_disk import LoopDisk

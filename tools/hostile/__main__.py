@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from liferaft.node.child import watch_stdin
 from liferaft.operating_system import new_event_loop
-from liferaft.ops.child import watch_stdin
 from tools.hostile.attacks import ATTACKS, Target
 from tools.hostile.measure import Outcome, attack, measure, serve, table
 

@@ -16,10 +16,10 @@ import msgspec
 
 from liferaft import api
 from liferaft.errors import LiferaftError
-from liferaft.ops.child import ChildProcess
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.node.child import ChildProcess
 from liferaft.rpc.wire.codec import encode
 from liferaft.sim.dictionary import Dictionary
+from liferaft.testing.processes import LocalCluster
 from liferaft.transport.base import FRAME_BYTES_MAX
 from liferaft.transport.stream import LARGE_FRAMES_MAX
 from tools.hostile.attacks import ATTACKS, Attacker, Target

@@ -25,7 +25,7 @@ from typing import Any, Final
 
 import liferaft
 from liferaft import interceptors, recipes
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 
 COMMAND: Final = str(Path(sys.executable).with_name("liferaft"))
 
@@ -165,7 +165,7 @@ def use_prometheus() -> None:
 
 def use_tls() -> None:
     """Make certificates, and call a server with mutual TLS."""
-    from liferaft.ops.certificates import expiry_wall, issue_certificate, make_authority
+    from liferaft.node.certificates import expiry_wall, issue_certificate, make_authority
 
     authority = make_authority(Path("certs"), name="test")
     file = issue_certificate(Path("certs"), "both", hosts=["127.0.0.1"], days=1)

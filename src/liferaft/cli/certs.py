@@ -33,7 +33,7 @@ def authority(
         Replace an existing authority. Certificates from the old authority are not valid under the
         new one.
     """
-    from liferaft.ops.certificates import make_authority  # noqa: PLC0415 - an optional extra
+    from liferaft.node.certificates import make_authority  # noqa: PLC0415 - an optional extra
 
     path = str(make_authority(directory, name=name, force=force))
     report(json, {"certificate": path}, path)
@@ -71,7 +71,7 @@ def issue(
         Replace an existing certificate, and keep its roles unless --role is given. Running servers
         and clients load the new one.
     """
-    from liferaft.ops.certificates import issue_certificate  # noqa: PLC0415 - an optional extra
+    from liferaft.node.certificates import issue_certificate  # noqa: PLC0415 - an optional extra
 
     path = str(issue_certificate(directory, name, hosts=host, days=days, roles=role, force=force))
     report(json, {"certificate": path}, path)
@@ -93,7 +93,7 @@ def renew(
     directory
         Directory that `liferaft init` has written.
     """
-    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+    from liferaft.cli import provisioning  # noqa: PLC0415 - an optional extra
 
     replaced = provisioning.renew(directory, names, host)
     rows = [(f"{directory / n}", f"copy {n}.crt and {n}.key to its machine") for n in replaced]
@@ -115,7 +115,7 @@ def add_authority(*, directory: Path = Path("cluster"), json: Json = False) -> i
     directory
         Directory that `liferaft init` has written.
     """
-    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+    from liferaft.cli import provisioning  # noqa: PLC0415 - an optional extra
 
     folders = provisioning.begin_authority_change(directory)
     text = f"Copy authority.crt to the machines of {', '.join(folders)}."
@@ -132,7 +132,7 @@ def drop_authority(*, directory: Path = Path("cluster"), json: Json = False) -> 
     directory
         Directory that `liferaft init` has written.
     """
-    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+    from liferaft.cli import provisioning  # noqa: PLC0415 - an optional extra
 
     folders = provisioning.end_authority_change(directory)
     text = (

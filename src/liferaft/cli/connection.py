@@ -5,8 +5,8 @@ from typing import Final
 
 from cyclopts import Parameter
 
-from liferaft.ops.client import Client
-from liferaft.ops.settings import ClientSettings
+from liferaft.client.client import Client
+from liferaft.settings import ClientSettings
 
 
 @Parameter(name="*", group="Connection options")

@@ -11,9 +11,9 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.pages import open_page, serving
+from liferaft.client.client import local_client
 from liferaft.dashboard import Dashboard
 from liferaft.errors import ConfigurationError
-from liferaft.ops.client import local_client
 from liferaft.transport.address import parse_address
 from liferaft.transport.exposure import Exposure
 

@@ -13,7 +13,7 @@ from liferaft.cli.up import optional_dashboard
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, SilentDisplay
 from liferaft.demo.scenario import OBJECT, Demo, DemoOptions, Summary
 from liferaft.operating_system import check_can_run_node
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 
 _DEFAULTS = DemoOptions()
 

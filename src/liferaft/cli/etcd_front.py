@@ -1,4 +1,4 @@
-"""The process that serves etcd's API for one node. `ops.etcd_process` starts it."""
+"""The process that serves etcd's API for one node. `node.etcd_process` starts it."""
 
 import asyncio
 import io
@@ -12,11 +12,11 @@ from dataclasses import asdict
 
 import msgspec
 
+from liferaft.client.client import Client
 from liferaft.etcd import Refusals, serve
+from liferaft.node.etcd_process import FrontSettings
+from liferaft.node.log_format import log_to_stderr
 from liferaft.operating_system import new_event_loop
-from liferaft.ops.client import Client
-from liferaft.ops.etcd_process import FrontSettings
-from liferaft.ops.log_format import log_to_stderr
 from liferaft.transport.descriptors import raise_limit
 from liferaft.transport.tls import Credentials, certificate_of
 

@@ -53,7 +53,7 @@ def init(
     recipes
         Host the recipes in addition to --object.
     """
-    from liferaft.ops import provisioning  # noqa: PLC0415 - an optional extra
+    from liferaft.cli import provisioning  # noqa: PLC0415 - an optional extra
 
     is_for_clients = (client or admin) and not replaces and provisioning.is_cluster(directory)
     machines = {} if is_for_clients and not nodes else provisioning.parse_machines(nodes)

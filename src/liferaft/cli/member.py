@@ -11,8 +11,8 @@ from cyclopts import App
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
+from liferaft.client.admin import Admin
 from liferaft.cluster.admin.interface import Member, Membership
-from liferaft.ops.admin import Admin
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 

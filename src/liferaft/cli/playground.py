@@ -9,7 +9,7 @@ from pathlib import Path
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.pages import open_page, serving
-from liferaft.ops.loader import load_objects
+from liferaft.node.loader import load_objects
 from liferaft.playground import Playground
 from liferaft.playground.app import playground_app
 from liferaft.transport.exposure import Exposure

@@ -6,9 +6,9 @@ from pathlib import Path
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
+from liferaft.client.admin import Admin
 from liferaft.errors import ConfigurationError
-from liferaft.ops.admin import Admin
-from liferaft.ops.settings import find_config
+from liferaft.settings import find_config
 
 
 def revoke(
@@ -34,7 +34,7 @@ def revoke(
         raise ConfigurationError("nothing was revoked: give a name or --certificate, not both")
     admin = Admin(connection.client())
     if certificate is not None:
-        from liferaft.ops.certificates import unique_name  # noqa: PLC0415 - an optional extra
+        from liferaft.node.certificates import unique_name  # noqa: PLC0415 - an optional extra
 
         name = unique_name(certificate)
     elif not name:

@@ -8,12 +8,12 @@ from typing import Annotated
 from cyclopts import App, Parameter
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.node.child import watch_stdin
+from liferaft.node.loader import load_objects
+from liferaft.node.log_format import log_to_stderr
+from liferaft.node.runner import NodeOptions, NodeThread, check_directory, serve_node
+from liferaft.node.settings import NodeSettings
 from liferaft.operating_system import check_can_run_node, notify_service_manager
-from liferaft.ops.child import watch_stdin
-from liferaft.ops.loader import load_objects
-from liferaft.ops.log_format import log_to_stderr
-from liferaft.ops.runner import NodeOptions, NodeThread, check_directory, serve_node
-from liferaft.ops.settings import NodeSettings
 from liferaft.recipes import CLASSES
 from liferaft.transport.descriptors import raise_limit
 

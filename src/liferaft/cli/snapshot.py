@@ -13,14 +13,15 @@ from cyclopts import App
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.cluster.config import CLUSTER_ID_DEFAULT, parse_peers
+from liferaft.client.admin import Admin
+from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.cluster.members.revocation import configured_name, with_revocations
 from liferaft.errors import ConfigurationError
+from liferaft.node.settings import read_settings
 from liferaft.operating_system import is_root
-from liferaft.ops.admin import Admin
-from liferaft.ops.dump import dump_snapshot
-from liferaft.ops.settings import find_config, read_settings
 from liferaft.raft.types import Configuration
+from liferaft.replicated.dump import dump_snapshot
+from liferaft.settings import find_config, parse_peers
 from liferaft.storage.directory import Identity
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.backup import restore_backup

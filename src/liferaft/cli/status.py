@@ -8,9 +8,9 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.member import member_table
 from liferaft.cli.output import Json, printable, report
+from liferaft.client.health import ClusterStatus
+from liferaft.client.monitor import astatus
 from liferaft.cluster.admin.interface import VersionStatus
-from liferaft.ops.health import ClusterStatus
-from liferaft.ops.status import astatus
 
 STATUS_BY_HEALTH: Final = {
     "healthy": ExitStatus.OK,

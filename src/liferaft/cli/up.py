@@ -20,22 +20,22 @@ from rich.text import Text
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
+from liferaft.client.client import local_client
+from liferaft.client.monitor import astatus
 from liferaft.errors import ConfigurationError
+from liferaft.node.child import ChildProcess
+from liferaft.node.etcd_process import check_extra
+from liferaft.node.loader import load_objects
+from liferaft.node.settings import read_settings
 from liferaft.operating_system import check_can_run_node
-from liferaft.ops.child import ChildProcess
-from liferaft.ops.client import local_client
-from liferaft.ops.etcd_process import check_extra
-from liferaft.ops.loader import load_objects
-from liferaft.ops.local_cluster import STOP_TIMEOUT
-from liferaft.ops.settings import (
+from liferaft.recipes import CLASSES
+from liferaft.settings import (
     ADDRESS_DEFAULT,
     environment_without_settings,
     find_config,
     read_client_settings,
-    read_settings,
 )
-from liferaft.ops.status import astatus
-from liferaft.recipes import CLASSES
+from liferaft.testing.processes import STOP_TIMEOUT
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.exposure import Exposure, check_exposure
 

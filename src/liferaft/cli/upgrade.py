@@ -8,10 +8,10 @@ from pathlib import Path
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
+from liferaft.cli.upgrade_check import check_upgrade
+from liferaft.client.admin import Admin
 from liferaft.errors import ConfigurationError
-from liferaft.ops.admin import Admin
-from liferaft.ops.loader import load_objects
-from liferaft.ops.upgrade_check import check_upgrade
+from liferaft.node.loader import load_objects
 
 
 def upgrade(

@@ -1,7 +1,6 @@
 """The settings of one node, and their checks."""
 
 import math
-from collections.abc import Mapping
 
 import msgspec
 
@@ -115,22 +114,3 @@ def checked(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError("two peers have the same address: give each node its own")
     parse_address(config.address)
     return config
-
-
-def parse_peers(text: str) -> Mapping[NodeId, str]:
-    """Return the nodes and addresses in a text like `n1=host:port,n2=host:port`, in its order.
-
-    Raises `ConfigurationError` if the text is malformed.
-    """
-    peers: dict[NodeId, str] = {}
-    for part in filter(None, (part.strip() for part in text.split(","))):
-        node_id, equals, address = part.partition("=")
-        if not (node_id and equals and address):
-            raise ConfigurationError(f"{part!r} is not of the form NODE=HOST:PORT")
-        # The same pair may repeat: a template cannot know whether its own node is a first member.
-        if peers.get(node_id, address) != address:
-            raise ConfigurationError(f"node {node_id!r} is named twice")
-        peers[node_id] = address
-    if not peers:
-        raise ConfigurationError("no peers are named: give NODE=HOST:PORT for each node")
-    return peers

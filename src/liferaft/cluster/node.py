@@ -126,7 +126,7 @@ class ClusterNode:
     """A member of a cluster. Create it in its event loop, start it once, and stop it once.
 
     `dispatchers` makes the objects that clients call. `level` is the feature level that the node
-    announces (see `envelope.LEVEL`); tests override it. `ops.monitoring` reads the public parts:
+    announces (see `envelope.LEVEL`); tests override it. The package `node` reads the public parts:
     `machine`, `event_log` and `query_counts`, and from `start` on `server`, `peers` and `store`.
     """
 

@@ -17,8 +17,8 @@ from liferaft.demo.clients import Clients
 from liferaft.demo.display import Display, State
 from liferaft.demo.verification import NodeView, find_problems, inspect, longest_gap
 from liferaft.errors import ConfigurationError
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
+from liferaft.testing.processes import LocalCluster
 from liferaft.transport.leaky import Leak
 
 OBJECT: Final = "Todo=liferaft.recipes.todo:TodoList"

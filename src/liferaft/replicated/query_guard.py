@@ -5,7 +5,7 @@ silent node and send the query to the next leader, which the query would block t
 runs, a second thread tells its clients that the node is working, and they stay. Other clients leave
 as usual. A query only reads, so that thread can also interrupt it.
 
-In a node process, the thread is that of `ops.watchdog.guarding`. The simulator calls
+In a node process, the thread is that of `node.watchdog.guarding`. The simulator calls
 `QueryGuard.check` while it simulates a computation.
 """
 

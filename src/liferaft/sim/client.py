@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from typing_extensions import TypeForm, override
 
-from liferaft.ops.client import Client
+from liferaft.client.client import Client
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface

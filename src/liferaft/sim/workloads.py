@@ -45,7 +45,7 @@ from liferaft.errors import (
     RemoteError,
     SessionExpired,
 )
-from liferaft.ops.loader import find_named, load_objects
+from liferaft.node.loader import find_named, load_objects
 from liferaft.recipes.todo import Item, NoSuchItem, Todo, TodoList
 from liferaft.replicated.versions.determinism import check_deterministic
 from liferaft.rpc.client.connection import ClientConnection

@@ -1,6 +1,6 @@
 """`RunningCluster`: a cluster of real processes on loopback, with blocking methods and stubs.
 
-It wraps `liferaft.ops.local_cluster.LocalCluster` for tests that are not `async def`.
+It wraps `liferaft.testing.processes.LocalCluster` for tests that are not `async def`.
 """
 
 import asyncio
@@ -15,10 +15,10 @@ from typing_extensions import TypeForm
 from liferaft import api
 from liferaft.cluster.admin.interface import NodeStatus
 from liferaft.errors import ConfigurationError, InvariantViolated, UsageError
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.raft.types import NodeId
 from liferaft.replicated.serving.waiting import FORGOTTEN_CHANGED
 from liferaft.rpc.context.reads import Reads
+from liferaft.testing.processes import LocalCluster
 from liferaft.transport.leaky import Leak
 
 InterfaceT = TypeVar("InterfaceT")

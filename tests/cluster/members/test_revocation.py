@@ -24,7 +24,7 @@ from liferaft.cluster.members.revocation import (
     with_revocations,
 )
 from liferaft.errors import CannotApply, ChangeRefused, Removed, Unauthenticated
-from liferaft.ops.monitoring.links import Links
+from liferaft.node.links import Links
 from liferaft.raft.configuration import after_joint, first_step
 from liferaft.raft.types import Configuration
 from liferaft.rpc.server.access import add_token
@@ -179,7 +179,7 @@ async def test_a_node_that_gets_no_entries_learns_revocations_from_the_status_of
     await asyncio.sleep(1)
     await cluster.connect("web", node.config.node_id)
 
-    monkeypatch.setattr("liferaft.ops.node_connection.probe", AsyncMock())  # It needs a socket.
+    monkeypatch.setattr("liferaft.cluster.node_connection.probe", AsyncMock())  # It needs a socket.
     with suppress(TimeoutError):
         await asyncio.wait_for(Links(node).run(), 1.5)
 
@@ -193,7 +193,7 @@ async def test_a_node_takes_no_status_from_a_server_with_a_revoked_certificate(
     monkeypatch.setattr(MemoryTransport, "certificate", Certificate("old", 1))
     node = cluster.nodes["n1"]
     node.revocations.note_reported(node.member_table.cluster, ["old"])
-    monkeypatch.setattr("liferaft.ops.node_connection.probe", AsyncMock())  # It needs a socket.
+    monkeypatch.setattr("liferaft.cluster.node_connection.probe", AsyncMock())  # It needs a socket.
     links = Links(node)
     with suppress(TimeoutError):
         await asyncio.wait_for(links.run(), 2.5)

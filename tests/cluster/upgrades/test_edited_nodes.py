@@ -6,13 +6,13 @@ from collections.abc import Iterator
 import pytest
 
 import liferaft
+from liferaft.client.health import ClusterStatus, summarize
 from liferaft.cluster.admin.service import Admin
-from liferaft.ops.health import ClusterStatus, summarize
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tests.client.reports import report_of
 from tests.cluster.upgrades.test_coordinator import administer, roll
-from tests.ops.reports import report_of
 from tests.replicated.board import start, waiting_on
 from tests.replicated.tills import Edited, Till
 

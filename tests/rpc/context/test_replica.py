@@ -9,7 +9,7 @@ import pytest
 
 import liferaft
 from liferaft import recipes
-from liferaft.ops.loader import make_objects
+from liferaft.node.loader import make_objects
 from liferaft.testing.simulated import SimulatedCluster
 
 ADVICE = "a replicated class cannot use .* Nothing was sent. Make the call in the client"

@@ -12,7 +12,7 @@ import pytest
 
 import liferaft
 from liferaft.errors import InvalidArgument
-from liferaft.ops.certificates import issue_certificate, make_authority
+from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.wire import buffers
 from liferaft.rpc.wire.arrays import ALIGNMENT

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.ops.child import ChildProcess
+from liferaft.node.child import ChildProcess
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.strace import Injection, Trace, count_calls
 

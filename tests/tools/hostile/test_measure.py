@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from liferaft import api, astatus
-from liferaft.ops.local_cluster import LocalCluster
 from liferaft.sim.dictionary import Dictionary
+from liferaft.testing.processes import LocalCluster
 from tools.hostile.attacks import Attacker, Target
 from tools.hostile.measure import GROWTH_BYTES_MAX, Outcome, measure, table
 from tools.processes import resident_bytes

@@ -15,7 +15,7 @@ from typing import Final, Self
 import msgspec
 
 from liferaft.errors import NoLeader
-from liferaft.ops.local_cluster import free_addresses
+from liferaft.testing.processes import free_addresses
 from tools.bench.load import Calls
 from tools.bench.worker import running
 from tools.processes import children_of

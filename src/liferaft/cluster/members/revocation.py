@@ -6,7 +6,7 @@ log or a snapshot, also while the state machine applies nothing. A node refuses 
 these names, and makes none to them.
 
 Names are never taken off the list. So a node whose log is behind can add those that other members
-report: it asks them before it listens, and `ops.monitoring.links` asks them every second.
+report: it asks them before it listens, and `node.links` asks them every second.
 
 A removed node gets no more messages, and may have missed the entry that removes it. It learns of
 its removal through `RemovalSource`, the only object that a refused client may call.

@@ -14,7 +14,7 @@ import pytest
 from liferaft import api
 from liferaft.errors import LiferaftError
 from liferaft.operating_system import end_descriptor
-from liferaft.ops.local_cluster import LocalCluster
+from liferaft.testing.processes import LocalCluster
 from tools.chaos.loop_disk import ToolFailed
 from tools.chaos.options import ChaosOptions
 from tools.chaos.progress import SilentProgress

@@ -1,0 +1,189 @@
+"""`Admin`: changes a cluster and reads its state. It needs the role admin."""
+
+import asyncio
+import math
+import os
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import BinaryIO, Final, TypeVar
+
+from typing_extensions import TypeForm
+
+from liferaft.client.client import Client
+from liferaft.client.monitor import Monitor
+from liferaft.cluster.admin.interface import (
+    ADMIN_OBJECT,
+    Membership,
+    NodeAdmin,
+    TakenSnapshot,
+    VersionStatus,
+)
+from liferaft.errors import NoLeader, Unreachable
+from liferaft.operating_system import create_private, sync_all
+from liferaft.replicated.state_tree import STATE_OBJECT, StatePage, StateSource
+from liferaft.rpc.context.deadline import deadline
+from liferaft.storage.disk import SystemDisk, size_text
+from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
+
+StubT = TypeVar("StubT")
+
+PIECE_BYTES: Final = 512 * 1024
+
+PROGRESS_INTERVAL: Final = 2.0
+"""Seconds between two reports about the progress of a backup."""
+
+
+class Admin:
+    """The administration of a cluster, as coroutines. Each one finds the leader and asks it.
+
+    `cluster` is a `Client`, or the addresses of some nodes; by default the configured ones. All
+    methods raise `NoLeader` if the cluster has none within the client's timeout, and
+    `PermissionDenied` without the role admin. A change raises `ChangeRefused` if nothing was
+    changed, and `OutcomeUnknown` if the leader failed meanwhile. See docs/guides/membership.md.
+    """
+
+    def __init__(self, cluster: str | Client = "") -> None:
+        self._client = Client(cluster) if isinstance(cluster, str) else cluster
+
+    async def members(self) -> Membership:
+        """Return the members with their states."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            return await leader.members()
+
+    async def add(
+        self, node: str, address: str, *, is_learner: bool = False, replaces: str = ""
+    ) -> None:
+        """Add a running node that waits to join. It votes once it has the log, unless `is_learner`.
+
+        It then takes the place of the voter `replaces`, if that is not empty.
+        """
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.add(node, address, is_learner=is_learner, replaces=replaces)
+
+    async def remove(self, node: str, *, is_forced: bool = False) -> None:
+        """Remove a member. Without `is_forced`, the cluster must still tolerate a failure."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.remove(node, is_forced=is_forced)
+
+    async def revoke(self, name: str) -> None:
+        """Refuse the certificates and tokens with this name for good, and close their connections.
+
+        See docs/guides/access.md.
+        """
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.revoke(name)
+
+    async def revoked(self) -> tuple[str, ...]:
+        """Return the revoked names, including those of removed members."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            return (await leader.status()).revoked
+
+    async def promote(self, node: str) -> None:
+        """Make a learner a voter as soon as it has the whole log."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.promote(node)
+
+    async def prioritize(self, node: str, priority: int) -> None:
+        """Set the priority of a voter. The available voter with the highest priority leads."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.prioritize(node, priority)
+
+    async def transfer(self, to: str = "") -> None:
+        """Transfer the leadership to the node `to`, by default to the most suitable voter."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            await leader.transfer(to)
+
+    async def versions(self, *, is_held: bool | None = None) -> VersionStatus:
+        """Return the versions of the classes, after holding or releasing them with `is_held`."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            if is_held is not None:
+                await leader.hold_version(is_held=is_held)
+            return (await leader.status()).versions
+
+    async def state(self, name: str, path: list[int] | None = None, start: int = 0) -> StatePage:
+        """Return up to 50 attributes, keys or elements of the object `name`, as text.
+
+        `path` selects a value inside the object: it has the position of a child for each level.
+        `start` is the position of the first child to return. Raises `NoSuchObject`.
+        """
+        async with self._leader(StateSource, STATE_OBJECT) as leader:
+            return await leader.page(name, path or [], start)
+
+    async def take_snapshot(self) -> TakenSnapshot:
+        """Make the leader store a snapshot, after which it can delete older parts of its log."""
+        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+            return await _take(leader, _ignore)
+
+    async def save_backup(
+        self, file: str | os.PathLike[str], on_progress: Callable[[str], object] | None = None
+    ) -> SnapshotContent:
+        """Save a backup with all commands that were acknowledged before this call.
+
+        The file is created or replaced when the backup is complete and verified. `on_progress` gets
+        a sentence every two seconds. Also raises `OSError` and `DamagedSnapshot`.
+        """
+        path, disk = Path(file), SystemDisk(is_read_only=True)
+        aside = path.with_name(f"{path.name}.new")
+        try:
+            with await asyncio.to_thread(create_private, aside) as target:
+                async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+                    await _copy(leader, target, on_progress or _ignore)
+                target.flush()
+                await asyncio.to_thread(sync_all, target.fileno())
+            content = await asyncio.to_thread(verify_snapshot, disk, str(aside))
+            aside.replace(path)
+            await asyncio.to_thread(disk.sync_directory, str(path.parent))
+        finally:
+            aside.unlink(missing_ok=True)
+        return content
+
+    @asynccontextmanager
+    async def _leader(self, interface: TypeForm[StubT], name: str) -> AsyncIterator[StubT]:
+        async with Monitor(self._client) as monitor:
+            found = await monitor.wait_leader()
+        if found.leader is None:
+            reasons = (": ".join(filter(None, (each.problem, each.cause))) for each in found.advice)
+            raise NoLeader(". ".join(reasons))
+        stub = await self._client.stub_creator(interface, name).aconnect(monitor.leader_address)
+        try:
+            yield stub
+        finally:
+            await self._client.aclose(stub)
+
+
+def _ignore(_: str) -> None:
+    """Do nothing."""
+
+
+async def _take(leader: NodeAdmin, on_progress: Callable[[str], object]) -> TakenSnapshot:
+    """Let the leader take a snapshot, and wait for as long as the leader answers other calls.
+
+    The leader itself gives up if the process that writes the snapshot makes no progress.
+    """
+    began = time.monotonic()
+    with deadline(math.inf):
+        taking = asyncio.ensure_future(leader.take_snapshot())
+    try:
+        while not (await asyncio.wait([taking], timeout=PROGRESS_INTERVAL))[0]:
+            node = (await leader.status()).node_id
+            on_progress(f"{node} writes the snapshot: {time.monotonic() - began:.0f} s")
+        return taking.result()
+    finally:
+        taking.cancel()
+
+
+async def _copy(leader: NodeAdmin, target: BinaryIO, on_progress: Callable[[str], object]) -> None:
+    taken = await _take(leader, on_progress)
+    offset, shown_at = 0, time.monotonic()
+    while offset < taken.size_bytes:
+        if time.monotonic() > shown_at + PROGRESS_INTERVAL:
+            shown_at = time.monotonic()
+            on_progress(f"copied {size_text(offset)} of {size_text(taken.size_bytes)}")
+        piece = await leader.read_snapshot(taken.index, taken.term, offset, PIECE_BYTES)
+        if not piece:
+            raise Unreachable(
+                "the node has removed the snapshot before all of it was read: repeat the command"
+            )
+        offset += await asyncio.to_thread(target.write, piece)

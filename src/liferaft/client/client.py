@@ -1,0 +1,106 @@
+"""`Client`: access to the cluster that the configuration names. The recipes' helpers use it."""
+
+import asyncio
+import contextvars
+import os
+import secrets
+import socket
+import time
+from collections.abc import Coroutine
+from dataclasses import asdict
+from typing import Any, TypeVar
+
+from typing_extensions import TypeForm
+
+from liferaft import api
+from liferaft.operating_system import lease_clock
+from liferaft.rpc.client.stub_creator import CallerStubCreator
+from liferaft.rpc.context import deadline, replica
+from liferaft.rpc.context.reads import Reads
+from liferaft.rpc.schema.description import Description
+from liferaft.settings import ClientSettings, ConfigPath, find_config, read_client_settings
+
+ResultT = TypeVar("ResultT")
+InterfaceT = TypeVar("InterfaceT")
+
+
+class Client:
+    """The address and the credentials of a cluster. It holds no connection.
+
+    A setting that is not given comes from its variable, such as LIFERAFT_ADDRESS, or else from the
+    configuration file. Without any, the client finds the cluster of `liferaft up`. Raises
+    `ConfigurationError` for an invalid setting, and `UsageError` in a replicated class.
+
+    A helper also takes its clocks and its name from the client. The simulator has a subclass that
+    replaces them, so the same helper runs in virtual time.
+
+    Args:
+        address: the addresses of the nodes, separated by commas.
+        config: the configuration file; by default LIFERAFT_CONFIG, or liferaft.toml in the current
+            directory.
+        token: the secret that the cluster requires, instead of `token_file` or LIFERAFT_TOKEN.
+        settings: the connection options of the commands, such as `timeout` or `tls_authority`.
+    """
+
+    def __init__(
+        self, address: str = "", *, config: ConfigPath = None, token: str = "", **settings: object
+    ) -> None:
+        replica.check_outside()  # first, because the settings may differ between nodes
+        found = read_client_settings(find_config(config), address=address or None, **settings)
+        chosen = ClientSettings(**found)
+        self.address = chosen.address
+        self.timeout = chosen.timeout
+        self._options: dict[str, Any] = {
+            "timeout": chosen.timeout,
+            "tls": chosen.credentials(),
+            "token": token or chosen.token(),
+            "is_insecure": chosen.insecure,
+        }
+
+    def connect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
+        """Return a blocking stub, as `liferaft.connect` does."""
+        return api.connect(interface, self.address, name=name, **self._options)
+
+    async def aconnect(self, interface: TypeForm[InterfaceT], name: str = "") -> InterfaceT:
+        """Return a stub for the running event loop, as `liferaft.aconnect` does."""
+        return await api.aconnect(interface, self.address, name=name, **self._options)
+
+    def stub_creator(
+        self, interface: TypeForm[InterfaceT], name: str = "", *, reads: Reads = "linearizable"
+    ) -> CallerStubCreator[InterfaceT]:
+        """Return a creator of stubs with these credentials, for any address and kind of reads."""
+        return CallerStubCreator(interface, name=name, reads=reads, **self._options)
+
+    async def adescribe(self, name: str = "") -> Description:
+        """Return the description of an object, as `liferaft.adescribe` does."""
+        return await api.adescribe(self.address, name=name, **self._options)
+
+    async def aclose(self, stub: object) -> None:
+        """Close a stub from `aconnect`."""
+        await api.aclose(stub)
+
+    def monotonic(self) -> float:
+        """Return the seconds of a clock for leases, which also counts suspended time."""
+        return lease_clock()
+
+    def now(self) -> float:
+        """Return the wall time in seconds since 1970."""
+        return time.time()
+
+    def new_name(self) -> str:
+        """Return a unique name that shows the host and the process, such as web-1:4711:9f3a1c07."""
+        return f"{socket.gethostname()[:200]}:{os.getpid()}:{secrets.token_hex(4)}"
+
+    def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
+        """Start a task to which the caller's `liferaft.deadline` does not apply."""
+        context = contextvars.copy_context()
+        context.run(deadline.clear)
+        return asyncio.create_task(work, context=context)
+
+
+def local_client(address: str, timeout: float = ClientSettings.timeout) -> Client:
+    """Return a client for nodes that this process has started without TLS and tokens.
+
+    It ignores the configuration, which may describe another cluster.
+    """
+    return Client(config=os.devnull, **asdict(ClientSettings(address=address, timeout=timeout)))

@@ -1,0 +1,23 @@
+"""The process of a node: the parts that need the real system, around a `cluster.node.ClusterNode`.
+
+`liferaft node` and `liferaft.Node` both read `settings`, let `loader` find the classes, and call
+`runner`. The runner starts the node and the parts below, and stops them at a signal.
+
+    settings         the settings of a node as users write them
+    loader           imports the hosted classes
+    runner           runs one node in this process, and handles signals
+    embedded         `liferaft.Node`, with which an application starts its own node
+    service          adds the measurements of the process to the node's status
+    recorder         counts and times: commits, syncs, delays of the event loop
+    links            asks each other member once a second
+    logs             log lines about elections and refused connections
+    endpoints        /livez, /readyz and /metrics, on threads of their own
+    metrics          the status in the format of Prometheus
+    log_format       log lines as text or JSON
+    watchdog         reports a blocked event loop, and interrupts an endless query
+    backups          writes the scheduled backups
+    certificates     makes and reads certificates
+    etcd_process     runs the process that serves etcd's API
+    child            a child process that never outlives its parent
+    network_control  changes the network faults of a running node, for tests
+"""

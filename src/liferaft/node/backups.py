@@ -1,0 +1,158 @@
+"""Scheduled backups: a node copies a snapshot of its own state into a directory.
+
+Each node with the setting writes its own files, so the backups do not depend on which node leads.
+The time in the name of the newest file determines the next backup, so a restart changes nothing.
+"""
+
+import asyncio
+import datetime as dt
+import logging
+import math
+import re
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import msgspec
+
+from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.status.report import BackupFigures
+from liferaft.errors import ChangeRefused, LiferaftError
+from liferaft.operating_system import create_private, sync_all
+from liferaft.storage.disk import SystemDisk
+from liferaft.storage.snapshots.file import verify_snapshot
+
+RETRY_AFTER: Final = 30.0
+"""Seconds after a failed backup, unless the interval is shorter."""
+
+CHECK_INTERVAL: Final = 1.0
+PIECE_BYTES: Final = 512 * 1024
+
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
+
+
+class BackupPolicy(msgspec.Struct, frozen=True):
+    """Where a node writes backups, after how many seconds, and how many of them it keeps."""
+
+    directory: str
+    interval: float
+    keep: int
+
+
+class Backups:
+    """Writes the backups of one node, and deletes its oldest ones.
+
+    `name` is the node's configured name, which stays the same when `--auto-join` renames the node.
+    """
+
+    def __init__(self, node: ClusterNode, name: str, policy: BackupPolicy) -> None:
+        self._node = node
+        self._policy = policy
+        self._directory = Path(policy.directory).absolute()
+        self._name = name
+        self._newest_wall: float | None = None
+        self._problem = ""
+        self._has_looked = False  # for the backups from before this start
+
+    def figures(self) -> BackupFigures:
+        """Return the time of the newest backup, and the last failure."""
+        is_known = self._has_looked or bool(self._problem)
+        is_missing = is_known and self._newest_wall is None and not self._node.machine.is_initial
+        return BackupFigures(
+            str(self._directory),
+            self._newest_wall,
+            self._problem,
+            interval=self._policy.interval,
+            is_missing=is_missing,
+        )
+
+    @property
+    def _prefix(self) -> str:
+        # A cluster that is founded again after a disaster has the same name, and must not delete
+        # the backups of its predecessor. So use the whole unique id, which begins with the name.
+        return re.sub(r"[^\w.-]", "_", f"{self._node.member_table.cluster}-{self._name}-")
+
+    async def run(self) -> None:
+        """Write a backup whenever one is due, until this is cancelled."""
+        while True:
+            pause = CHECK_INTERVAL
+            try:
+                # Look also if no backup can be written now: their age matters most then.
+                if not self._has_looked and self._node.is_in_cluster:
+                    existing = await asyncio.to_thread(self._existing, self._prefix)
+                    self._newest_wall = max(existing, default=None)
+                    self._has_looked, self._problem = True, ""
+                if self._is_due():
+                    await self._back_up()
+                    self._problem = ""
+            except ChangeRefused as error:
+                # The state must not be stored now, as during an upgrade. That is a problem only
+                # when a whole backup is missed.
+                if time.time() > (self._newest_wall or math.inf) + 2 * self._policy.interval:
+                    self._problem = str(error)
+            except (LiferaftError, OSError) as error:
+                self._problem, pause = str(error), min(RETRY_AFTER, self._policy.interval)
+                self._node.event_log.line(
+                    "failed backup", logging.ERROR, "no backup could be written: %s", error
+                )
+            await asyncio.sleep(pause)
+
+    def _is_due(self) -> bool:
+        driver, newest = self._node.driver, self._newest_wall
+        # An isolated or halted node has an old state, whose copies would displace better backups.
+        is_current = driver.core.leader is not None and driver.halt is None
+        if not is_current or self._node.machine.is_initial:
+            return False
+        return newest is None or not newest <= time.time() < newest + self._policy.interval
+
+    async def _back_up(self) -> None:
+        now = int(time.time())
+        name = dt.datetime.fromtimestamp(now, dt.UTC).strftime(_TIME_FORMAT)
+        path = self._directory / f"{self._prefix}{name}.backup"
+        aside = self._directory / f".{self._prefix}new"
+        snapshot, provider = await self._node.driver.take_snapshot(), self._node.snapshot_provider
+        try:
+            with await asyncio.to_thread(self._create, aside) as file:
+                offset = 0
+                while piece := await provider.read_own(
+                    snapshot.index, snapshot.term, offset, PIECE_BYTES
+                ):
+                    offset += await asyncio.to_thread(file.write, piece)
+                await asyncio.to_thread(file.flush)
+                await asyncio.to_thread(sync_all, file.fileno())
+            await asyncio.to_thread(self._publish, aside, path, self._prefix)
+        finally:
+            await asyncio.to_thread(aside.unlink, missing_ok=True)
+        self._newest_wall = now
+        self._node.event_log.line(
+            "backup", logging.INFO, "wrote the backup %s, up to entry %d", path, snapshot.index
+        )
+
+    def _create(self, path: Path) -> BinaryIO:
+        self._directory.mkdir(parents=True, exist_ok=True)
+        return create_private(path)
+
+    def _publish(self, aside: Path, path: Path, prefix: str) -> None:
+        """Give a verified file its name. Delete old backups when the new one is durable."""
+        disk = SystemDisk(is_read_only=True)
+        verify_snapshot(disk, str(aside))
+        aside.replace(path)
+        disk.sync_directory(str(self._directory))
+        older = [each for _, each in sorted(self._existing(prefix).items()) if each != path]
+        for each in older[: max(0, len(older) + 1 - self._policy.keep)]:
+            each.unlink()
+
+    def _existing(self, prefix: str) -> dict[float, Path]:
+        """Return this node's backups by their time. Other files are never touched.
+
+        Files from the future were written with a wrong clock, and would displace real backups.
+        """
+        self._directory.mkdir(parents=True, exist_ok=True)
+        pattern = re.compile(re.escape(prefix) + r"(\d{8}T\d{6}Z)\.backup")
+        found = {}
+        for path in self._directory.iterdir():
+            if match := pattern.fullmatch(path.name):
+                with suppress(ValueError):  # The digits are no time.
+                    found[dt.datetime.fromisoformat(match[1]).timestamp()] = path
+        return {when: path for when, path in found.items() if when <= time.time()}

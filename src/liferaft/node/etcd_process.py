@@ -1,0 +1,162 @@
+"""`--etcd-listen`: a node starts the process that serves etcd's API, and again if it ends.
+
+The API needs several times as much CPU time per request as the node, so it must not share the
+node's event loop. The node owns the listening socket: a wrong address fails at its start, and
+clients wait instead of being refused while the process starts. The process is `cli.etcd_front`.
+"""
+
+import asyncio
+import importlib.util
+import logging
+import os
+import subprocess
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.members.revocation import Revocations
+from liferaft.errors import AddressError, ConfigurationError
+from liferaft.settings import ClientSettings
+from liferaft.transport.address import parse_address
+from liferaft.transport.descriptors import close_on_fork
+from liferaft.transport.exposure import Exposure
+from liferaft.transport.tcp import open_listener
+from liferaft.transport.tls import Tls
+
+CALL_TIMEOUT: Final = 7.0
+"""Seconds after which a request fails with "request timed out", as in etcd."""
+
+CHECK_INTERVAL: Final = 0.5
+
+_PACKAGES: Final = ("grpclib", "google", "google.protobuf", "starlette", "uvicorn")
+
+_log: Final = logging.getLogger("liferaft.node")
+
+
+class FrontSettings(msgspec.Struct, frozen=True):
+    """The first line on the standard input of the process. `listener` is a file descriptor.
+
+    Each further line is a new value of `revoked`, as a JSON list.
+    """
+
+    listener: int
+    cluster: str
+    node: str
+    client: ClientSettings
+    tls: Tls | None
+    log_level: int
+    log_format: str
+    revoked: frozenset[str]
+
+
+def check_extra() -> None:
+    """Raise `ConfigurationError` unless the packages of the extra `etcd` are installed."""
+    for package in _PACKAGES:
+        if importlib.util.find_spec(package) is None:
+            raise ConfigurationError(
+                f"the etcd API needs the package {package}: pip install 'liferaft[etcd]'"
+            )
+
+
+class EtcdProcess:
+    """Listens at `address` until `close`. Raises `ConfigurationError` and `AddressError`."""
+
+    def __init__(self, address: str, config: NodeConfig, objects: Mapping[str, object]) -> None:
+        check_extra()
+        at, own = parse_address(address), parse_address(config.peers[config.node_id])
+        if at.kind != "tcp" or not at.port:
+            raise AddressError(f"--etcd-listen is {address}: give host:port")
+        if "KeyValue" not in objects:
+            raise ConfigurationError("--etcd-listen needs the object KeyValue: add --recipes")
+        checks_clients = bool(config.tls and config.tls.authority)
+        if config.tokens and not (config.is_insecure or checks_clients):
+            raise ConfigurationError(
+                "etcd's clients send no token, so --etcd-listen would bypass --tokens: require"
+                " client certificates with --tls-authority. On 127.0.0.1, --insecure also allows it"
+            )
+        exposure = Exposure(
+            name="the etcd API",
+            advice="Use TLS with client certificates (see `liferaft init`), or listen on 127.0.0.1",
+            # Without tokens, it offers no more than the node's own port would.
+            lends_credentials=bool(config.tokens),
+            is_encrypted=config.tls is not None,
+            checks_clients=checks_clients,
+            allows_plaintext=config.is_insecure,
+        )
+        self._listener = open_listener(at, exposure)
+        self._closed = close_on_fork(self._listener.fileno())
+        self._config = config
+        is_wildcard = at.host in ("0.0.0.0", "::") and own.kind == "tcp"
+        reachable = msgspec.structs.replace(at, host=own.host) if is_wildcard else at
+        self.url: Final = f"{'https' if config.tls else 'http'}://{reachable}"
+        """The address that MemberList gives to clients."""
+
+    def close(self) -> None:
+        """Stop listening."""
+        self._listener.close()
+        self._closed()
+
+    async def run(self, log_format: str, revocations: Revocations) -> None:
+        """Keep the process running until this is cancelled. Raises `OSError`."""
+        # The process also ends if this one is killed, because its standard input is then closed.
+        while True:
+            with subprocess.Popen(  # noqa: ASYNC220 - the event loop may have no child watcher
+                [sys.executable, "-P", "-m", "liferaft.cli.etcd_front"],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                pass_fds=[self._listener.fileno()],
+                process_group=0,
+                bufsize=0,
+            ) as process:
+                send = partial(_send, process)
+                revocations.listeners.append(send)
+                try:
+                    send(self._settings(log_format, revocations.names))
+                    # From now on, a stuck process must not block the node.
+                    assert process.stdin is not None
+                    os.set_blocking(process.stdin.fileno(), False)
+                    _log.info("the etcd API is at %s, process %d", self.url, process.pid)
+                    while process.poll() is None:  # noqa: ASYNC110
+                        await asyncio.sleep(CHECK_INTERVAL)
+                finally:
+                    revocations.listeners.remove(send)
+                    process.kill()  # It stores nothing.
+            _log.error("the process of the etcd API ended with status %d", process.returncode)
+
+    def _settings(self, log_format: str, revoked: frozenset[str]) -> FrontSettings:
+        config, tls = self._config, self._config.tls or Tls()
+        addresses = dict.fromkeys([config.peers[config.node_id], *config.peers.values()])
+        client = ClientSettings(
+            address=",".join(addresses),
+            timeout=CALL_TIMEOUT,
+            tls_certificate=tls.certificate,
+            tls_key=tls.key,
+            tls_authority=tls.authority,
+            token_file=config.token,
+            insecure=config.is_insecure,
+        )
+        listener, level = self._listener.fileno(), _log.getEffectiveLevel()
+        return FrontSettings(
+            listener,
+            config.cluster_id,
+            config.node_id,
+            client,
+            config.tls,
+            level,
+            log_format,
+            revoked,
+        )
+
+
+def _send(process: subprocess.Popen[bytes], value: object) -> None:
+    """Write a line to the process. A process that has not read earlier lines is ended."""
+    assert process.stdin is not None
+    line = msgspec.json.encode(value) + b"\n"
+    with suppress(BrokenPipeError):  # `run` logs its end.
+        if process.stdin.write(line) != len(line):
+            process.kill()

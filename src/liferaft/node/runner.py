@@ -1,0 +1,440 @@
+"""Runs one node in this process until it is stopped or fails."""
+
+import asyncio
+import faulthandler
+import gc
+import getpass
+import logging
+import os
+import random as random_module
+import select
+import signal
+import socket
+import threading
+import zlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final, Self
+
+import msgspec
+from typing_extensions import override
+
+from liferaft.api import aserve
+from liferaft.cluster.auto_join import AutoJoin
+from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.tasks import cancel_and_wait
+from liferaft.errors import ConfigurationError, OutdatedDirectory, Refused
+from liferaft.node.backups import BackupPolicy, Backups
+from liferaft.node.endpoints import Endpoints
+from liferaft.node.etcd_process import EtcdProcess
+from liferaft.node.links import Links
+from liferaft.node.logs import ElectionLog
+from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl, ConnectionController
+from liferaft.node.recorder import Recorder, TimedDisk
+from liferaft.node.service import StatusService
+from liferaft.node.settings import NodeSettings
+from liferaft.node.watchdog import Watchdog, guarding
+from liferaft.operating_system import new_event_loop
+from liferaft.raft.effects import Effect, RoleChanged
+from liferaft.raft.events import Event
+from liferaft.replicated.node_factory import replicated_node
+from liferaft.storage.memory import MemoryDisk
+from liferaft.transport.address import Address
+from liferaft.transport.base import Listener, Network, Transport
+from liferaft.transport.leaky import Leak, LeakyNetwork
+from liferaft.transport.system import SystemNetwork
+
+_STDERR: Final = 2
+FULL_COLLECTION_AFTER: Final = 300
+"""The garbage collector visits all objects only after this many collections of the younger ones.
+
+Python's default is 10. A new leader that received 15,000 watches then made several of these,
+which blocked it for up to 0.2 s each, and for longer than an election timeout on a busy machine.
+"""
+
+_log: Final = logging.getLogger("liferaft.node")
+
+
+class NodeOptions(msgspec.Struct, frozen=True):
+    """The arguments of `serve_node`.
+
+    `objects` maps names to the objects to serve, in their initial state. `leak` sets the faults for
+    outgoing frames, and `seed` makes them reproducible. `control` is the address of the node's
+    `ConnectionControl`, or empty for none. The other fields are those of `NodeSettings`.
+    """
+
+    config: NodeConfig
+    objects: dict[str, object]
+    leak: Leak = Leak()
+    seed: int = 0
+    control: str = ""
+    http_listen: str = ""
+    backups: BackupPolicy | None = None
+    auto_join: bool = False
+    replaces: str = ""
+    etcd_listen: str = ""
+    log_format: str = "text"
+
+    @classmethod
+    def of(cls, settings: NodeSettings, objects: dict[str, object]) -> Self:
+        """Return the options for these settings; raises `ConfigurationError` or `AddressError`."""
+        backups = BackupPolicy(
+            settings.backup_directory, settings.backup_interval, settings.backup_keep
+        )
+        return cls(
+            settings.node_config(),
+            objects,
+            settings.leak(),
+            settings.seed,
+            settings.control,
+            settings.http_listen,
+            backups if backups.directory else None,
+            settings.auto_join,
+            settings.replaces,
+            settings.etcd_listen,
+            settings.log_format,
+        )
+
+
+async def serve_node(
+    options: NodeOptions,
+    *,
+    stop: asyncio.Event,
+    on_listening: Callable[[str], None],
+    on_role: Callable[[RoleChanged], None] | None = None,
+    make_disk: Callable[[], TimedDisk | MemoryDisk] = TimedDisk,
+    socket_path: str = "",
+) -> None:
+    """Run the node until `stop` is set, then stop it cleanly.
+
+    `on_listening` is called with a sentence for the log when the node accepts connections, and
+    `on_role` when its role or its leader changes. With `socket_path`, the node also listens at that
+    Unix socket.
+
+    Raises the exceptions of `ClusterNode.start`, and the error with which the node failed.
+    """
+    config = options.config
+    system = SystemNetwork(tls=config.tls, is_insecure=config.is_insecure)
+    async with _network(system, options, socket_path) as network, AsyncExitStack() as stack:
+        disk = make_disk()
+        stack.push_async_callback(disk.close)
+        joining = AutoJoin(config, network, options.replaces) if options.auto_join else None
+        if joining is not None:
+            config = await joining.choose_identity(disk)
+        recorder = Recorder(config.node_id)
+        _run_aside(stack, recorder.watch_loop())
+        # Listen before the recovery, which can take minutes, so that /livez answers meanwhile.
+        endpoints = Endpoints(options.http_listen, recorder) if options.http_listen else None
+        if endpoints is not None:
+            stack.push_async_callback(endpoints.stop)
+        etcd = None
+        if options.etcd_listen:
+            etcd = EtcdProcess(options.etcd_listen, config, options.objects)
+            stack.callback(etcd.close)
+
+        def turn_ended(driver: Driver, events: Sequence[Event], effects: Sequence[Effect]) -> None:
+            recorder.turn_ended(driver, effects)
+            elections.turn_ended(events, effects)
+
+        # Do not use the seed here: a restarted node must not use the same session ids again.
+        random = random_module.Random()
+        node = replicated_node(
+            config,
+            options.objects,
+            network=network,
+            disk=disk,
+            random=random,
+            observer=turn_ended,
+            guard=stack.enter_context(guarding()),
+        )
+        elections = ElectionLog(node.event_log)
+        node.on_role, node.event_log.on_line = on_role, recorder.note_event
+        await node.start()
+        stack.push_async_callback(node.stop)
+
+        links = Links(node)
+        name, policy = options.config.node_id, options.backups
+        backups = None if policy is None else Backups(node, name, policy)
+        service = StatusService(node, disk, recorder, links, backups.figures if backups else None)
+        service.serve(system.server_credentials)
+        if endpoints is not None:
+            endpoints.service = service
+        _run_aside(stack, service.run())
+        _run_aside(stack, links.run())
+        if backups is not None:
+            _run_aside(stack, backups.run())
+        if etcd is not None:
+            service.etcd_url = etcd.url
+            _run_aside(stack, etcd.run(options.log_format, node.revocations))
+        if joining is not None:
+            _run_aside(stack, joining.join(node))
+        on_listening(
+            f"node {config.node_id} of cluster {config.cluster_id} "
+            f"listens on {config.address}, data in {config.data}"
+        )
+        try:
+            await _wait_stopped_or_failed(node, stop)
+        except OutdatedDirectory as error:
+            if joining is None or node.is_in_cluster:
+                raise
+            # No member answered when the node chose its name. Now a restart helps.
+            raise Refused(
+                f"the cluster knows node {config.node_id} with another data directory: start the"
+                " node again, and it joins under a new name"
+            ) from error
+        service.is_stopping = True
+        await node.prepare_stop()
+
+
+def _run_aside(stack: AsyncExitStack, work: Coroutine[Any, Any, None]) -> None:
+    """Run `work` until `stack` is closed. Its failure is logged, and does not stop the node."""
+
+    def log_failure(task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()):
+            _log.error("%r has failed; the node continues", work, exc_info=error)
+
+    task = asyncio.create_task(work)
+    task.add_done_callback(log_failure)
+    stack.push_async_callback(cancel_and_wait, task)
+
+
+async def _wait_stopped_or_failed(node: ClusterNode, stop: asyncio.Event) -> None:
+    stopped = asyncio.create_task(stop.wait())
+    failed = asyncio.create_task(node.wait_failed())
+    try:
+        await asyncio.wait((stopped, failed), return_when=asyncio.FIRST_COMPLETED)
+        if failed.done():
+            raise failed.result()
+    finally:
+        stopped.cancel()
+        failed.cancel()
+
+
+@asynccontextmanager
+async def _network(
+    network: Network, options: NodeOptions, socket_path: str
+) -> AsyncIterator[Network]:
+    """Yield the node's `Network`, which injects faults only if `options` asks for them."""
+    config = options.config
+    if socket_path and config.address != f"unix:{socket_path}":
+        network = _AlsoListening(network, Address("unix", socket_path))
+    if not options.control and options.leak == Leak():
+        yield network
+        return
+    # Nodes of one cluster share the seed, but each needs different random values.
+    seed = zlib.crc32(f"{options.seed} {config.node_id}".encode())
+    leaky = LeakyNetwork(network, seed=seed, outgoing=options.leak)
+    if not options.control:
+        yield leaky
+        return
+    controller = ConnectionController(leaky)
+    async with await aserve(controller, ConnectionControl, options.control, name=CONTROL_OBJECT):
+        yield leaky
+
+
+class _AlsoListening:
+    """A `Network` whose listener accepts connections at a second address, too."""
+
+    def __init__(self, network: Network, second: Address) -> None:
+        self._network = network
+        self._second = second
+
+    async def connect(self, address: Address) -> Transport:
+        return await self._network.connect(address)
+
+    async def listen(self, address: Address, accept: Callable[[Transport], None]) -> Listener:
+        first = await self._network.listen(address, accept)
+        try:
+            return _ListenerPair(first, await self._network.listen(self._second, accept))
+        except BaseException:
+            await first.close()
+            raise
+
+
+class _ListenerPair:
+    def __init__(self, first: Listener, second: Listener) -> None:
+        self.address = first.address
+        self._listeners = (first, second)
+
+    async def close(self) -> None:
+        for listener in self._listeners:
+            await listener.close()
+
+
+def check_directory(data: Path) -> None:
+    """Raise `ConfigurationError` if this user cannot create or write to the directory."""
+    existing = next(path for path in (data, *data.absolute().parents) if path.exists())
+    if not existing.is_dir():
+        raise ConfigurationError(f"--data is {data}, but {existing} is not a directory: correct it")
+    if os.access(existing, os.W_OK | os.X_OK):
+        return
+    reason = f"user {_user_name()} cannot write to {existing}, which belongs to {_owner(existing)}"
+    if os.statvfs(existing).f_flag & os.ST_RDONLY:
+        reason = f"{existing} is on a file system that is mounted read-only"
+    # This cause makes a supervisor try again: the disk may not be mounted yet.
+    cause = PermissionError(reason)
+    if data.exists():
+        raise ConfigurationError(
+            f"--data is {data}, but {reason}. Correct this, and do not start the node with another"
+            " directory: this one contains its votes and its log"
+        ) from cause
+    raise ConfigurationError(f"--data is {data}, which cannot be created: {reason}") from cause
+
+
+def _user_name() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return str(os.geteuid())
+
+
+def _owner(path: Path) -> str:
+    try:
+        return f"user {path.owner()}"
+    except KeyError:
+        return f"user {path.stat().st_uid}"
+
+
+class NodeThread(threading.Thread):
+    """Runs the node, while the main thread waits for signals.
+
+    Python runs signal handlers in the main thread, between any two instructions. If commands ran in
+    the main thread, a handler could interrupt a command on one replica and not on the others.
+
+    `serve` is called with an `asyncio.Event`, and must run the node until that event is set.
+    """
+
+    def __init__(self, serve: Callable[[asyncio.Event], Awaitable[None]]) -> None:
+        super().__init__(name="liferaft-node")
+        self._serve = serve
+        self._watchdog = Watchdog()
+        self._is_stop_requested = False
+        self._was_signalled = False
+        self._received: list[tuple[str, int]] = []  # log lines, which a handler must not write
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._must_stop: asyncio.Event | None = None
+        self._error: BaseException | None = None
+        self._has_ended = False
+        self._handler_errors: dict[int, BaseException] = {}
+        self._wakeup_writer, self._wakeup_reader = socket.socketpair()
+        self._wakeup_writer.setblocking(False)
+
+    def run_until_stopped(self) -> None:
+        """Run the node until SIGTERM or SIGINT; raises the error that stopped it."""
+        self._handle_signals()
+        # The system may deliver a signal to any thread. A signal for a different thread would not
+        # interrupt join(), so the main thread waits on this socket, to which Python writes at every
+        # signal.
+        signal.set_wakeup_fd(self._wakeup_writer.fileno(), warn_on_full_buffer=False)
+        gc.set_threshold(*gc.get_threshold()[:2], FULL_COLLECTION_AFTER)
+        self.start()
+        logged = 0
+        while not self._has_ended:
+            select.select([self._wakeup_reader], [], [])
+            self._wakeup_reader.recv(4096)
+            while self._received:
+                text, number = self._received.pop(0)
+                _log.info(text, signal.Signals(number).name)
+            for error in list(self._handler_errors.values())[logged:]:
+                logged += 1
+                _log.error(
+                    "a signal handler of the application raised an exception; it is ignored, and"
+                    " further exceptions of this handler are not logged",
+                    exc_info=error,
+                )
+        self.join()
+        signal.set_wakeup_fd(-1)
+        if self._error is not None:
+            raise self._error
+
+    def _handle_signals(self) -> None:
+        """Let no signal end the node silently, and keep the handlers of the application."""
+        for number in signal.valid_signals():
+            if callable(handler := signal.getsignal(number)):
+                signal.signal(number, partial(self._call_handler, handler))
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, self._signalled)
+        # Tools send these to ask a service to reload or to reopen its log. A node needs neither.
+        for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM):
+            if signal.getsignal(number) == signal.SIG_DFL:
+                # In a terminal, SIGHUP means that its window was closed.
+                is_hang_up = number == signal.SIGHUP and os.isatty(_STDERR)
+                signal.signal(number, self._hung_up if is_hang_up else self._ignored)
+        # SIGQUIT and crashes, such as SIGSEGV, still end the process at once, but leave the stacks.
+        faulthandler.enable(_STDERR)
+        faulthandler.register(signal.SIGQUIT, _STDERR, chain=True)
+
+    @override
+    def run(self) -> None:
+        try:
+            # The debug mode of asyncio would refuse the frames that `guarding` sends.
+            with asyncio.Runner(loop_factory=new_event_loop, debug=False) as runner:
+                runner.run(self._host())
+        except BaseException as error:  # noqa: BLE001 - the main thread raises it
+            self._error = error
+        finally:
+            self._has_ended = True
+            self._wake_main_thread()
+
+    async def _host(self) -> None:
+        self._must_stop = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        if self._is_stop_requested:  # `request_stop` was called before the event loop existed
+            return
+        with self._watchdog.watching():
+            await self._serve(self._must_stop)
+
+    def _call_handler(
+        self,
+        handler: Callable[[int, FrameType | None], object],
+        number: int,
+        frame: FrameType | None,
+    ) -> None:
+        """Call a signal handler of the application, and keep its first exception for the log.
+
+        A `try` in the main thread could not catch every exception: a second signal may arrive while
+        the `except` block runs.
+        """
+        try:
+            handler(number, frame)
+        except BaseException as error:  # noqa: BLE001 - `run_until_stopped` logs it
+            self._handler_errors.setdefault(number, error)
+
+    def _signalled(self, number: int, _frame: FrameType | None) -> None:
+        """Stop the node at the first signal, and exit at once at the second or if it is stuck."""
+        if self._was_signalled or self._watchdog.is_stuck:
+            name = signal.Signals(number).name
+            with suppress(OSError):  # The terminal may be closed.
+                os.write(_STDERR, f"liferaft: {name} ends the node without a clean stop\n".encode())
+            os._exit(128 + signal.SIGINT)
+        self._was_signalled = True
+        self._note("received %s: the node stops", number)
+        self.request_stop()
+
+    def _hung_up(self, number: int, frame: FrameType | None) -> None:
+        # Both the shell and the system may send it.
+        if not self._was_signalled:
+            self._signalled(number, frame)
+
+    def _ignored(self, number: int, _frame: FrameType | None) -> None:
+        self._note("received %s: the node continues. SIGTERM stops it", number)
+
+    def _note(self, text: str, number: int) -> None:
+        self._received.append((text, number))
+        self._wake_main_thread()
+
+    def _wake_main_thread(self) -> None:
+        with suppress(BlockingIOError):  # the socket is full, so the main thread wakes up
+            self._wakeup_writer.send(b"\0")
+
+    def request_stop(self) -> None:
+        """Make the node stop gracefully. Any thread may call this."""
+        self._is_stop_requested = True
+        if self._loop is not None and self._must_stop is not None:
+            with suppress(RuntimeError):  # the node has stopped, and its event loop is closed
+                self._loop.call_soon_threadsafe(self._must_stop.set)

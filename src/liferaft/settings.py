@@ -1,0 +1,221 @@
+"""Reads settings from arguments, variables and a configuration file; the settings of a client.
+
+A setting has the same name in all sources. For example, `log_level` is the option `--log-level`, a
+keyword argument of `liferaft.Node`, the variable LIFERAFT_LOG_LEVEL, and a key of the file.
+Arguments override variables, and variables override the file. One file can hold the fields of both
+`ClientSettings` and `node.settings.NodeSettings`.
+"""
+
+import difflib
+import os
+import tomllib
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from liferaft.errors import ConfigurationError
+from liferaft.rpc.server.access import read_token
+from liferaft.transport.tls import Tls, tls_from
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClientSettings:
+    """How a client reaches a cluster or a server."""
+
+    address: str = ""
+    """Address of the server or of the nodes: 127.0.0.1:7400, unix:/path, or several separated by
+    commas. By default the addresses of the setting peers, or the cluster of `liferaft up`."""
+
+    timeout: float = 10.0
+    """Time limit for connecting and for each call, in seconds. Streams have no limit."""
+
+    tls: bool = False
+    """Use TLS, and trust the certificate authorities of this system."""
+
+    tls_authority: str = ""
+    """Use TLS, and trust only the certificate authority in this file (PEM)."""
+
+    tls_certificate: str = ""
+    """File with the client certificate, if the server requires one (PEM)."""
+
+    tls_key: str = ""
+    """File with the key of the client certificate (PEM)."""
+
+    tls_name: str = ""
+    """Host name in the server's certificate, if it differs from the address."""
+
+    token_file: str = ""
+    """File with the token for the server. By default the variable LIFERAFT_TOKEN is used."""
+
+    insecure: bool = False
+    """Allow sending the token without TLS to another machine."""
+
+    def credentials(self) -> Tls | None:
+        """Return the TLS settings, or None for a connection without TLS."""
+        found = tls_from(self.tls_certificate, self.tls_key, self.tls_authority, self.tls_name)
+        return Tls() if found is None and self.tls else found
+
+    def token(self) -> str:
+        """Return the token, or "" if there is none; raises `ConfigurationError`."""
+        if self.token_file:
+            return read_token(self.token_file)
+        return os.environ.get(TOKEN_VARIABLE, "")
+
+
+CONFIG_VARIABLE: Final = "LIFERAFT_CONFIG"
+"""The environment variable with the path of the configuration file."""
+
+TOKEN_VARIABLE: Final = "LIFERAFT_TOKEN"  # noqa: S105 - a name, not a secret
+"""The environment variable with a client's token. A token is never a command-line option, because
+other users can list the arguments of processes."""
+
+CONFIG_DEFAULT: Final = "liferaft.toml"
+
+ADDRESS_DEFAULT: Final = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
+
+NODE_NAMES: Final = frozenset(
+    """id peers data object recipes remove_object rename_object listen join auto_join replaces
+    http_listen etcd_listen backup_directory backup_interval backup_keep cluster segment_bytes
+    snapshot_entries snapshot_log_bytes keep_entries compare_interval lease_clock_error
+    wait_max profile log_level log_format loss delay_max duplicate seed control
+    tls_certificate tls_key tls_authority tokens token_file insecure accept_changed_code
+    skip_entry""".split()  # noqa: SIM905 - easier to read
+)
+"""The fields of `NodeSettings`. A client must tell them from misspelled names in a shared file,
+and does not import the code of a node for that. A test compares both lists."""
+
+_CLIENT_TYPES: Final = {field.name: field.type for field in fields(ClientSettings)}
+_NAMES: Final = NODE_NAMES | _CLIENT_TYPES.keys()
+_PATHS: Final = (
+    "data",
+    "tls_certificate",
+    "tls_key",
+    "tls_authority",
+    "tokens",
+    "token_file",
+    "backup_directory",
+)
+
+ConfigPath: TypeAlias = str | os.PathLike[str] | None
+
+
+def find_config(config: ConfigPath) -> ConfigPath:
+    """Return `config`, or the file of LIFERAFT_CONFIG, or `CONFIG_DEFAULT` if that file exists."""
+    default = CONFIG_DEFAULT if Path(CONFIG_DEFAULT).exists() else None
+    return config or os.environ.get(CONFIG_VARIABLE) or default
+
+
+def read_client_settings(config: ConfigPath, **arguments: object) -> dict[str, Any]:
+    """Return the settings of a client, which always contain an address; see `read_sources`."""
+    settings = read_sources(config, arguments, _CLIENT_TYPES | {"peers": str})
+    peers = settings.pop("peers", "")
+    if not settings.get("address"):
+        addresses = dict(parse_peers(peers)).values() if peers else [ADDRESS_DEFAULT]
+        settings["address"] = ",".join(addresses)
+    return settings
+
+
+def environment_without_settings() -> dict[str, str]:
+    """Return the environment for a node that must take its settings only from its options."""
+    hidden = set(map(_variable_of, NODE_NAMES))
+    kept = {name: value for name, value in os.environ.items() if name not in hidden}
+    return kept | {CONFIG_VARIABLE: os.devnull}
+
+
+def read_sources(
+    config: ConfigPath, arguments: Mapping[str, object], types: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the settings in `types` that the file `config`, the environment and `arguments` have.
+
+    Empty variables and arguments that are None count as missing. Raises `ConfigurationError` for an
+    unknown name, a value of the wrong type, or a file that cannot be read.
+    """
+    settings = _read_file(Path(config), types) if config else {}
+    for name in types:
+        if text := os.environ.get(_variable_of(name)):
+            source = f"the environment variable {_variable_of(name)}"
+            settings[name] = _converted(name, text, source, types)
+    for name, value in arguments.items():
+        if value is not None:
+            _check_name(name, "the arguments", types)
+            settings[name] = _converted(name, value, "the arguments", types)
+    return settings
+
+
+def _variable_of(name: str) -> str:
+    return f"LIFERAFT_{name.upper()}"
+
+
+def _read_file(path: Path, types: Mapping[str, Any]) -> dict[str, Any]:
+    try:
+        table = tomllib.loads(path.read_text(encoding="utf-8"))
+    except OSError as error:
+        raise ConfigurationError(
+            f"the configuration file {path} cannot be read: {error.strerror}"
+        ) from error
+    except ValueError as error:
+        raise ConfigurationError(f"{path} is not a valid TOML file: {error}") from error
+    settings: dict[str, Any] = {}
+    names = [key.replace("-", "_") for key in table]
+    for name, value in zip(names, table.values(), strict=True):
+        if names.count(name) > 1:
+            raise ConfigurationError(f"{path} sets {name} twice: remove one of the lines")
+        _check_name(name, str(path), _NAMES)
+        if name not in types:
+            continue
+        settings[name] = _converted(name, value, str(path), types)
+        if name in _PATHS and value:
+            # A node that is started from another directory must still find its data.
+            settings[name] = str(path.parent / value)
+    return settings
+
+
+def _check_name(name: str, source: str, known: Collection[str]) -> None:
+    if name not in known:
+        nearest = difflib.get_close_matches(name, known, n=1)
+        advice = f"did you mean {nearest[0]}?" if nearest else "see `liferaft node --help`"
+        raise ConfigurationError(f"unknown setting {name!r} in {source}: {advice}")
+
+
+def _converted(name: str, value: object, source: str, types: Mapping[str, Any]) -> object:
+    """Return the value with the type of its setting."""
+    if isinstance(value, os.PathLike):
+        value = os.fspath(value)
+    elif name == "peers" and isinstance(value, Mapping):
+        if misplaced := [key for key in value if key.replace("-", "_") in _NAMES]:
+            raise ConfigurationError(
+                f"the setting {misplaced[0]} is inside the table [peers] in {source}: move it above"
+            )
+        value = ",".join(f"{node}={address}" for node, address in value.items())
+    elif name == "address" and isinstance(value, list):
+        value = ",".join(map(str, value))
+    elif name.endswith("object") and isinstance(value, str):
+        value = value.replace(",", " ").split()
+    if name == "data" and value == "":
+        raise ConfigurationError(f"data is empty in {source}: give a directory")
+    try:
+        return msgspec.convert(value, types[name], strict=False)
+    except msgspec.ValidationError as error:
+        raise ConfigurationError(f"{name} is {value!r} in {source}: {error}") from error
+
+
+def parse_peers(text: str) -> Mapping[str, str]:
+    """Return the nodes and addresses in a text like `n1=host:port,n2=host:port`, in its order.
+
+    Raises `ConfigurationError` if the text is malformed.
+    """
+    peers: dict[str, str] = {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        node_id, equals, address = part.partition("=")
+        if not (node_id and equals and address):
+            raise ConfigurationError(f"{part!r} is not of the form NODE=HOST:PORT")
+        # The same pair may repeat: a template cannot know whether its own node is a first member.
+        if peers.get(node_id, address) != address:
+            raise ConfigurationError(f"node {node_id!r} is named twice")
+        peers[node_id] = address
+    if not peers:
+        raise ConfigurationError("no peers are named: give NODE=HOST:PORT for each node")
+    return peers

@@ -1,0 +1,372 @@
+"""A cluster of `liferaft node` processes on this machine, for demonstrations and tests.
+
+Each node has its own process and data directory, and connections with configurable faults.
+`LocalCluster` is an async context manager. The node processes always stop when the block exits, and
+also if this process is killed (see `liferaft.node.child`).
+"""
+
+import asyncio
+import random as random_module
+import shutil
+import signal
+import socket
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self
+
+from liferaft import api
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
+from liferaft.cluster.config import CLUSTER_ID_DEFAULT
+from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
+from liferaft.node.child import ChildProcess
+from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
+from liferaft.operating_system import check_can_run_node
+from liferaft.raft.types import NodeId
+from liferaft.rpc.context.deadline import deadline
+from liferaft.settings import environment_without_settings
+from liferaft.storage.wal.log import SEGMENT_BYTES
+from liferaft.transport.leaky import Leak
+
+START_TIMEOUT: Final = 30.0
+"""Seconds that a node may take to start listening. Reading a long log is the slowest part."""
+
+STOP_TIMEOUT: Final = 30.0
+"""Seconds from SIGTERM until `stop_node` uses SIGKILL."""
+
+POLL_INTERVAL: Final = 0.05
+"""Seconds between two requests for the status, for example to find the leader."""
+
+STATUS_TIMEOUT: Final = 1.0
+
+PORTS: Final = range(10_000, 32_000)
+"""Ports for the nodes, below the system's ephemeral range. If a node used an ephemeral port, an
+outgoing connection could take that port while the node is down. A peer that connects to the node
+could even get it as its source port, and connect to itself.
+"""
+
+
+class NodeDidNotStart(LiferaftError):
+    """The process of a node ended or hung before it listened. The message has its last log line."""
+
+
+class LocalCluster:
+    """Nodes n1, n2, ... as processes on the loopback interface.
+
+    `objects` are the objects to serve, as for `liferaft node --object`. `directory` contains the
+    nodes' data and logs (n1.log, ...); by default it is temporary. `leak` sets the faults for
+    outgoing frames, and `seed` makes them reproducible. `options` are additional options of
+    `liferaft node`.
+    """
+
+    def __init__(
+        self,
+        size: int = 3,
+        *,
+        objects: Sequence[str],
+        directory: Path | None = None,
+        leak: Leak | None = None,
+        seed: int = 0,
+        segment_bytes: int = SEGMENT_BYTES,
+        options: Sequence[str] = (),
+    ) -> None:
+        check_can_run_node()
+        if size < 1:
+            raise ConfigurationError(f"a cluster of {size} nodes: give 1 or more")
+        self.nodes: tuple[NodeId, ...] = tuple(f"n{n}" for n in range(1, size + 1))
+        self.addresses: Final = dict(zip(self.nodes, free_addresses(size), strict=True))
+        self._peers = {node: dict(self.addresses) for node in self.nodes}
+        self._joining: set[NodeId] = set()
+        self._objects = tuple(objects)
+        self._leak = leak or Leak()
+        self._seed = seed
+        self._segment_bytes = segment_bytes
+        self._options = tuple(options)
+        # Unix socket paths have a short length limit, which a path in `directory` may exceed. So
+        # the control sockets always go into a temporary directory.
+        name = f"liferaft-{random_module.SystemRandom().randbytes(6).hex()}"
+        self._scratch = Path(tempfile.gettempdir()) / name
+        self.directory: Final = directory or self._scratch
+        self._is_kept = False
+        self._children: dict[NodeId, ChildProcess] = {}
+        self._admins: dict[NodeId, NodeAdmin] = {}
+        self._left: list[NodeAdmin] = []
+
+    @property
+    def address(self) -> str:
+        """The addresses of all nodes, as `liferaft.connect` takes them."""
+        return ",".join(self.addresses.values())
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self.start_all()
+        except BaseException:
+            await self.stop()
+            raise
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if isinstance(error, LiferaftError):
+            self.keep()  # the logs may explain the error
+        await self.stop()
+
+    def is_running(self, node: NodeId) -> bool:
+        """Whether the node's process runs or is paused."""
+        child = self._children.get(node)
+        return child is not None and child.returncode is None
+
+    def pid(self, node: NodeId) -> int:
+        """Return the process id of the node, or of its last process if it is down."""
+        return self._children[node].pid
+
+    def data(self, node: NodeId) -> Path:
+        """Return the node's data directory."""
+        return self.directory / node
+
+    def log_file(self, node: NodeId) -> Path:
+        """Return the file with the node's stderr since its first start."""
+        return self.directory / f"{node}.log"
+
+    def keep(self) -> Path:
+        """Keep the directory when the cluster stops, and return it."""
+        self._is_kept = True
+        return self.directory
+
+    async def start_all(self) -> None:
+        """Start every node that is down, and wait until all of them listen."""
+        if not self._scratch.exists():
+            self._scratch.mkdir(mode=0o700)
+        starting = [node for node in self.nodes if not self.is_running(node)]
+        for node in starting:
+            await self.spawn(node)
+        for node in starting:
+            await self._wait_listening(node)
+
+    async def start(self, node: NodeId) -> None:
+        """Start a node that is down, and wait until it listens.
+
+        Raises `NodeDidNotStart`.
+        """
+        await self.spawn(node)
+        await self._wait_listening(node)
+
+    async def spawn(self, node: NodeId) -> None:
+        """Start the process of a node that is down, without waiting for it."""
+        assert not self.is_running(node), f"{node} is already running"
+        self.directory.mkdir(parents=True, exist_ok=True)
+        self._children[node] = await ChildProcess.start(
+            self._command(node), log=self.log_file(node), env=environment_without_settings()
+        )
+
+    async def kill(self, *nodes: NodeId) -> None:
+        """Kill nodes with SIGKILL. All signals are sent before the first process is waited for."""
+        for node in nodes:
+            self._children[node].send_signal(signal.SIGKILL)
+        for node in nodes:
+            await self._children[node].wait()
+
+    async def stop_node(self, node: NodeId) -> int:
+        """Stop a node with SIGTERM, and return its exit status."""
+        return await self._children[node].stop(STOP_TIMEOUT)
+
+    async def wait_ended(self, node: NodeId) -> int:
+        """Wait until a node's process ends, and return its exit status: -9 for SIGKILL."""
+        return await self._children[node].wait()
+
+    def last_log_line(self, node: NodeId) -> str:
+        """Return the last line of the node's log."""
+        return _last_line(self.log_file(node))
+
+    def replace_node(self, old: NodeId) -> NodeId:
+        """Replace a node that is down for good by a new one at the same address; return its name.
+
+        The old node is removed from `nodes`. The new node has an empty data directory, and starts
+        as a node that waits to be added.
+        """
+        assert not self.is_running(old), f"{old} is still running"
+        new = f"n{len(self._peers) + 1}"
+        if old in self._admins:
+            # Close the stub only in `stop`, because a request may still be using it.
+            self._left.append(self._admins.pop(old))
+        self._children.pop(old, None)
+        self.addresses[new] = self.addresses.pop(old)
+        self.nodes = tuple(new if node == old else node for node in self.nodes)
+        self._peers[new] = {node: self.addresses[node] for node in self.nodes}
+        self._joining.add(new)
+        return new
+
+    def pause(self, node: NodeId) -> None:
+        """Freeze a node with SIGSTOP."""
+        self._children[node].send_signal(signal.SIGSTOP)
+
+    def resume(self, node: NodeId) -> None:
+        """Continue a paused node."""
+        self._children[node].send_signal(signal.SIGCONT)
+
+    async def cut(
+        self,
+        node: NodeId,
+        *,
+        peers: Sequence[NodeId] | None = None,
+        outgoing: bool = True,
+        incoming: bool = True,
+    ) -> None:
+        """Isolate a node: drop all frames in the given directions, without closing connections.
+
+        Without `peers`, this affects all its connections, also those of clients. With `peers`, it
+        affects only connections that this node has opened to them; to separate two nodes, call
+        `cut` for each of them.
+        """
+        known = self.addresses
+        addresses = None if peers is None else [known[peer] for peer in peers if peer in known]
+        async with _connection_control(self._control(node)) as control:
+            await control.cut(peers=addresses, outgoing=outgoing, incoming=incoming)
+
+    async def heal(self, node: NodeId) -> None:
+        """Undo every `cut` of a node."""
+        async with _connection_control(self._control(node)) as control:
+            await control.heal()
+
+    async def set_leak(self, node: NodeId, leak: Leak) -> None:
+        """Change the faults for a node's outgoing frames, until its process ends."""
+        async with _connection_control(self._control(node)) as control:
+            await control.set_leak(leak)
+
+    async def reset(self, node: NodeId) -> None:
+        """Close all connections of a node. They can be opened again immediately."""
+        async with _connection_control(self._control(node)) as control:
+            await control.reset()
+
+    async def admin(self, node: NodeId) -> NodeAdmin:
+        """Return a stub of the node's `_node` object; raises `Unreachable`."""
+        if node not in self._admins:
+            self._admins[node] = await api.aconnect(
+                NodeAdmin, self.addresses[node], name=ADMIN_OBJECT
+            )
+        return self._admins[node]
+
+    async def status(self, node: NodeId) -> NodeStatus | None:
+        """Return the status of a node, or None if it does not answer within `STATUS_TIMEOUT`."""
+        if not self.is_running(node):
+            return None
+        try:
+            with deadline(STATUS_TIMEOUT):
+                return await (await self.admin(node)).status()
+        except (ConnectionError, TimeoutError, OutcomeUnknown, RemoteError):
+            return None  # the node is down, has just restarted, or is stopping
+
+    async def wait_leader(self, timeout: float = 30.0) -> NodeStatus:  # noqa: ASYNC109 - its error
+        """Wait until a majority follows a leader, and return the leader's status.
+
+        Raises `NoLeader` after `timeout` seconds.
+        """
+        try:
+            async with asyncio.timeout(timeout):
+                leader = None
+                while leader is None:
+                    await asyncio.sleep(POLL_INTERVAL)
+                    leader = agreed_leader(await self.statuses(), len(self.nodes))
+        except TimeoutError:
+            raise NoLeader(
+                f"no node leads after {timeout:g} s; the nodes' logs are in {self.directory}"
+            ) from None
+        return leader
+
+    async def statuses(self) -> list[NodeStatus]:
+        """Return the statuses of the nodes that answer, in the order of the nodes."""
+        found = await asyncio.gather(*(self.status(node) for node in self.nodes))
+        return [status for status in found if status is not None]
+
+    async def stop(self) -> None:
+        """Stop all processes, and remove the temporary directory unless `keep` was called.
+
+        It is safe to call this method more than once.
+        """
+        for admin in (*self._admins.values(), *self._left):
+            await api.aclose(admin)
+        self._admins.clear()
+        self._left.clear()
+        await asyncio.gather(*(child.stop() for child in self._children.values()))
+        if not self._is_kept:
+            shutil.rmtree(self._scratch, ignore_errors=True)
+
+    def _command(self, node: NodeId) -> list[str]:
+        peers = ",".join(f"{name}={address}" for name, address in self._peers[node].items())
+        command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
+        command += ["--id", node, "--peers", peers, "--cluster", CLUSTER_ID_DEFAULT]
+        command += ["--data", str(self.data(node)), "--control", self._control(node)]
+        command += [f"--segment-bytes={self._segment_bytes}"]
+        command += [f"--loss={self._leak.loss}", f"--delay-max={self._leak.delay_max}"]
+        command += [f"--duplicate={self._leak.duplicate}", f"--seed={self._seed}"]
+        command += ["--join"] if node in self._joining else []
+        for spec in self._objects:
+            command += ["--object", spec]
+        return [*command, *self._options]
+
+    def _control(self, node: NodeId) -> str:
+        return f"unix:{self._scratch / node}.sock"
+
+    async def _wait_listening(self, node: NodeId) -> None:
+        child = self._children[node]
+        try:
+            async with asyncio.timeout(START_TIMEOUT):
+                line = await child.read_line()
+        except TimeoutError:
+            await child.kill()
+            line = ""
+        if not line:
+            await child.stop()
+            raise NodeDidNotStart(f"node {node} did not start: {self.last_log_line(node)}")
+
+
+@asynccontextmanager
+async def _connection_control(address: str) -> AsyncIterator[ConnectionControl]:
+    control = await api.aconnect(ConnectionControl, address, name=CONTROL_OBJECT)
+    try:
+        yield control
+    finally:
+        await api.aclose(control)
+
+
+def agreed_leader(statuses: Sequence[NodeStatus], size: int) -> NodeStatus | None:
+    """Return the status of the leader that a majority of `size` nodes follows in its term."""
+    for candidate in statuses:
+        if candidate.role != "leader":
+            continue
+        agreeing = [
+            status
+            for status in statuses
+            if (status.leader, status.current_term) == (candidate.node_id, candidate.current_term)
+        ]
+        if len(agreeing) > size // 2:
+            return candidate
+    return None
+
+
+def free_addresses(count: int) -> list[str]:
+    """Return loopback addresses with free ports."""
+    addresses: list[str] = []
+    # Do not use the seed here: concurrent clusters with the same seed would pick the same ports.
+    for port in random_module.SystemRandom().sample(PORTS, len(PORTS)):
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue  # the port is in use
+        addresses.append(f"127.0.0.1:{port}")
+        if len(addresses) == count:
+            return addresses
+    raise ConfigurationError(f"this machine does not have {count} free ports")
+
+
+def _last_line(log: Path) -> str:
+    lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+    return lines[-1] if lines else "its log is empty"

@@ -1,0 +1,171 @@
+"""Scheduled backups of a real node, and `liferaft snapshot dump`."""
+
+import asyncio
+import json
+import re
+import shutil
+from pathlib import Path
+from unittest.mock import Mock, patch
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+import liferaft
+from liferaft.cli import main
+from liferaft.node.backups import BackupPolicy, Backups
+from liferaft.node.metrics import exposition
+from liferaft.recipes.todo import TodoList
+from tests.client.reports import report_of
+from tests.docs.pages import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+
+def test_a_node_keeps_its_newest_backups_and_reports_a_failure_until_it_ends(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    directory = tmp_path / "backups"
+    directory.mkdir()
+
+    def own() -> list[Path]:
+        return sorted(set(directory.glob(f"{prefix}*.backup")) - set(foreign))
+
+    with liferaft.Node(
+        TodoList, data=tmp_path / "n1", backup_directory=directory, backup_interval=1, backup_keep=2
+    ) as node:
+        node.stub(TodoList, timeout=60).add("milk")
+        assert wait_until(lambda: any(directory.glob("*.backup")))
+        first = min(directory.glob("*.backup")).name
+        assert re.fullmatch(r"liferaft-[0-9a-f]{16}-n1-\d{8}T\d{6}Z\.backup", first)
+        prefix = first.removesuffix(first.rpartition("-")[2])
+        old = [directory / f"{prefix}2020010{day}T000000Z.backup" for day in (1, 2)]
+        foreign = [directory / f"{prefix}{day}T000000Z.backup" for day in (20201399, 29990101)]
+        foreign += [directory / "liferaft-former-n1-20200101T000000Z.backup", directory / "notes"]
+        for each in (*old, *foreign):
+            each.touch()
+        assert wait_until(lambda: len(own()) == 2 and not set(old) & set(own()))
+
+        # A directory in the place of the temporary file makes each attempt fail.
+        def block() -> bool:
+            try:
+                (directory / f".{prefix}new").mkdir()
+            except FileExistsError:
+                return False  # A backup is being written.
+            return True
+
+        assert wait_until(block)
+        assert wait_until(
+            lambda: "backup has failed" in "".join(liferaft.status(node.address).problems)
+        )
+        assert 2 == len(own())
+        (directory / f".{prefix}new").rmdir()
+        assert wait_until(lambda: liferaft.status(node.address).health == "healthy")
+
+    assert all(each.exists() for each in foreign)
+    assert 0o600 == own()[-1].stat().st_mode & 0o777
+    assert 0 == main.run(["snapshot", "dump", str(own()[-1])])
+    assert "milk" in json.dumps(json.loads(capsys.readouterr().out)["objects"]["TodoList"])
+
+
+def test_a_cluster_that_is_founded_again_keeps_the_backups_of_the_lost_one(tmp_path: Path) -> None:
+    data, directory = tmp_path / "n1", tmp_path / "backups"
+    seen: set[Path] = set()
+
+    def found_and_write(count: int) -> set[Path]:
+        """Run a new cluster until `count` new files have appeared; return the remaining files."""
+        wanted = len(seen) + count
+
+        def has_written() -> bool:
+            seen.update(directory.glob("*.backup"))
+            return len(seen) >= wanted
+
+        with liferaft.Node(
+            TodoList, data=data, backup_directory=directory, backup_interval=1, backup_keep=1
+        ) as node:
+            node.stub(TodoList, timeout=60).add("milk")
+            assert wait_until(has_written)
+        shutil.rmtree(data)
+        return set(directory.glob("*.backup"))
+
+    of_lost_cluster = found_and_write(1)
+    of_both = found_and_write(3)
+
+    assert of_lost_cluster < of_both
+    assert len(of_both) < len(seen), "the new cluster must delete its own old backups"
+
+
+def test_a_restart_writes_no_backup_before_the_next_one_is_due(tmp_path: Path) -> None:
+    def newest(node: liferaft.Node) -> float | None:
+        backups = liferaft.status(node.address).figures["n1"].backups
+        return None if backups is None else backups.newest_wall
+
+    for _ in range(2):
+        with liferaft.Node(TodoList, data=tmp_path / "n1", backup_directory=tmp_path / "b") as node:
+            node.stub(TodoList, timeout=60).add("milk")
+            assert wait_until(lambda: newest(node) is not None)
+
+    assert 1 == len(list((tmp_path / "b").iterdir()))
+
+
+@pytest.mark.parametrize(
+    ("leader", "halt", "is_initial", "is_due"),
+    [
+        ("n1", None, False, True),
+        (None, None, False, False),
+        ("n1", "halted", False, False),
+        ("n1", None, True, False),
+    ],
+)
+def test_only_a_node_with_a_current_state_writes_backups(
+    tmp_path: Path, leader: str | None, halt: str | None, is_initial: bool, is_due: bool
+) -> None:
+    node = Mock(driver=Mock(core=Mock(leader=leader), halt=halt))
+    node.machine.is_initial = is_initial
+
+    assert is_due == Backups(node, "n1", BackupPolicy(str(tmp_path), 1, 1))._is_due()
+
+
+def test_a_damaged_copy_replaces_no_backup(tmp_path: Path) -> None:
+    aside, old = tmp_path / "aside", tmp_path / "n1-20200101T000000Z.backup"
+    aside.write_bytes(b"damaged")
+    old.touch()
+    backups = Backups(Mock(), "n1", BackupPolicy(str(tmp_path), 1, 1))
+
+    with pytest.raises(liferaft.DamagedSnapshot):
+        backups._publish(aside, tmp_path / "n1-20200102T000000Z.backup", "n1-")
+    assert [aside, old] == sorted(tmp_path.iterdir())
+
+
+async def exported_time(directory: Path, *, is_initial: bool) -> float | None:
+    """Return the metric of a node that has just started, and can write no backup."""
+    node = Mock(driver=Mock(core=Mock(leader=None)), member_table=Mock(cluster="shop-1"))
+    node.machine.is_initial = is_initial
+    backups = Backups(node, "n1", BackupPolicy(str(directory), 3600, 1))
+
+    def samples() -> dict[str, float]:
+        text = exposition(report_of(backups=backups.figures())).decode()
+        families = text_string_to_metric_families(text)
+        return {each.name: each.value for family in families for each in family.samples}
+
+    assert "liferaft_backup_timestamp_seconds" not in samples(), "it has not looked yet"
+    with patch("asyncio.sleep", side_effect=asyncio.CancelledError):
+        await asyncio.wait([asyncio.create_task(backups.run())])
+    assert 3600 == samples()["liferaft_backup_interval_seconds"]
+    return samples().get("liferaft_backup_timestamp_seconds")
+
+
+async def test_the_metric_has_the_time_of_the_newest_backup_also_without_a_leader(
+    tmp_path: Path,
+) -> None:
+    for name in ("shop-1-n1-19700101T010000Z", "shop-1-n1-19700102T000000Z"):
+        (tmp_path / f"{name}.backup").touch()
+
+    assert 86400 == await exported_time(tmp_path, is_initial=True)
+
+
+async def test_the_metric_is_0_if_there_is_a_state_and_no_backup(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+
+    assert await exported_time(tmp_path, is_initial=True) is None
+    assert 0 == await exported_time(tmp_path, is_initial=False)
+    assert 0 == await exported_time(tmp_path / "file" / "unusable", is_initial=False)

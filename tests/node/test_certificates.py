@@ -1,0 +1,25 @@
+"""The end of a certificate. tests/cli/test_certs.py has the commands."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+from liferaft.node import certificates
+
+
+def test_a_new_authority_does_not_hide_the_end_of_the_one_that_issued_a_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "AUTHORITY_DAYS", 2)
+        authority = certificates.make_authority(tmp_path, name="test")
+    own = certificates.issue_certificate(tmp_path, "n1", hosts=["h1"], days=100)
+
+    def days_left() -> int:
+        return round((certificates.expiry_wall(str(own), str(authority)) - time.time()) / 86_400)
+
+    certificates.add_authority(tmp_path)
+    assert 2 == days_left()
+    certificates.renew_certificate(tmp_path, "n1", days=100, hosts=[])
+    assert 100 == days_left()

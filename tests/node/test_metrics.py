@@ -1,0 +1,105 @@
+"""The metrics, alerts and Grafana panels, with a real Prometheus."""
+
+import json
+import re
+import shutil
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from liferaft.node.metrics import exposition
+from liferaft.recipes import Store
+from liferaft.testing.processes import free_addresses
+from tests.cli.provisioned import NODES, Provisioned, get
+from tests.client.reports import report_of
+from tests.docs.pages import ROOT, wait_until
+from tests.docs.test_reference import names
+from tests.running import running
+
+FILES = ROOT / "deploy" / "monitoring"
+
+needs_prometheus = pytest.mark.skipif(not shutil.which("promtool"), reason="apt install prometheus")
+
+
+def test_the_reference_has_every_metric_and_the_shipped_files_use_no_other() -> None:
+    families = text_string_to_metric_families(exposition(report_of()).decode())
+    real = {each.name + "_total" * (each.type == "counter") for each in families}
+    shipped = (FILES / "alerts.yml").read_text() + (FILES / "grafana.json").read_text()
+    used = {name.removesuffix("_bucket") for name in re.findall(r"liferaft_\w+", shipped)}
+
+    assert {f"liferaft_{name}" for name in names("metrics")} == {
+        name for name in real if not name.startswith("process_")
+    }
+    assert used <= real
+
+
+@pytest.mark.slow
+@needs_prometheus
+def test_promtool_accepts_the_rules_and_their_tests_pass() -> None:
+    subprocess.run(["promtool", "check", "config", "prometheus.yml"], cwd=FILES, check=True)
+    subprocess.run(["promtool", "test", "rules", "alerts_test.yml"], cwd=FILES, check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@needs_prometheus
+def test_prometheus_scrapes_three_nodes_and_alerts_when_the_leader_is_lost(tmp_path: Path) -> None:
+    (address,) = free_addresses(1)
+
+    def query(expression: str) -> list[Any]:
+        status, text = get(address, f"/api/v1/query?query={quote(expression)}")
+        assert status in (0, 200, 503), text
+        return list(json.loads(text)["data"]["result"]) if status == 200 else []
+
+    def is_firing(alert: str) -> bool:
+        return bool(query(f'ALERTS{{alertname="Liferaft{alert}", alertstate="firing"}}'))
+
+    with ExitStack() as stack:
+        cluster = Provisioned(tmp_path, stack)
+        cluster.start_all()
+        # Only the times and the targets differ from the shipped files.
+        config = (FILES / "prometheus.yml").read_text().replace("10s", "1s")
+        (tmp_path / "prometheus.yml").write_text(config.replace("10.0.0.", cluster.host("n")))
+        alerts = (FILES / "alerts.yml").read_text()
+        (tmp_path / "alerts.yml").write_text(alerts.replace("for: 1m", "for: 2s"))
+        options = [f"--web.listen-address={address}", "--storage.tsdb.path=series"]
+        stack.enter_context(
+            running("prometheus", "--config.file=prometheus.yml", *options, cwd=tmp_path)
+        )
+        store = stack.enter_context(Store(cluster.client()))
+        for _ in range(20):
+            store.put("color", "blue")
+
+        puts = 'count(liferaft_server_calls_total{method="put", outcome="ok"} == 20) == 3'
+        assert wait_until(lambda: bool(query(puts)))
+        for true in (
+            "sum(liferaft_is_leader) == 1",
+            "sum(liferaft_ready) == 3",
+            "sum(liferaft_peer_up) == 6",
+            "liferaft_spare_voters == 1",
+            "sum(liferaft_commit_seconds_count) >= 20",
+            "min(liferaft_wal_sync_seconds_count) > 0",
+            "count(liferaft_certificate_expiry_timestamp_seconds > time()) == 3",
+            "count(liferaft_backup_timestamp_seconds) == 3",
+        ):
+            assert wait_until(lambda: bool(query(true))), true  # noqa: B023
+        assert wait_until(
+            lambda: store.get("color") == "blue" and not query('ALERTS{alertstate="firing"}')
+        )
+        for panel in json.loads((FILES / "grafana.json").read_text())["panels"]:
+            for target in panel["targets"]:
+                text = (
+                    target["expr"].replace("$cluster", "liferaft").replace("$__rate_interval", "1m")
+                )
+                assert wait_until(lambda: bool(query(text))), text  # noqa: B023
+        metrics = cluster.get("n1", "/metrics")[1]
+        subprocess.run(["promtool", "check", "metrics"], input=metrics, text=True, check=True)
+
+        for node in NODES[1:]:
+            cluster.kill(node)
+        assert wait_until(lambda: is_firing("NoLeader") and is_firing("MajorityDown"))

@@ -1,0 +1,207 @@
+"""All ports refuse the folders of removed hosts and revoked clients; with real processes."""
+
+import asyncio
+import json
+import re
+import shutil
+import ssl
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+import liferaft
+from liferaft.cli import main
+from liferaft.cli.exits import ExitStatus
+from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
+from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
+from liferaft.cluster.members.revocation import CheckedNetwork, Revocations
+from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
+from liferaft.cluster.status.report import STATUS_OBJECT, StatusSource
+from liferaft.raft.types import Configuration
+from liferaft.recipes.todo import Todo, TodoList
+from liferaft.transport.address import parse_address
+from liferaft.transport.system import SystemNetwork
+from tests.cli.harness import DEADLINE, TODO
+from tests.cli.provisioned import NODES, Provisioned
+from tests.docs.pages import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+OBJECTS: dict[str, Any] = {
+    "Todo": Todo,
+    "Todo@stale": Todo,
+    ADMIN_OBJECT: NodeAdmin,
+    STATUS_OBJECT: StatusSource,
+    PEER_OBJECT: RaftPeer,
+    IDENTITY_OBJECT: IdentitySource,
+    SNAPSHOT_OBJECT: SnapshotSource,
+}
+
+
+class Cluster(Provisioned):
+    def start(self, node: str, *options: str) -> None:
+        super().start(node, f"--etcd-listen={self.host(node)}:2379", *options)
+
+    def run(self, folder: str, *words: str) -> int:
+        return main.run([*words, f"--config={self.config(folder)}", f"--timeout={DEADLINE}"])
+
+    def tls(self, folder: str) -> liferaft.Tls:
+        files = (f"{folder}.crt", f"{folder}.key", "authority.crt")
+        return liferaft.Tls(*(str(self.directory / folder / each) for each in files))
+
+    def etcd(self, folder: str, node: str) -> httpx.Client:
+        tls = self.tls(folder)
+        context = ssl.create_default_context(cafile=tls.authority)
+        context.load_cert_chain(tls.certificate, tls.key)
+        url = f"https://{self.host(node)}:2379"
+        return httpx.Client(base_url=url, verify=context, trust_env=False, timeout=DEADLINE)
+
+    def open_doors(self, folder: str, node: str) -> list[str]:
+        """Return what a node lets this folder reach."""
+
+        async def bind(name: str) -> str:
+            address, tls = f"{self.host(node)}:7400", self.tls(folder)
+            try:
+                stub = await liferaft.aconnect(
+                    OBJECTS[name], address, name=name, tls=tls, timeout=DEADLINE
+                )
+            except liferaft.Unauthenticated:
+                return ""
+            await liferaft.aclose(stub)
+            return name
+
+        doors = [asyncio.run(bind(name)) for name in OBJECTS]
+        with self.etcd(folder, node) as etcd, suppress(httpx.TransportError):
+            etcd.post("/v3/kv/put", json={"key": "YQ==", "value": "Yg=="})
+            doors.append("etcd")
+        return list(filter(None, doors))
+
+    def assert_locked_out(self, folder: str, *nodes: str) -> None:
+        for node in nodes:
+            assert [*OBJECTS, "etcd"] == self.open_doors("client", node)
+            assert wait_until(lambda: not self.open_doors(folder, node))  # noqa: B023
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with ExitStack() as stack:
+        cluster = Cluster(tmp_path, stack, options=("--object", TODO, "--recipes", "--client=web"))
+        cluster.start_all()
+        yield cluster
+
+
+def test_a_revoked_client_loses_every_port_also_after_a_restore(
+    cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster.kill("n3")
+    todo = cluster.client("web").connect(Todo, "Todo")
+    changes = liferaft.watch(todo.items)
+    watch = {"create_request": {"key": "YQ=="}}
+    with (
+        ThreadPoolExecutor(1) as thread,
+        cluster.etcd("web", "n1") as etcd,
+        etcd.stream("POST", "/v3/watch", json=watch) as stream,
+    ):
+        events = stream.iter_lines()
+        assert json.loads(next(events))["result"]["created"]
+        assert [] == next(changes)
+        waiting = thread.submit(next, changes)
+        try:
+            assert ExitStatus.REFUSED == cluster.run("web", "revoke", "client")
+            assert 0 == cluster.run("admin", "revoke", "web")
+            assert isinstance(waiting.exception(DEADLINE), liferaft.Unauthenticated)
+            with pytest.raises(liferaft.Unauthenticated, match="web was revoked"):
+                todo.add("milk")
+        finally:
+            liferaft.close(todo)
+        with pytest.raises((httpx.RemoteProtocolError, httpx.ReadError)):
+            next(events)
+    cluster.start("n3")
+    cluster.assert_locked_out("web", *NODES)
+
+    assert ExitStatus.USAGE == cluster.run("admin", "revoke", "wbe")
+    assert "Check the spelling" in capsys.readouterr().err
+    for node in NODES:
+        in_use = f"--certificate={cluster.tls(node).certificate}"
+        assert 0 != cluster.run("admin", "revoke", in_use)
+        assert f"{node} uses the certificate or token {node}#" in capsys.readouterr().err
+    assert 0 == cluster.run("admin", "revoke")
+    assert "web\n" == capsys.readouterr().out
+    copy = shutil.copytree(cluster.directory / "admin", tmp_path / "copy")
+    assert 0 == cluster.run(str(copy), "revoke", "wbe")
+
+    # The last admin can be replaced.
+    assert ExitStatus.UNKNOWN == cluster.run("admin", "revoke", "admin"), "it gets no reply"
+    backup = str(tmp_path / "backup")
+    assert ExitStatus.REFUSED == cluster.run("admin", "snapshot", "save", backup)
+    cluster.init("--admin=alice")
+    assert 0 == cluster.run("alice", "snapshot", "save", backup)
+
+    cluster.kill("n1")
+    alone = [f"--config={cluster.config('n1')}", f"--peers=n1={cluster.host('n1')}:7400"]
+    assert 0 == main.run(["snapshot", "restore", backup, "--replace", *alone])
+    assert "Later revocations are lost" in capsys.readouterr().err
+    cluster.start("n1")
+    cluster.assert_locked_out("web", "n1")
+
+
+def test_the_folder_of_a_removed_host_opens_nothing(cluster: Cluster, tmp_path: Path) -> None:
+    backup = str(tmp_path / "backup")
+    assert ExitStatus.REFUSED == cluster.run("n2", "snapshot", "save", backup), "no role admin"
+
+    # n2 is down while a new node replaces it on its host.
+    cluster.kill("n2")
+    cluster.init(f"n4={cluster.host('n2')}:7410", "--replaces=n2")
+    Provisioned.start(cluster, "n4")
+    cluster.wait_for(lambda s: sorted(s.addresses) == ["n1", "n3", "n4"] and s.health == "healthy")
+    cluster.assert_locked_out("n2", "n1", "n3")
+    cluster.start("n2")
+    assert 1 == cluster.processes["n2"].wait(DEADLINE)
+    assert "n2 was removed" in cluster.log("n2")
+
+    # n3 runs while it is removed.
+    assert 0 == cluster.run("admin", "member", "remove", "n3", "--force")
+    assert 1 == cluster.processes["n3"].wait(DEADLINE)
+    cluster.assert_locked_out("n3", "n1")
+
+    # Nor can it return with an empty disk under a new name.
+    shutil.rmtree(cluster.directory / "n3" / "data")
+    cluster.start(
+        "n3",
+        "--auto-join",
+        "--join",
+        "--id=n9",
+        f"--peers=n9={cluster.host('n3')}:7400,n1={cluster.host('n1')}:7400",
+    )
+    refusal = re.compile("n9: cannot join yet: .* the access of n3 was revoked")
+    assert wait_until(lambda: bool(refusal.search(cluster.log("n3"))))
+    assert ["n1", "n4"] == sorted(cluster.wait_healthy().addresses)
+
+
+async def test_a_node_keeps_no_connection_to_a_server_with_a_revoked_certificate(
+    tmp_path: Path,
+) -> None:
+    cluster = Cluster(tmp_path, ExitStack())
+    empty, address = Configuration(("n1", "n2")), f"{cluster.host('n2')}:7400"
+    revocations = Revocations(empty, empty, lambda: "ours")
+    network = CheckedNetwork(SystemNetwork(tls=cluster.tls("n1")), revocations)
+    async with await liferaft.aserve(TodoList(), Todo, address, tls=cluster.tls("n2")):
+        transport = await network.connect(parse_address(address))
+        revocations.note_reported("ours", ["web"])
+        was_closed = transport.is_closed
+        revocations.note_reported("ours", ["n2"])
+        assert (False, True) == (was_closed, transport.is_closed)
+        with pytest.raises(liferaft.Unreachable, match="was revoked"):
+            await network.connect(parse_address(address))
+
+
+def test_an_embedded_node_needs_only_its_folder(tmp_path: Path) -> None:
+    cluster = Provisioned(tmp_path, ExitStack(), ("n1",))
+    with liferaft.Node(TodoList, config=cluster.config("n1"), segment_bytes=65536) as node:
+        assert 1 == node.stub(Todo, timeout=DEADLINE).add("milk").id

@@ -1,0 +1,94 @@
+"""The settings of a node from arguments, the environment and the configuration file."""
+
+import os
+from dataclasses import fields
+from pathlib import Path
+
+import pytest
+
+from liferaft.cli.main import create_app
+from liferaft.errors import ConfigurationError
+from liferaft.node.settings import NodeSettings, read_settings
+from liferaft.settings import NODE_NAMES, environment_without_settings
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "node.toml"
+
+
+def test_arguments_override_variables_and_variables_override_the_file(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file.write_text('id = "file"\ncluster = "file"\nlisten = "file"')
+    monkeypatch.setenv("LIFERAFT_ID", "variable")
+    monkeypatch.setenv("LIFERAFT_CLUSTER", "variable")
+    monkeypatch.setenv("LIFERAFT_LISTEN", "")
+
+    settings = read_settings(file, id="argument", cluster=None)
+
+    assert {"id": "argument", "cluster": "variable", "listen": "file"} == settings
+
+
+def test_the_command_line_overrides_the_other_sources_even_with_a_default_value(
+    file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file.write_text(
+        'data = "d"\nprofile = "wan"\njoin = true\ninsecure = true\nwait-max = 2\n'
+        'peers = { n1 = "a:1", n2 = "b:2" }'
+    )
+    monkeypatch.setenv("LIFERAFT_CONFIG", str(file))
+    monkeypatch.setenv("LIFERAFT_INSECURE", "false")
+    monkeypatch.setenv("LIFERAFT_OBJECT", "m:A, m:B")
+    expected = NodeSettings(
+        id="n1",
+        peers="n1=a:1,n2=b:2",
+        data=str(file.parent / "d"),
+        object=["m:A", "m:B"],
+        join=True,
+        wait_max=2,
+    )
+
+    _, bound, _ = create_app("node").parse_args("node --id n1 --profile default")
+
+    assert expected == bound.arguments["settings"]
+    hidden = environment_without_settings()
+    assert (None, os.devnull) == (hidden.get("LIFERAFT_OBJECT"), hidden["LIFERAFT_CONFIG"])
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('pears = "n1=a:1"', "unknown setting 'pears' in .*node.toml: did you mean peers"),
+        ('wait_max = "long"', "wait_max is 'long' in .*node.toml: Expected `float"),
+        ('profile = "moon"', "profile is 'moon'"),
+        ('data = ""', "data is empty"),
+        ("wait_max = 1\nwait-max = 2", "sets wait_max twice"),
+        ("id = n1", "node.toml is not a valid TOML file: .*line 1"),
+        (None, "node.toml cannot be read: No such file"),
+    ],
+)
+def test_an_invalid_file_is_refused(file: Path, text: str | None, message: str) -> None:
+    if text is not None:
+        file.write_text(text)
+
+    with pytest.raises(ConfigurationError, match=message):
+        read_settings(file)
+
+
+def test_a_setting_after_the_table_of_peers_is_not_taken_for_a_node(file: Path) -> None:
+    file.write_text('[peers]\nn1 = "a:1"\netcd_listen = "a:2379"')
+
+    with pytest.raises(ConfigurationError, match="etcd_listen is inside the table"):
+        read_settings(file)
+
+
+def test_an_invalid_variable_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LIFERAFT_JOIN", "perhaps")
+
+    with pytest.raises(ConfigurationError, match="variable LIFERAFT_JOIN: Expected `bool`"):
+        read_settings(None)
+
+
+def test_clients_know_the_name_of_each_setting_of_a_node() -> None:
+    assert {each.name for each in fields(NodeSettings)} == NODE_NAMES
