@@ -40,10 +40,10 @@ if TYPE_CHECKING:
         describe,
         serve,
     )
-    from liferaft.client.admin import Admin
+    from liferaft.client.admin import AsyncAdmin
     from liferaft.client.client import Client
     from liferaft.client.health import ClusterStatus
-    from liferaft.client.monitor import Monitor, astatus, status
+    from liferaft.client.monitor import AsyncMonitor, astatus, status
     from liferaft.cluster.status.report import NodeFigures
     from liferaft.errors import (
         AddressError,
@@ -116,7 +116,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AddressError",
-    "Admin",
+    "AsyncAdmin",
+    "AsyncMonitor",
     "BackgroundLoop",
     "CalleeStub",
     "CallerStubCreator",
@@ -143,7 +144,6 @@ __all__ = [
     "LiferaftError",
     "Limits",
     "MemoryLimits",
-    "Monitor",
     "NoLeader",
     "NoSuchObject",
     "Node",
@@ -235,10 +235,10 @@ _MODULES: Final = {
     **dict.fromkeys(("deadline", "time_left"), "liferaft.rpc.context.deadline"),
     "BackgroundLoop": "liferaft.api",
     "Client": "liferaft.client.client",
-    "Admin": "liferaft.client.admin",
+    "AsyncAdmin": "liferaft.client.admin",
     "ClusterStatus": "liferaft.client.health",
     "NodeFigures": "liferaft.cluster.status.report",
-    **dict.fromkeys(("Monitor", "astatus", "status"), "liferaft.client.monitor"),
+    **dict.fromkeys(("AsyncMonitor", "astatus", "status"), "liferaft.client.monitor"),
     "Description": "liferaft.rpc.schema.description",
     "interface_class": "liferaft.rpc.schema.generation",
     "Within": "liferaft.rpc.context.reads",

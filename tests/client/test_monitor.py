@@ -1,8 +1,8 @@
-"""`Monitor` with prepared answers. tests/cli/test_status.py uses real nodes."""
+"""`AsyncMonitor` with prepared answers. tests/cli/test_status.py uses real nodes."""
 
 import pytest
 
-from liferaft import Monitor
+from liferaft import AsyncMonitor
 from liferaft.cluster.status.report import NodeReport
 from tests.client.reports import follower, report_of
 
@@ -14,12 +14,12 @@ async def test_a_leader_of_another_cluster_at_the_address_of_a_member_is_ignored
     own = [follower("n1", cluster="own", role="leader"), follower("n2", cluster="own")]
     reports = {f"{each.node_id}:7400": report_of(each) for each in (*own, foreign)}
 
-    async def ask(_: Monitor, address: str, seconds: float) -> NodeReport:
+    async def ask(_: AsyncMonitor, address: str, seconds: float) -> NodeReport:
         return reports[address]
 
-    monkeypatch.setattr(Monitor, "_ask", ask)
+    monkeypatch.setattr(AsyncMonitor, "_ask", ask)
     for given in ("n2:7400", "n3:7400,n1:7400,n2:7400"):
-        async with Monitor(given) as monitor:
+        async with AsyncMonitor(given) as monitor:
             found = await monitor.status()
 
             assert ("n1", "n1:7400") == (found.leader, monitor.leader_address)

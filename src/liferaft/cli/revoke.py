@@ -6,7 +6,7 @@ from pathlib import Path
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.client.admin import Admin
+from liferaft.client.admin import AsyncAdmin
 from liferaft.errors import ConfigurationError
 from liferaft.settings import find_config
 
@@ -32,7 +32,7 @@ def revoke(
     """
     if name and certificate:
         raise ConfigurationError("nothing was revoked: give a name or --certificate, not both")
-    admin = Admin(connection.client())
+    admin = AsyncAdmin(connection.client())
     if certificate is not None:
         from liferaft.node.certificates import unique_name  # noqa: PLC0415 - an optional extra
 

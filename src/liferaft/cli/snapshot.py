@@ -13,7 +13,7 @@ from cyclopts import App
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.client.admin import Admin
+from liferaft.client.admin import AsyncAdmin
 from liferaft.cluster.config import CLUSTER_ID_DEFAULT
 from liferaft.cluster.members.revocation import configured_name, with_revocations
 from liferaft.errors import ConfigurationError
@@ -51,7 +51,7 @@ def save(file: Path, /, *, connection: ConnectionOptions = UNSET, json: Json = F
         The path of the backup. An existing file is replaced.
     """
     content = asyncio.run(
-        Admin(connection.client()).save_backup(file, partial(print, file=sys.stderr))
+        AsyncAdmin(connection.client()).save_backup(file, partial(print, file=sys.stderr))
     )
     report(json, content, f"{file}: {_description(content)}")
     return ExitStatus.OK

@@ -9,7 +9,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.upgrade_check import check_upgrade
-from liferaft.client.admin import Admin
+from liferaft.client.admin import AsyncAdmin
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import load_objects
 
@@ -60,7 +60,7 @@ def upgrade(
             "pass at most one of --hold and --release, or pass --check module:Class with --data"
         )
     is_held = hold if hold or release else None
-    status = asyncio.run(Admin(connection.client()).versions(is_held=is_held))
+    status = asyncio.run(AsyncAdmin(connection.client()).versions(is_held=is_held))
     lines = []
     for name, active in status.active.items():
         newest = status.newest.get(name, active)

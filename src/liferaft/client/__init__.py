@@ -1,9 +1,9 @@
 """What a program needs to use, observe and change a cluster.
 
     client   `Client`: the address and the credentials, from the configuration
-    monitor  `status` and `Monitor` ask all nodes for their status
+    monitor  `status` and `AsyncMonitor` ask all nodes for their status
     health   judges these answers: the health, the problems, and what to do
-    admin    `Admin` changes the members, and saves backups
+    admin    `AsyncAdmin` changes the members, and saves backups
 
 Every application imports `client`, so that module imports nothing that only a node needs.
 """

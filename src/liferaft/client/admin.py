@@ -1,4 +1,4 @@
-"""`Admin`: changes a cluster and reads its state. It needs the role admin."""
+"""`AsyncAdmin`: changes a cluster and reads its state. It needs the role admin."""
 
 import asyncio
 import math
@@ -12,7 +12,7 @@ from typing import BinaryIO, Final, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft.client.client import Client
-from liferaft.client.monitor import Monitor
+from liferaft.client.monitor import AsyncMonitor
 from liferaft.cluster.admin.interface import (
     ADMIN_OBJECT,
     Membership,
@@ -35,7 +35,7 @@ PROGRESS_INTERVAL: Final = 2.0
 """Seconds between two reports about the progress of a backup."""
 
 
-class Admin:
+class AsyncAdmin:
     """The administration of a cluster, as coroutines. Each one finds the leader and asks it.
 
     `cluster` is a `Client`, or the addresses of some nodes; by default the configured ones. All
@@ -141,7 +141,7 @@ class Admin:
 
     @asynccontextmanager
     async def _leader(self, interface: TypeForm[StubT], name: str) -> AsyncIterator[StubT]:
-        async with Monitor(self._client) as monitor:
+        async with AsyncMonitor(self._client) as monitor:
             found = await monitor.wait_leader()
         if found.leader is None:
             reasons = (": ".join(filter(None, (each.problem, each.cause))) for each in found.advice)

@@ -1,6 +1,6 @@
 """Judges a cluster from the reports of its nodes: its health, its problems, and what to do.
 
-This module does no I/O. `status.Monitor` collects the reports.
+This module does no I/O. `status.AsyncMonitor` collects the reports.
 """
 
 import shlex

@@ -1,4 +1,4 @@
-"""The public, read-only status of a cluster: `status` asks once, and `Monitor` again and again.
+"""The read-only status of a cluster: `status` asks once, and `AsyncMonitor` again and again.
 
 Both ask every node directly, so they also work without a leader. They need no role.
 """
@@ -46,11 +46,11 @@ def status(cluster: str | Client = "") -> ClusterStatus:
 
 async def astatus(cluster: str | Client = "") -> ClusterStatus:
     """Return the status of a cluster from the running event loop; see `status`."""
-    async with Monitor(cluster) as monitor:
+    async with AsyncMonitor(cluster) as monitor:
         return await monitor.wait_leader()
 
 
-class Monitor:
+class AsyncMonitor:
     """Keeps a connection to each node of a cluster, for frequent requests of its status.
 
     `cluster` is as for `status`. The monitor learns the other members from the nodes. Use it with

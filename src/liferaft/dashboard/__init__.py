@@ -1,7 +1,7 @@
 """The operator's web page: health, nodes, charts, events, objects and recipes of one cluster.
 
-The dashboard is a client, and uses only public names: `liferaft.Monitor` for the status, and
-`liferaft.Admin` for the state and for changes. It needs `liferaft[http]`.
+The dashboard is a client, and uses only public names: `liferaft.AsyncMonitor` for the status, and
+`liferaft.AsyncAdmin` for the state and for changes. It needs `liferaft[http]`.
 
     app        Dashboard: the Starlette app, its JSON under /api, and its permissions
     history    asks the nodes once a second, computes rates, and keeps one hour

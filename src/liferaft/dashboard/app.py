@@ -72,12 +72,12 @@ class Dashboard:
     ) -> None:
         self.token: Final = token or liferaft.new_token()
         self._client = liferaft.Client(cluster) if isinstance(cluster, str) else cluster
-        liferaft.Monitor(self._client)  # This checks the address now.
+        liferaft.AsyncMonitor(self._client)  # This checks the address now.
         self._allow_changes = allow_changes
         self._show_data = show_data
         self._history = History()
         self._objects = Objects(self._client, shows_data=show_data)
-        self._admin = liferaft.Admin(self._client)
+        self._admin = liferaft.AsyncAdmin(self._client)
         self._recording: asyncio.Task[None] | None = None
         self._is_closed = False
         self._page = (_HERE / "static" / "index.html").read_text(encoding="utf-8")

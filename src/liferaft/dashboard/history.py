@@ -77,7 +77,7 @@ class History:
     async def run(self, client: liferaft.Client) -> None:
         """Add a moment each second until this is cancelled."""
         loop = asyncio.get_running_loop()
-        async with liferaft.Monitor(client) as monitor:
+        async with liferaft.AsyncMonitor(client) as monitor:
             while True:
                 began = loop.time()
                 try:

@@ -21,7 +21,7 @@ NODE_TIMEOUT: Final = 1.0
 class Members:
     """The methods that describe the cluster, for the front of `node`."""
 
-    def __init__(self, backend: Backend, monitor: liferaft.Monitor, node: str) -> None:
+    def __init__(self, backend: Backend, monitor: liferaft.AsyncMonitor, node: str) -> None:
         self._backend = backend
         self._monitor = monitor
         self._node = node

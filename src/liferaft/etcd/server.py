@@ -80,7 +80,7 @@ async def serve(
     async with AsyncExitStack() as stack:
         backend = Backend(client, cluster, node, quota_bytes)
         stack.push_async_callback(backend.close)
-        members = Members(backend, liferaft.Monitor(client), node)
+        members = Members(backend, liferaft.AsyncMonitor(client), node)
         stack.push_async_callback(members.close)
         methods = methods_of(backend, members)
 

@@ -91,7 +91,7 @@ def test_each_client_is_refused_in_commands_timers_and_queries(act: Any) -> None
     ):
         stub: Any = liferaft.connect(Plain, server.address)
         client, shop = liferaft.Client(server.address), cluster.stub(Shop)
-        creator, admin = liferaft.CallerStubCreator(Plain), liferaft.Admin(client)
+        creator, admin = liferaft.CallerStubCreator(Plain), liferaft.AsyncAdmin(client)
         jobs = recipes.AsyncJobs("mail", cluster=client)
         actions: dict[str, Callable[[], object]] = {
             "connect": lambda: liferaft.connect(Plain, server.address),
