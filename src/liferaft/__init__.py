@@ -95,7 +95,7 @@ if TYPE_CHECKING:
         random,
         uuid4,
     )
-    from liferaft.replicated.versions.gate import version
+    from liferaft.replicated.versions.declared import version
     from liferaft.rpc.client.stub_creator import CallerStubCreator
     from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.context.cancellation import cancelled
@@ -219,7 +219,7 @@ _MODULES: Final = {
     **dict.fromkeys(("changed", "depends_on", "query"), "liferaft.replicated.object_api"),
     "acall": "liferaft.rpc.runtime.typed_calls",
     **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
-    "version": "liferaft.replicated.versions.gate",
+    "version": "liferaft.replicated.versions.declared",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
     "CallerStubCreator": "liferaft.rpc.client.stub_creator",
     "codec": "liferaft.rpc.wire.custom",

@@ -1,4 +1,4 @@
-"""Decides whether the classes of this node may execute an entry. Also has `liferaft.version()`.
+"""Decides whether the classes of this node may execute an entry.
 
 `VersionGate` compares the classes of this node with the active code (`cluster.upgrades`), and
 tells the machine whether it may execute an entry. A class that declares `liferaft_behaves_like` may
@@ -12,7 +12,6 @@ own (`for_own_class`). So all nodes read an entry in the same way, for every ver
 """
 
 import inspect
-import weakref
 import zlib
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
@@ -38,10 +37,14 @@ from liferaft.errors import (
     InvariantViolated,
     NoSuchObject,
 )
-from liferaft.replicated.object_api import running
 from liferaft.replicated.state.digest import encoded_pieces
 from liferaft.replicated.state.encoding import ObjectState
 from liferaft.replicated.state.old_layout import OldLayout, record_fields
+from liferaft.replicated.versions.declared import (
+    VERSION_ATTRIBUTE,
+    declared_version,
+    hosted_objects,
+)
 from liferaft.replicated.versions.determinism import environment_of
 from liferaft.replicated.versions.fingerprint import class_fingerprint
 from liferaft.rpc.context.reads import READ_MODE_MARK
@@ -52,11 +55,6 @@ from liferaft.rpc.wire.codec import is_by_name
 from liferaft.rpc.wire.frames import Call
 from liferaft.rpc.wire.generics import signature_of
 
-VERSION_MAX: Final = 10_000
-"""The highest `liferaft_version`. The limit is needed because a single log entry calls
-`liferaft_upgrade` once for every version up to the new one."""
-
-_VERSION_ATTRIBUTE: Final = "liferaft_version"
 _BEHAVES_LIKE_ATTRIBUTE: Final = "liferaft_behaves_like"
 
 
@@ -85,51 +83,13 @@ class HostedObject(Protocol):
         """Raise `InvalidArgument` if the arguments do not fit the method."""
 
 
-_hosted: Final[weakref.WeakValueDictionary[int, HostedObject]] = weakref.WeakValueDictionary()
-"""All hosted objects of this process, under the keys `id(hosted)` and `id(hosted.instance)`."""
-
-
-def version() -> int:
-    """Return the active version of the class whose method is running.
-
-    For a class with `liferaft_behaves_like`, this is that previous version until every member runs
-    the new class. In an object that is not replicated, and in `__init__`, it is the class's own
-    `liferaft_version`, which is 1 by default.
-    """
-    # The object is found on the call stack. A context that the machine sets for each command would
-    # slow down all classes, and would be missing in `snapshot()` and in unit tests of the class.
-    frame = inspect.currentframe()
-    while frame is not None:
-        code = frame.f_code
-        if code.co_argcount:
-            owner = frame.f_locals.get(code.co_varnames[0])
-            hosted = _hosted.get(id(owner))
-            if hosted is not None:
-                return hosted.version
-            if running.context is None and hasattr(type(owner), _VERSION_ATTRIBUTE):
-                return declared_version(owner)
-        frame = frame.f_back
-    return 1
-
-
-def declared_version(instance: object) -> int:
-    """Return the `liferaft_version` of an object; raises `InterfaceError` if it is invalid."""
-    found = getattr(instance, _VERSION_ATTRIBUTE, 1)
-    if type(found) is not int or not 1 <= found <= VERSION_MAX:
-        raise InterfaceError(
-            f"{type(instance).__qualname__}.{_VERSION_ATTRIBUTE} is {found!r}: use an integer from"
-            f" 1 to {VERSION_MAX}"
-        )
-    return found
-
-
 def _id_of(instance: object) -> ClassId:
     """Return the identity of an object's class; raises `InterfaceError`."""
     own, behaves_like = declared_version(instance), getattr(instance, _BEHAVES_LIKE_ATTRIBUTE, 0)
     if type(behaves_like) is not int or not 0 <= behaves_like < own:
         raise InterfaceError(
             f"{type(instance).__qualname__}.{_BEHAVES_LIKE_ATTRIBUTE} is {behaves_like!r}: name a"
-            f" version below its {_VERSION_ATTRIBUTE}, which is {own}, or remove the attribute"
+            f" version below its {VERSION_ATTRIBUTE}, which is {own}, or remove the attribute"
         )
     return ClassId(own, class_fingerprint(type(instance)), behaves_like)
 
@@ -233,7 +193,8 @@ class VersionGate:
         """The report with the most recent active code, from this node or another member."""
         self.on_change: Callable[[], None] = lambda: None
         for hosted in objects.values():
-            _hosted[id(hosted)] = _hosted[id(hosted.instance)] = hosted
+            hosted_objects[id(hosted)] = hosted
+            hosted_objects[id(hosted.instance)] = hosted
         self.activate(ActiveCode())
 
     def activate(self, active: ActiveCode) -> None:

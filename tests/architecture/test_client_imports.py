@@ -1,0 +1,85 @@
+"""A client does not load the code of a node, which would double the time that it takes to start."""
+
+import sys
+
+import pytest
+
+import liferaft.recipes
+from liferaft.recipes import CLASSES
+from liferaft.testing.local import LocalClusterFactory
+from tests.running import output_of, running
+
+CLIENT = """
+import asyncio
+import sys
+
+import liferaft
+from liferaft import after, changed, now, query, version  # as the module of a replicated class does
+from liferaft.recipes import *
+
+address = sys.argv[1]
+
+with Session(cluster=address) as session, session.lock("report"):
+    pass
+with Store(cluster=address) as store:
+    store.put("key", "value")
+with Jobs("mail", cluster=address) as jobs:
+    jobs.put("welcome")
+    with jobs.take():
+        pass
+with Cron("report", "@daily", cluster=address) as cron:
+    cron.history()
+with RateLimit("api", 100, cluster=address) as limit:
+    limit.acquire()
+with Counters(cluster=address) as counters:
+    counters.add("visits")
+liferaft.connect(Counter, address, name="Counter").add("visits", 1)
+liferaft.Client(address).connect(Counter, "Counter").add("visits", 1)
+
+
+async def main():
+    async with AsyncSession(cluster=address) as session, session.lock("report"):
+        pass
+    async with AsyncStore(cluster=address) as store:
+        await anext(store.watch("key", revision=1))
+    async with AsyncJobs("mail", cluster=address) as jobs:
+        await jobs.put("welcome")
+    async with AsyncCron("report", "@daily", cluster=address) as cron:
+        await cron.history()
+    async with AsyncRateLimit("api", 100, cluster=address) as limit:
+        await limit.acquire()
+    async with AsyncCounters(cluster=address) as counters:
+        await counters.add("visits")
+    stub = await liferaft.aconnect(Counter, address, name="Counter")
+    print(await liferaft.acall(stub.get, "visits"))
+    await liferaft.aclose(stub)
+
+
+asyncio.run(main())
+print(*sys.modules)
+"""
+
+PACKAGES_OF_A_NODE = {"liferaft.raft", "liferaft.storage", "liferaft.cluster", "liferaft.node"}
+
+
+def test_the_client_uses_both_forms_of_every_helper() -> None:
+    helpers = [name for name in liferaft.recipes.__all__ if name.startswith("Async")]
+
+    assert helpers
+    for name in helpers:
+        assert f"async with {name}(" in CLIENT
+        assert f"\nwith {name.removeprefix('Async')}(" in CLIENT
+
+
+@pytest.mark.slow
+@pytest.mark.sample
+@pytest.mark.processes
+def test_a_client_imports_no_package_of_a_node(local_cluster: LocalClusterFactory) -> None:
+    cluster = local_cluster(CLASSES, size=1)
+
+    with running(sys.executable, "-c", CLIENT, cluster.address) as client:
+        visits, *modules = output_of(client).read().split()
+
+    assert "4" == visits
+    assert "liferaft.rpc" in modules
+    assert set() == PACKAGES_OF_A_NODE & set(modules)
