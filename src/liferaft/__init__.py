@@ -10,8 +10,9 @@ For timers, waiting queries and versions, see the package `replicated`. `Node` i
 The packages, from the highest layer to the lowest:
 
     cli                        the command `liferaft`
-    demo, testing              the demonstration; clusters for your tests
-    sim, dashboard             the cluster simulator; the operator's web page
+    demo, playground           the demonstration; Raft in the browser
+    testing                    clusters and a clock for your tests
+    sim, etcd, dashboard       the cluster simulator; etcd's API; the operator's web page
     recipes                    locks, a key-value store, queues and schedules that are ready to use
     node, client               the process of a node; status and administration of a cluster
     http, interceptors         HTTP access; retries, tracing

@@ -1,4 +1,4 @@
-"""A client does not load the code of a node, which would double the time that it takes to start."""
+"""A client does not load the code of a node, which would slow down its start."""
 
 import sys
 

@@ -5,17 +5,20 @@
     lock, cron, kv, queue          use the recipes; `elect` and `locks` are in lock
     call, describe, shell, http    work with any server, without its interface
     up, run_node, member, demo     run and change clusters; `transfer` is in member
-    init                           writes the configuration and the secrets of a cluster
+    init, provisioning             write the configuration and the secrets of a cluster
     status, dashboard              show the health of a cluster
-    upgrade                        shows or holds the version of the classes, and tests a new class
+    upgrade, upgrade_check         show or hold the version of the classes, and test a new class
     snapshot, wal, recover         work with data directories and backups
     sim, check                     are for tests
-    certs                          creates certificates and tokens
+    playground                     shows Raft in the browser
+    certs, revoke                  create certificates and tokens, and lock a client out
     completion                     prints a script for the shell
 
 Several commands share `connection` (the options for address, TLS and token), `output`
 (tables and JSON) and `remote` (stubs made from a server's description, arguments parsed from text).
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
+`pages` serves the dashboard and the playground. `etcd_front` is the process that a node starts to
+serve etcd's API.
 
 The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package
 needs `liferaft[cli]`; importing it does not import cyclopts or rich.

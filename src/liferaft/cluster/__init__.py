@@ -20,12 +20,14 @@ Subpackages:
 - `members`: which nodes belong to the cluster, with which disks and addresses
 - `upgrades`: changes of the hosted classes
 - `admin`: the remote object for operators: status, membership changes, backups
+- `status`: what a node reports about itself
 
 Modules:
 
 - Start and stop: `config` (settings), `startup` (recovery from the disk), `shutdown` (orderly
-  stop), `tasks` (cancelling background tasks).
-- Other nodes: `peers` (connections), `inbox` (checks of received messages).
+  stop), `tasks` (cancelling background tasks), `auto_join` (an empty node adds itself).
+- Other nodes: `peers` (connections), `inbox` (checks of received messages), `node_connection`
+  (asks one node, and says why it cannot be reached).
 - Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are
   equal).
 - `event_log`: log lines about elections, snapshots and slow disks.

@@ -1,8 +1,8 @@
 """Interceptors that are ready to use, for clients and servers.
 
 An interceptor is called around each call, like ASGI middleware around each request. Pass
-interceptors to `connect` or `serve` as `interceptors=[...]`. docs/guides/interceptors.md shows how
-to write one.
+interceptors to `liferaft.connect` or `liferaft.serve` as `interceptors=[...]`.
+docs/guides/interceptors.md shows how to write one.
 
     telemetry     `log_calls`, `measure` (Prometheus) and `trace` (OpenTelemetry)
     retries       `retry`, for clients: repeats calls that were refused

@@ -12,8 +12,9 @@ asyncio, such as `AsyncSession`.
     limiter        RateLimiter    RateLimit   one rate limit for many processes
     counter        Counter        Counters    named integers
 
-`errors` has the exceptions, `table` the sorted tables that hold large states, and `todo` the to-do
-list of the documentation. Read `counter` first: it is the shortest.
+The helpers are in the package `helpers`. `classes` lists the classes that a node hosts, `errors`
+has the exceptions, `table` the sorted tables that hold large states, and `todo` the to-do list of
+the documentation. Read `counter` first: it is the shortest.
 """
 
 import importlib

@@ -27,7 +27,10 @@ Other modules and subpackages:
 - `wakeups`: the keys that wake waiting queries
 - `recursion`: the same recursion limit in every process
 - `event_loops`: refuses tasks in the code of a replicated class
+- `query_guard`: lets a second thread interrupt a query that blocks the event loop
 - `snapshot`: the format of snapshots
+- `dump`: the state in a snapshot as JSON, without the classes that wrote it
+- `state_tree`: the state of a running object as a tree, for the dashboard
 - `state`: the state of one object as bytes, for snapshots and for `cluster.divergence`
 - `versions`: which class may execute an entry, and in which environment
 """

@@ -19,7 +19,8 @@ Each module imports only modules further down in this list:
 - `seeds`: runs many seeds, and reduces a failing run to a shorter one with the same failure.
 - `isolation`: runs a user's class in a new process for each seed.
 - `run`: one run and its result.
-- `faults`: the faults and their schedule. Those that need slow queries use `costly`.
+- `faults`: the faults and their schedule. Those that need slow queries use `costly`, and
+  those that change the hosted code use `tally`.
 - `recipes`: the workloads of the recipes. `client` runs their helpers in a simulation.
 - `workloads`: the calls of the clients, and the checks of their results. They use `dictionary`.
 - `world`: the cluster; starts, crashes and pauses its nodes.

@@ -6,6 +6,7 @@
     clock       ManualClock                            a class with timers, without a cluster
 
 `SimulatedCluster` checks Raft's safety properties while the test runs. See docs/guides/testing.md.
+`processes` starts and stops the nodes of a real cluster, and `fixtures` has the fixtures.
 
 pytest imports this module in every run. So each class is imported only when it is used. Without
 pytest this module has no fixtures.

@@ -11,6 +11,7 @@ does not know which transport is in use: a `Network` makes the connections, from
     names        host names with several IP addresses
     tls          certificates
     stream       StreamTransport: one connected socket. Batches writes, limits memory and time
+    loan         SocketLoan: the event loop lends an idle socket to a thread
     frames       the length prefix of a frame, and FrameSplitter
     fairness     Turns and Budget: no client may take all time or memory of a server
     memory       MemoryNetwork: connections inside one process

@@ -1,4 +1,4 @@
 """What a node reports about itself.
 
-report   the contents of a report, and the interface through which clients ask for it
+- `report`: the contents of a report, and the interface through which clients ask for it
 """

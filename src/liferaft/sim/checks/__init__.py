@@ -2,6 +2,8 @@
 
 - `safety`: the safety properties of Raft.
 - `replicas`: finds the first command after which replicas differ, and the differing value.
+- `set_order`: gives sets another order on some nodes, so that a class that depends on it differs.
+- `releases`: tracks which code and environment each machine has, and checks their use.
 - `membership`: tracks the committed configuration and the program version of each member.
 - `coverage`: counts the rare situations that a run reached.
 
