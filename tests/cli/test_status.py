@@ -13,7 +13,7 @@ import liferaft
 from liferaft.cli import main
 from liferaft.cli.status import describe
 from liferaft.client.health import summarize
-from liferaft.cluster.admin.interface import VersionStatus
+from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ConfigurationError
 from liferaft.testing.processes import free_addresses
 from liferaft.testing.simulated import SimulatedCluster

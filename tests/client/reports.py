@@ -4,8 +4,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import Member, Membership, MemberState, NodeStatus
-from liferaft.cluster.status.report import Histogram, NodeFigures, NodeReport
+from liferaft.cluster.status.report import (
+    Histogram,
+    Member,
+    Membership,
+    MemberState,
+    NodeFigures,
+    NodeReport,
+    NodeStatus,
+)
 
 LEADER = NodeStatus("n1", "shop", "leader", 2, "n1", 5, 5, 5, address="n1:7400")
 

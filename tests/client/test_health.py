@@ -9,9 +9,8 @@ from msgspec.structs import replace
 from liferaft.cli.status import describe
 from liferaft.client import health
 from liferaft.client.health import ClusterStatus, summarize
-from liferaft.cluster.admin.interface import MemberState
 from liferaft.cluster.node_connection import SILENT
-from liferaft.cluster.status.report import BackupFigures, Link, NodeReport
+from liferaft.cluster.status.report import BackupFigures, Link, MemberState, NodeReport
 from tests.client.reports import LEADER, follower, membership_of, report_of
 from tests.docs.pages import PAGES, ROOT
 

@@ -116,7 +116,7 @@ class NodeCluster:
         policy: SnapshotPolicy | None = None,
         keep_entries: int = 5,
         disks: Callable[[NodeId], Disk] | None = None,
-        cluster_id: str = "liferaft",
+        cluster_name: str = "liferaft",
     ) -> None:
         """`given` has the `--peers` of each node. Tests may change it before a node starts."""
         self.network = MemoryNetwork()
@@ -130,7 +130,7 @@ class NodeCluster:
         self.raft = RaftConfig(keep_entries=keep_entries)
         self.data = dict.fromkeys(self.peers, "/data")
         self.given = {node_id: dict(self.peers) for node_id in self.peers}
-        self.cluster_id = cluster_id
+        self.cluster_name = cluster_name
         self.tokens: dict[NodeId, str] = {}  # the files with the tokens that the nodes accept
         self.own_tokens: dict[NodeId, str] = {}
 
@@ -145,7 +145,7 @@ class NodeCluster:
             config = NodeConfig(
                 node_id=node_id,
                 peers=self.given[node_id],
-                cluster_id=self.cluster_id,
+                cluster_name=self.cluster_name,
                 data=self.data[node_id],
                 raft=self.raft,
                 segment_bytes=4096,

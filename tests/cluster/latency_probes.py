@@ -23,7 +23,8 @@ from tempfile import NamedTemporaryFile
 import uvloop
 
 import liferaft
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.report import NODE_OBJECT
 
 NAP_SECONDS = 0.001
 LATE_SECONDS = 0.003
@@ -87,7 +88,7 @@ def watch(processor: int) -> None:
 
 async def ask(address: str) -> None:
     """Print the response time of each request to the node."""
-    node = await liferaft.aconnect(NodeAdmin, address, name=ADMIN_OBJECT)
+    node = await liferaft.aconnect(NodeAdmin, address, name=NODE_OBJECT)
     await node.status()
     come_first(PRIORITY - 1)
     while True:

@@ -5,13 +5,13 @@ import io
 import pytest
 from rich.console import Console
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.demo.clients import CallCounts
 from liferaft.demo.display import Display, PlainDisplay, RichDisplay, State
 
 STATUS = NodeStatus(
     node_id="n1",
-    cluster_id="liferaft",
+    cluster_name="liferaft",
     role="leader",
     current_term=3,
     leader="n1",

@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.demo.verification import (
     PROBLEMS_MAX,
     ClientResults,
@@ -157,7 +157,7 @@ def test_the_longest_gap_is_found(times: list[float], expected: float) -> None:
 
 DONE = NodeStatus(
     node_id="n1",
-    cluster_id="liferaft",
+    cluster_name="liferaft",
     role="follower",
     current_term=1,
     leader="n2",

@@ -149,7 +149,7 @@ def run_identity(data: bytes) -> None:
 
 def identity_examples() -> Iterable[bytes]:
     line = (
-        b'{"version":1,"cluster_id":"blue","node_id":"n1",'
+        b'{"version":1,"cluster_name":"blue","node_id":"n1",'
         b'"configuration":{"voters":["n1","n2"],"voters_outgoing":[],"learners":[]}}\n'
     )
     yield b"\x00" + line + b"crc32c %08x\n" % checksum(line)

@@ -17,12 +17,12 @@ import pytest
 import liferaft
 from liferaft.cli import main
 from liferaft.cli.exits import ExitStatus
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.revocation import CheckedNetwork, Revocations
 from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
-from liferaft.cluster.status.report import STATUS_OBJECT, StatusSource
+from liferaft.cluster.status.report import NODE_OBJECT, STATUS_OBJECT, StatusSource
 from liferaft.raft.types import Configuration
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.transport.address import parse_address
@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.processes]
 OBJECTS: dict[str, Any] = {
     "Todo": Todo,
     "Todo@stale": Todo,
-    ADMIN_OBJECT: NodeAdmin,
+    NODE_OBJECT: NodeAdmin,
     STATUS_OBJECT: StatusSource,
     PEER_OBJECT: RaftPeer,
     IDENTITY_OBJECT: IdentitySource,

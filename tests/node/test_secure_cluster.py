@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 import liferaft
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.config import NodeConfig
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import PermissionDenied, Unauthenticated, Unreachable
 from liferaft.node.certificates import issue_certificate, make_authority
 from liferaft.node.runner import NodeOptions, serve_node
@@ -96,11 +97,11 @@ async def test_a_cluster_uses_tls_and_tokens(tmp_path: Path) -> None:
         with pytest.raises(Unauthenticated):
             await liferaft.aconnect(Todo, first, tls=mine, timeout=5)
         allowed = await liferaft.aconnect(
-            NodeAdmin, first, name=ADMIN_OBJECT, tls=mine, token=secrets.admin
+            NodeAdmin, first, name=NODE_OBJECT, tls=mine, token=secrets.admin
         )
         assert 1 <= (await allowed.status()).current_term
         refused = await liferaft.aconnect(
-            NodeAdmin, first, name=ADMIN_OBJECT, tls=mine, token=secrets.client
+            NodeAdmin, first, name=NODE_OBJECT, tls=mine, token=secrets.client
         )
         with pytest.raises(PermissionDenied):
             await refused.status()

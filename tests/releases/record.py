@@ -32,13 +32,13 @@ import msgspec
 
 import liferaft
 from liferaft.cli import main as cli
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
 from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, SnapshotSource
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.peers import PEER_OBJECT, RaftPeer
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
-from liferaft.cluster.status.report import STATUS_OBJECT, StatusSource
+from liferaft.cluster.status.report import NODE_OBJECT, STATUS_OBJECT, StatusSource
 from liferaft.replicated.state_tree import STATE_OBJECT, StateSource
 from liferaft.replicated.versions.fingerprint import class_fingerprint
 from liferaft.rpc.schema.compatibility import encoded_description
@@ -51,7 +51,7 @@ from tests.vectors.generate import DIRECTORY as VECTORS
 HERE: Final = Path(__file__).parent
 
 NODE_INTERFACES: Final[dict[str, type]] = {
-    ADMIN_OBJECT: NodeAdmin,
+    NODE_OBJECT: NodeAdmin,
     COMPARISON_OBJECT: ReplicaComparison,
     IDENTITY_OBJECT: IdentitySource,
     PEER_OBJECT: RaftPeer,

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 import liferaft
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import ChangeRefused, RemoteError
 from liferaft.replicated.command import LARGE_COMMAND_BYTES, CommandKind
 from liferaft.replicated.serving.proposer import Proposer
@@ -105,7 +106,7 @@ def test_timers_wake_a_waiting_query(cluster: SimulatedCluster) -> None:
 
 
 def test_a_digest_waits_for_the_end_of_the_entry(cluster: SimulatedCluster) -> None:
-    admin = cluster.stub(NodeAdmin, ADMIN_OBJECT)
+    admin = cluster.stub(NodeAdmin, NODE_OBJECT)
     run_into_an_entry(cluster, NAMES)
     digest = cluster.run(admin.digest()).digest
     cluster.sleep(1.0)

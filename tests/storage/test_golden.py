@@ -62,7 +62,7 @@ async def write_all(disk: FaultyDisk) -> dict[str, bytes]:
     await opened.store([Entry(1, 3, EntryKind.COMMAND, b"lost to a new leader")])
     await opened.store(ENTRIES[2:], HardState(3))
     await opened.store([], HardState(4, "n2"))
-    store = await open_snapshots(disk, DIRECTORY, NODE.cluster_id)
+    store = await open_snapshots(disk, DIRECTORY, NODE.cluster_name)
     await store.take(BASE.index, BASE.term, THREE, iter([b"the state ", b"at entry nine"]))
     opened.log.reset(BASE)
     await opened.store(AFTER_SNAPSHOT)
@@ -93,7 +93,7 @@ async def test_version_1_can_be_read() -> None:
 async def test_version_2_can_be_read() -> None:
     disk = disk_of(2)
     directory = await open_directory(disk, DIRECTORY, NODE, disk_id="unused")
-    store = await open_snapshots(disk, DIRECTORY, NODE.cluster_id)
+    store = await open_snapshots(disk, DIRECTORY, NODE.cluster_name)
     log, recovered = await WriteAheadLog.open(disk, DIRECTORY, base=store.base)
     opened = OpenLog(log, recovered)
     entries = await opened.read_all()

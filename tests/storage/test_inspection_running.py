@@ -53,7 +53,7 @@ async def directory_after(
     """Return a disk with the directory of a node that has taken snapshots at these entries."""
     disk = FaultyDisk(Random(1))
     await make_directory(disk)
-    store = await open_snapshots(disk, DIRECTORY, NODE.cluster_id)
+    store = await open_snapshots(disk, DIRECTORY, NODE.cluster_name)
     opened = await open_log(disk, segment_bytes=300)
     for index in range(1, entries + 1):
         await opened.store(make_entries(index, index), HardState(1, "n1"))

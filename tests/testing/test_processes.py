@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.testing.processes import LocalCluster, NodeDidNotStart, agreed_leader
 
@@ -16,7 +16,7 @@ TODO = "Todo=liferaft.recipes.todo:TodoList"
 def status(node: str, role: str, term: int, leader: str | None) -> NodeStatus:
     return NodeStatus(
         node_id=node,
-        cluster_id="liferaft",
+        cluster_name="liferaft",
         role=role,
         current_term=term,
         leader=leader,

@@ -9,7 +9,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.raft.types import NodeId
 
 

@@ -8,7 +8,7 @@ from cyclopts import Parameter
 
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
-from liferaft.cluster.config import CLUSTER_ID_DEFAULT
+from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.errors import ConfigurationError
 
 _FOR_ADMIN: Final = "for you: it may change the cluster and read all data"
@@ -77,7 +77,7 @@ def init(
             raise ConfigurationError(f"{directory} has no cluster: pass its --directory")
         if not re.fullmatch(r"[A-Za-z0-9_.-]*", cluster):
             raise ConfigurationError("--cluster may have only letters, digits, dots, - and _")
-        shared: dict[str, Any] = {"cluster": cluster or CLUSTER_ID_DEFAULT}
+        shared: dict[str, Any] = {"cluster": cluster or CLUSTER_NAME_DEFAULT}
         shared |= {"object": objects, "recipes": recipes} if objects else {}
         provisioning.create_cluster(directory, machines, shared)
         rows += [

@@ -12,7 +12,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
 from liferaft.client.admin import AsyncAdmin
-from liferaft.cluster.admin.interface import Member, Membership
+from liferaft.cluster.status.report import Member, Membership
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
 

@@ -52,7 +52,7 @@ def _report(survivor: Survivor, cluster: str, *, is_done: bool) -> str:
     identity, last = survivor.identity, survivor.last
     others = ", ".join(survivor.others) or "none"
     found = (
-        f"Node {identity.node_id} of cluster {identity.cluster_id} has the log up to entry"
+        f"Node {identity.node_id} of cluster {identity.cluster_name} has the log up to entry"
         f" {last.index} of term {last.term}. The other members that it knows: {others}.\n"
         f"Entries after {last.index} are lost, even if they were acknowledged. Entries up to"
         f" {last.index} become part of the new cluster, even if they were not acknowledged.\n"

@@ -14,7 +14,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.client.admin import AsyncAdmin
-from liferaft.cluster.config import CLUSTER_ID_DEFAULT
+from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.members.revocation import configured_name, with_revocations
 from liferaft.errors import ConfigurationError
 from liferaft.node.settings import read_settings
@@ -133,7 +133,7 @@ def restore(
             raise ConfigurationError(
                 f"--{name} is missing: run the command in the folder of a node, or pass --config"
             )
-    identity = Identity(settings.get("cluster", CLUSTER_ID_DEFAULT), settings["id"])
+    identity = Identity(settings.get("cluster", CLUSTER_NAME_DEFAULT), settings["id"])
     directory, source = settings["data"], SystemDisk(is_read_only=True)
     _check_user(Path(directory))
     head = verify_snapshot(source, str(file)).head
@@ -150,7 +150,7 @@ def restore(
     )
     summary = (
         f"{directory} is now the data directory of node {identity.node_id} of cluster"
-        f" {identity.cluster_id}, with the state of cluster {head.cluster_id} up to entry"
+        f" {identity.cluster_name}, with the state of cluster {head.cluster_name} up to entry"
         f" {head.index}."
     )
     lines = [summary]
@@ -160,7 +160,9 @@ def restore(
     lines += [f"  {node} at {address}" for node, address in configuration.addresses]
     lines.append("To choose other nodes, restore with --replace and the same --peers on each one.")
     report(json, restored, "\n".join(lines))
-    stored = dict(head.configuration.addresses) if head.cluster_id == identity.cluster_id else {}
+    stored = (
+        dict(head.configuration.addresses) if head.cluster_name == identity.cluster_name else {}
+    )
     for node, address in configuration.addresses:
         if stored.get(node, address) != address:
             print(
@@ -197,7 +199,7 @@ def _first_members(
     backup is the same for all of them, so it names the voters unless the operator has given them.
     """
     old, own = head.configuration, identity.node_id
-    is_continued = head.cluster_id == identity.cluster_id
+    is_continued = head.cluster_name == identity.cluster_name
     addresses = dict(peers)
     if is_continued and not is_given:
         stored = dict(old.addresses)
@@ -224,7 +226,7 @@ def _description(content: SnapshotContent) -> str:
     head = content.head
     voters = ", ".join(head.configuration.voters)
     return (
-        f"intact: the state of cluster {head.cluster_id} up to entry {head.index} of term"
+        f"intact: the state of cluster {head.cluster_name} up to entry {head.index} of term"
         f" {head.term}, {content.size_bytes} bytes, checksum {content.checksum:08x}; its voters"
         f" were {voters}"
     )

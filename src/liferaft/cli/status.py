@@ -10,7 +10,7 @@ from liferaft.cli.member import member_table
 from liferaft.cli.output import Json, printable, report
 from liferaft.client.health import ClusterStatus
 from liferaft.client.monitor import astatus
-from liferaft.cluster.admin.interface import VersionStatus
+from liferaft.cluster.status.report import VersionStatus
 
 STATUS_BY_HEALTH: Final = {
     "healthy": ExitStatus.OK,

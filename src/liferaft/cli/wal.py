@@ -173,7 +173,7 @@ def _owner(inspection: Inspection) -> list[str]:
         return [f"owner: unknown. {owner}"]
     identity = owner.identity
     return [
-        f"owner: node {identity.node_id} of cluster {identity.cluster_id}",
+        f"owner: node {identity.node_id} of cluster {identity.cluster_name}",
         f"first configuration: {_members(owner.configuration)}",
     ]
 

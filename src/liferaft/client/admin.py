@@ -13,13 +13,8 @@ from typing_extensions import TypeForm
 
 from liferaft.client.client import Client
 from liferaft.client.monitor import AsyncMonitor
-from liferaft.cluster.admin.interface import (
-    ADMIN_OBJECT,
-    Membership,
-    NodeAdmin,
-    TakenSnapshot,
-    VersionStatus,
-)
+from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
+from liferaft.cluster.status.report import NODE_OBJECT, Membership, VersionStatus
 from liferaft.errors import NoLeader, Unreachable
 from liferaft.operating_system import create_private, sync_all
 from liferaft.replicated.state_tree import STATE_OBJECT, StatePage, StateSource
@@ -49,7 +44,7 @@ class AsyncAdmin:
 
     async def members(self) -> Membership:
         """Return the members with their states."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             return await leader.members()
 
     async def add(
@@ -59,12 +54,12 @@ class AsyncAdmin:
 
         It then takes the place of the voter `replaces`, if that is not empty.
         """
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             await leader.add(node, address, is_learner=is_learner, replaces=replaces)
 
     async def remove(self, node: str, *, is_forced: bool = False) -> None:
         """Remove a member. Without `is_forced`, the cluster must still tolerate a failure."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             await leader.remove(node, is_forced=is_forced)
 
     async def revoke(self, name: str) -> None:
@@ -72,32 +67,32 @@ class AsyncAdmin:
 
         See docs/guides/access.md.
         """
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             await leader.revoke(name)
 
     async def revoked(self) -> tuple[str, ...]:
         """Return the revoked names, including those of removed members."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             return (await leader.status()).revoked
 
     async def promote(self, node: str) -> None:
         """Make a learner a voter as soon as it has the whole log."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             await leader.promote(node)
 
     async def prioritize(self, node: str, priority: int) -> None:
         """Set the priority of a voter. The available voter with the highest priority leads."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             await leader.prioritize(node, priority)
 
     async def transfer(self, to: str = "") -> None:
         """Transfer the leadership to the node `to`, by default to the most suitable voter."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             await leader.transfer(to)
 
     async def versions(self, *, is_held: bool | None = None) -> VersionStatus:
         """Return the versions of the classes, after holding or releasing them with `is_held`."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             if is_held is not None:
                 await leader.hold_version(is_held=is_held)
             return (await leader.status()).versions
@@ -113,7 +108,7 @@ class AsyncAdmin:
 
     async def take_snapshot(self) -> TakenSnapshot:
         """Make the leader store a snapshot, after which it can delete older parts of its log."""
-        async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+        async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
             return await _take(leader, _ignore)
 
     async def save_backup(
@@ -128,7 +123,7 @@ class AsyncAdmin:
         aside = path.with_name(f"{path.name}.new")
         try:
             with await asyncio.to_thread(create_private, aside) as target:
-                async with self._leader(NodeAdmin, ADMIN_OBJECT) as leader:
+                async with self._leader(NodeAdmin, NODE_OBJECT) as leader:
                     await _copy(leader, target, on_progress or _ignore)
                 target.flush()
                 await asyncio.to_thread(sync_all, target.fileno())

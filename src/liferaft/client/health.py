@@ -11,10 +11,17 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import Member, Membership, NodeStatus, VersionStatus
 from liferaft.cluster.members.revocation import configured_name
 from liferaft.cluster.node_connection import SILENT
-from liferaft.cluster.status.report import Event, NodeFigures, NodeReport
+from liferaft.cluster.status.report import (
+    Event,
+    Member,
+    Membership,
+    NodeFigures,
+    NodeReport,
+    NodeStatus,
+    VersionStatus,
+)
 
 Health = Literal["healthy", "degraded", "unavailable"]
 
@@ -91,7 +98,7 @@ def summarize(
     found = ClusterStatus(
         "unavailable",
         [],
-        cluster=None if main is None else main.status.cluster_id,
+        cluster=None if main is None else main.status.cluster_name,
         addresses=dict(addresses),
         nodes={name: each.status for name, each in sorted(by_name.items())},
         figures={name: each.figures for name, each in sorted(by_name.items())},

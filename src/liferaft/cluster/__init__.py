@@ -19,6 +19,7 @@ Subpackages:
 - `engine`: runs the Raft core
 - `members`: which nodes belong to the cluster, with which disks and addresses
 - `upgrades`: changes of the hosted classes
+- `status`: what the node reports about itself: its state, problems, events and measurements
 - `admin`: the remote object for operators: status, membership changes, backups
 - `status`: what a node reports about itself
 
@@ -30,5 +31,4 @@ Modules:
   (asks one node, and says why it cannot be reached).
 - Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are
   equal).
-- `event_log`: log lines about elections, snapshots and slow disks.
 """

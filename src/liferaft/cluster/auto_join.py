@@ -16,11 +16,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentityReport, IdentitySource
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.node_connection import NodeConnection, peer_creator
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import LiferaftError, NoLeader
 from liferaft.raft.configuration import members
 from liferaft.rpc.context.deadline import deadline
@@ -65,7 +66,7 @@ class AutoJoin:
         if has_identity(disk, config.data):
             stored = read_identity(disk, config.data)[0].node_id
             name = stored if stored.rpartition(".")[0] == name else name
-        identity = Identity(config.cluster_id, name)
+        identity = Identity(config.cluster_name, name)
         directory = await open_directory(disk, config.data, identity, disk_id=secrets.token_hex(16))
         self._is_restored = bool(directory.origin)
         try:
@@ -89,7 +90,7 @@ class AutoJoin:
                     " the new member %s",
                     *(config.node_id, config.data, name),
                 )
-                renamed = Identity(config.cluster_id, name)
+                renamed = Identity(config.cluster_name, name)
                 write_identity(disk, config.data, renamed, disk_id=directory.disk_id)
             is_founder = cluster.founding.disks.get(name) == directory.disk_id
             return config if is_founder else self._as_joiner(name)
@@ -125,7 +126,7 @@ class AutoJoin:
 
     async def _ask_leader(self, own: str, addresses: Iterable[str]) -> None:
         """Add the node. Raises `NoLeader`, and the errors of `NodeAdmin`."""
-        creator, reasons = peer_creator(self._config, self._network, NodeAdmin, ADMIN_OBJECT), []
+        creator, reasons = peer_creator(self._config, self._network, NodeAdmin, NODE_OBJECT), []
         for address in addresses:
             connection = NodeConnection(creator, address)
             try:
@@ -163,7 +164,7 @@ class AutoJoin:
             each
             for each in answers
             if each and each.founding and each.members
-            if each.cluster_id == self._config.cluster_id
+            if each.cluster_name == self._config.cluster_name
         ]
         # Names are only ever added to `retired`, so the longest list is the newest.
         return max(known, key=lambda each: (len(each.retired), len(each.members)), default=None)

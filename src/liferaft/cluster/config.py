@@ -13,7 +13,7 @@ from liferaft.storage.wal.log import SEGMENT_BYTES
 from liferaft.transport.address import parse_address
 from liferaft.transport.tls import Tls
 
-CLUSTER_ID_DEFAULT = "liferaft"
+CLUSTER_NAME_DEFAULT = "liferaft"
 
 SEGMENT_BYTES_MIN = 4 * 1024
 """The smallest allowed log segment: the size of one block on most file systems."""
@@ -32,7 +32,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `listen`: the address at which the node listens; by default its address in `peers`.
     - `is_joining`: whether the node waits to be added to a running cluster. `peers` then has this
       node and some of the members.
-    - `cluster_id`: the name of the cluster.
+    - `cluster_name`: the name of the cluster.
     - `segment_bytes`: the size of the files of the log.
     - `snapshots`: when snapshots are taken.
     - `wait_max`: seconds that a command may wait in the queue; commands that would wait longer are
@@ -58,7 +58,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     data: str
     listen: str = ""
     is_joining: bool = False
-    cluster_id: str = CLUSTER_ID_DEFAULT
+    cluster_name: str = CLUSTER_NAME_DEFAULT
     raft: RaftConfig = msgspec.field(default_factory=RaftConfig)
     segment_bytes: int = SEGMENT_BYTES
     snapshots: SnapshotPolicy = msgspec.field(default_factory=SnapshotPolicy)

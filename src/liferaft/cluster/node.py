@@ -16,14 +16,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Protocol
 
-from liferaft.cluster.admin.interface import (
-    ADMIN_OBJECT,
-    NodeAdmin,
-    NodeStatus,
-    QueryCounts,
-    StateDigest,
-)
-from liferaft.cluster.admin.service import Admin
+from liferaft.cluster.admin.interface import NodeAdmin, QueryCounts, StateDigest
+from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.disk_watch import watch_disk
 from liferaft.cluster.divergence import (
@@ -41,7 +35,6 @@ from liferaft.cluster.engine.snapshots import (
     Snapshots,
     SnapshotSource,
 )
-from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.inbox import Inbox
 from liferaft.cluster.members.envelope import LEVEL, NodeInfo
 from liferaft.cluster.members.exclusion import exclusion_for, removed_error, store_exclusion
@@ -63,6 +56,8 @@ from liferaft.cluster.members.stale_disk import ASK_TIMEOUTS, StaleDiskCheck
 from liferaft.cluster.peers import PEER_OBJECT, Mailbox, MailboxDispatcher, Peers
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, Shutdown, ShutdownPeer
 from liferaft.cluster.startup import recover_node
+from liferaft.cluster.status.events import EventLog
+from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.cluster.upgrades.coordinator import UpgradeCoordinator
 from liferaft.cluster.upgrades.state_transfer import OverridableMachine, StateTransfer
@@ -263,7 +258,7 @@ class ClusterNode:
         self._announce_members()
         await server.start()
         self.event_log.started(
-            core, cluster_id=config.cluster_id, data=config.data, address=config.address
+            core, cluster_name=config.cluster_name, data=config.data, address=config.address
         )
         peers.start()
         driver.start()
@@ -303,7 +298,7 @@ class ClusterNode:
     async def _end_if_removed(self, driver: Driver) -> None:
         config, peers = self.config, self.peers
         await wait_removed(config.node_id, self._cluster, peers.refusing, peers.reach_removal)
-        driver.fail(removed_error(config.data, config.node_id, config.cluster_id))
+        driver.fail(removed_error(config.data, config.node_id, config.cluster_name))
 
     def _make_driver(self, core: RaftCore, wal: WriteAheadLog, peers: Peers) -> Driver:
         def snapshots(
@@ -395,8 +390,8 @@ class ClusterNode:
             COMPARISON_OBJECT: ObjectDispatcher(self.comparison, Interface.of(ReplicaComparison)),
             SHUTDOWN_OBJECT: ObjectDispatcher(self._shutdown, Interface.of(ShutdownPeer)),
             REMOVAL_OBJECT: ObjectDispatcher(self.revocations, Interface.of(RemovalSource)),
-            ADMIN_OBJECT: ObjectDispatcher(
-                Admin(self, reach=self.peers.reach_admin), Interface.of(NodeAdmin)
+            NODE_OBJECT: ObjectDispatcher(
+                AdminService(self, reach=self.peers.reach_admin), Interface.of(NodeAdmin)
             ),
         }
         server.public_names.add(REMOVAL_OBJECT)
@@ -525,7 +520,7 @@ class ClusterNode:
         log_time, pending_timers = self.machine.time_status()
         return NodeStatus(
             node_id=self.config.node_id,
-            cluster_id=self.config.cluster_id,
+            cluster_name=self.config.cluster_name,
             role=core.role,
             current_term=core.current_term,
             leader=core.leader,
@@ -620,7 +615,7 @@ class ClusterNode:
         if self._driver is not None:
             self._upgrades.check()
         try:
-            self.member_table.check_level(configuration, self.config.cluster_id)
+            self.member_table.check_level(configuration, self.config.cluster_name)
         except ConfigurationError as error:
             self._fail(error)
         self._announce_members()
@@ -628,7 +623,7 @@ class ClusterNode:
             {node: self.addresses[node] for node, _ in configuration.addresses if node != own}
         )
         if effect.is_committed and own in configuration.retired:
-            self._fail(removed_error(self.config.data, own, self.config.cluster_id))
+            self._fail(removed_error(self.config.data, own, self.config.cluster_name))
         elif effect.is_committed:
             self.revocations.note_committed(configuration)
 

@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol, TypeVar
 import msgspec
 from typing_extensions import TypeForm, override
 
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.divergence import COMPARISON_OBJECT, ReplicaComparison
 from liferaft.cluster.divergence import Reach as ReachReplica
 from liferaft.cluster.engine.snapshots import SNAPSHOT_OBJECT, Reach, SnapshotSource
@@ -40,6 +40,7 @@ from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentitySource
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.members.revocation import REMOVAL_OBJECT, RemovalSource
 from liferaft.cluster.shutdown import SHUTDOWN_OBJECT, ShutdownPeer
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import AddressError, ProtocolError, Unauthenticated, Unreachable
 from liferaft.raft.messages import AppendEntries, Message
 from liferaft.raft.types import NodeId
@@ -196,7 +197,7 @@ class PeerConnections:
 
     def reach_admin(self, address: str) -> AbstractAsyncContextManager[NodeAdmin]:
         """Connect to the node at an address to ask for its status."""
-        return self._connect(address, NodeAdmin, ADMIN_OBJECT)
+        return self._connect(address, NodeAdmin, NODE_OBJECT)
 
     def reach_removal(self, address: str) -> AbstractAsyncContextManager[RemovalSource]:
         """Connect to the node at an address to ask whether this node was removed."""

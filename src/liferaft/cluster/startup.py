@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.snapshots import SnapshotMachine
-from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.members.addresses import Addresses, read_stored_peers, write_stored_peers
 from liferaft.cluster.members.envelope import NodeInfo
 from liferaft.cluster.members.exclusion import check_not_excluded
 from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.status.events import EventLog
 from liferaft.errors import DiskFailed
 from liferaft.raft.core import RaftCore
 from liferaft.raft.log import LogSummary
@@ -74,12 +74,12 @@ async def recover_node(
     directory = await open_directory(
         disk,
         config.data,
-        Identity(cluster_id=config.cluster_id, node_id=own),
+        Identity(cluster_name=config.cluster_name, node_id=own),
         disk_id=f"{random.getrandbits(128):032x}",
     )
     parts.callback(directory.close)
     await disk.run(partial(check_not_excluded, disk, directory))
-    store = await open_snapshots(disk, config.data, config.cluster_id)
+    store = await open_snapshots(disk, config.data, config.cluster_name)
     wal, recovered = await WriteAheadLog.open(
         disk,
         config.data,
@@ -94,7 +94,7 @@ async def recover_node(
     first = config.configuration if store.newest is None else store.newest.configuration
     if first.voters == (own,) and directory.founding is None:
         # The only member needs no other node to found its cluster.
-        alone = Founding.of(config.cluster_id, {own: directory.disk_id}, origin=directory.origin)
+        alone = Founding.of(config.cluster_name, {own: directory.disk_id}, origin=directory.origin)
         directory = await join_cluster(disk, directory, alone)
     address = str(parse_address(config.peers[own]))
     table = MemberTable(
@@ -110,7 +110,7 @@ async def recover_node(
         prepared.install()
     table.learn(core.configuration)
     peers_before = await _recover_addresses(config, disk, table, dict(core.configuration.addresses))
-    table.check_level(core.configuration, config.cluster_id)
+    table.check_level(core.configuration, config.cluster_name)
     return RecoveredNode(directory, store, wal, core, table, first, peers_before)
 
 

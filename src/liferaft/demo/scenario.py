@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.demo.clients import Clients
 from liferaft.demo.display import Display, State
 from liferaft.demo.verification import NodeView, find_problems, inspect, longest_gap

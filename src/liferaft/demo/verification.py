@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import LiferaftError
 from liferaft.raft.types import NodeId
 from liferaft.recipes.todo import Item

@@ -143,7 +143,7 @@ class EtcdProcess:
         listener, level = self._listener.fileno(), _log.getEffectiveLevel()
         return FrontSettings(
             listener,
-            config.cluster_id,
+            config.cluster_name,
             config.node_id,
             client,
             config.tls,

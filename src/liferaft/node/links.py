@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
+from liferaft.cluster.admin.interface import NodeAdmin
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.node_connection import NodeConnection, peer_creator
-from liferaft.cluster.status.report import Histogram, Link
+from liferaft.cluster.status.report import NODE_OBJECT, Histogram, Link, NodeStatus
 from liferaft.errors import LiferaftError
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
@@ -32,7 +32,7 @@ class Links:
         self.statuses: dict[NodeId, NodeStatus] = {}
         """The answers of the members that answered the last request."""
         self._node = node
-        self._creator = peer_creator(node.config, node.peer_network, NodeAdmin, ADMIN_OBJECT)
+        self._creator = peer_creator(node.config, node.peer_network, NodeAdmin, NODE_OBJECT)
         self._connections: dict[str, NodeConnection[NodeAdmin]] = {}
 
     @asynccontextmanager

@@ -10,7 +10,7 @@ from typing import Final
 
 from typing_extensions import override
 
-from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.status.events import EventLog
 from liferaft.raft.effects import Effect, RoleChanged, Send
 from liferaft.raft.events import Event, Received
 from liferaft.raft.messages import RequestVoteReply

@@ -36,7 +36,10 @@ class _ReportCollector(Collector):
         self._status, self._figures = report.status, report.figures
         self._membership = report.membership
         # Alerts group by these labels, so they work with any configuration of Prometheus.
-        self._labels = {"cluster_name": report.status.cluster_id, "node_id": report.status.node_id}
+        self._labels = {
+            "cluster_name": report.status.cluster_name,
+            "node_id": report.status.node_id,
+        }
 
     @override
     def collect(self) -> Iterator[Metric]:

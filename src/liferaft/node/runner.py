@@ -174,7 +174,7 @@ async def serve_node(
         if joining is not None:
             _run_aside(stack, joining.join(node))
         on_listening(
-            f"node {config.node_id} of cluster {config.cluster_id} "
+            f"node {config.node_id} of cluster {config.cluster_name} "
             f"listens on {config.address}, data in {config.data}"
         )
         try:

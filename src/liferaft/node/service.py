@@ -10,7 +10,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from liferaft.cluster.admin.service import UP_TO_DATE_ENTRIES, Admin
+from liferaft.cluster.admin.service import UP_TO_DATE_ENTRIES, AdminService
 from liferaft.cluster.node import ClusterNode
 from liferaft.cluster.status.report import (
     STATUS_OBJECT,
@@ -87,7 +87,7 @@ class StatusService:
     async def report(self, after_event: int = 0) -> NodeReport:
         """See `StatusSource`."""
         with deadline(MEMBERS_TIMEOUT):
-            membership = await Admin(self._node, reach=self._links.reach).members()
+            membership = await AdminService(self._node, reach=self._links.reach).members()
         events = [each for each in self._recorder.events if each.number > after_event]
         return NodeReport(self._node.status(), membership, self._figures(), events)
 

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
-from liferaft.cluster.config import CLUSTER_ID_DEFAULT, NodeConfig, checked
+from liferaft.cluster.config import CLUSTER_NAME_DEFAULT, NodeConfig, checked
 from liferaft.cluster.divergence import COMPARE_INTERVAL
 from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import ConfigurationError
@@ -81,7 +81,7 @@ class NodeSettings:
     backup_keep: int = 24
     """Number of backups to keep. The node deletes its older ones."""
 
-    cluster: str = CLUSTER_ID_DEFAULT
+    cluster: str = CLUSTER_NAME_DEFAULT
     """Name of the cluster. After `liferaft recover`, pass the new name."""
 
     segment_bytes: int = SEGMENT_BYTES
@@ -190,7 +190,7 @@ class NodeSettings:
             data=str(Path(self.data)),
             listen=self.listen,
             is_joining=self.join,
-            cluster_id=self.cluster,
+            cluster_name=self.cluster,
             segment_bytes=self.segment_bytes,
             raft=replace(
                 PROFILES[self.profile],

@@ -21,7 +21,7 @@ def dump_snapshot(path: str) -> dict[str, Any]:
     """
     disk = SystemDisk(is_read_only=True)
     head = verify_snapshot(disk, path).head
-    found: dict[str, Any] = {"cluster": head.cluster_id, "index": head.index, "term": head.term}
+    found: dict[str, Any] = {"cluster": head.cluster_name, "index": head.index, "term": head.term}
     objects: dict[str, dict[str, list[bytes]]] = {}
     timers: list[dict[str, Any]] = []
     attributes: dict[str, list[bytes]] = {}

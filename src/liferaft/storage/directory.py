@@ -55,7 +55,7 @@ class Identity(msgspec.Struct, frozen=True):
     Within one cluster, a node's name is never used again.
     """
 
-    cluster_id: str
+    cluster_name: str
     node_id: NodeId
 
 
@@ -72,15 +72,15 @@ class Founding(msgspec.Struct, frozen=True):
     disks: dict[NodeId, str] = {}
 
     @classmethod
-    def of(cls, cluster_id: str, disks: Mapping[NodeId, str], *, origin: str = "") -> Self:
+    def of(cls, cluster_name: str, disks: Mapping[NodeId, str], *, origin: str = "") -> Self:
         """Return the `Founding` for a cluster name and the disk ids of its first members.
 
         Every first member computes the same result. `origin` names the backup that the cluster
         starts from.
         """
         founders = dict(sorted(disks.items()))
-        seed = msgspec.json.encode((cluster_id, origin, founders))
-        return cls(f"{cluster_id}-{hashlib.blake2b(seed, digest_size=8).hexdigest()}", founders)
+        seed = msgspec.json.encode((cluster_name, origin, founders))
+        return cls(f"{cluster_name}-{hashlib.blake2b(seed, digest_size=8).hexdigest()}", founders)
 
     @property
     def configuration(self) -> Configuration:
@@ -98,7 +98,7 @@ class _Content(msgspec.Struct, frozen=True):
     """The content of `identity`; see `DataDirectory` for the fields."""
 
     version: int
-    cluster_id: str
+    cluster_name: str
     node_id: NodeId
     disk_id: str
     origin: str = ""
@@ -238,7 +238,7 @@ def _bind(disk: Disk, path: str, identity: Identity, disk_id: str) -> _Content:
             )
         return write_identity(disk, path, identity, disk_id=disk_id)
     content = _read(disk, path)
-    found = Identity(content.cluster_id, content.node_id)
+    found = Identity(content.cluster_name, content.node_id)
     if found != identity:
         raise _wrong_identity(path, content, identity)
     # An earlier process may have been killed after it renamed the identity file and before it
@@ -288,15 +288,15 @@ async def join_cluster(disk: Disk, directory: DataDirectory, founding: Founding)
     return replace(directory, founding=founding)
 
 
-def found_alone(disk: Disk, path: str, cluster_id: str) -> None:
+def found_alone(disk: Disk, path: str, cluster_name: str) -> None:
     """Reassign a data directory to a new cluster with this node as its only member; blocking.
 
     Use this only to recover a cluster that lost its majority. The caller holds the lock. Raises the
     same errors as `read_identity`.
     """
     content = _read(disk, path)
-    founding = Founding.of(cluster_id, {content.node_id: content.disk_id})
-    _write(disk, path, replace(content, cluster_id=cluster_id, founding=founding))
+    founding = Founding.of(cluster_name, {content.node_id: content.disk_id})
+    _write(disk, path, replace(content, cluster_name=cluster_name, founding=founding))
 
 
 def read_identity(disk: Disk, path: str) -> tuple[Identity, Configuration]:
@@ -319,7 +319,7 @@ def read_identity(disk: Disk, path: str) -> tuple[Identity, Configuration]:
     content = _read(disk, path)
     founding = content.founding
     first = Configuration(voters=()) if founding is None else founding.configuration
-    return Identity(content.cluster_id, content.node_id), first
+    return Identity(content.cluster_name, content.node_id), first
 
 
 def has_identity(disk: Disk, path: str) -> bool:
@@ -331,7 +331,7 @@ def write_identity(
     disk: Disk, path: str, identity: Identity, *, disk_id: str, origin: str = ""
 ) -> _Content:
     """Bind a new directory to a node, atomically; blocking. Raises `OSError`."""
-    content = _Content(_VERSION, identity.cluster_id, identity.node_id, disk_id, origin)
+    content = _Content(_VERSION, identity.cluster_name, identity.node_id, disk_id, origin)
     _write(disk, path, content)
     return content
 
@@ -390,11 +390,13 @@ def unreadable_directory(path: str, error: OSError) -> DataDirectoryError:
 
 def _wrong_identity(path: str, found: _Content, wanted: Identity) -> DataDirectoryError:
     options = [f"--id {found.node_id}"] if found.node_id != wanted.node_id else []
-    options += [f"--cluster {found.cluster_id}"] if found.cluster_id != wanted.cluster_id else []
+    options += (
+        [f"--cluster {found.cluster_name}"] if found.cluster_name != wanted.cluster_name else []
+    )
     restored = " (restored from a backup)" if found.origin else ""
     return DataDirectoryError(
-        f"{path} belongs to node {found.node_id} of cluster {found.cluster_id}{restored}, not to"
-        f" node {wanted.node_id} of cluster {wanted.cluster_id}. To use this data, start the node"
+        f"{path} belongs to node {found.node_id} of cluster {found.cluster_name}{restored}, not to"
+        f" node {wanted.node_id} of cluster {wanted.cluster_name}. To use this data, start the node"
         f" with {' '.join(options)}"
     )
 

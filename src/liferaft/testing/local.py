@@ -13,7 +13,7 @@ from typing import Any, Final, Self, TypeVar
 from typing_extensions import TypeForm
 
 from liferaft import api
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.errors import ConfigurationError, InvariantViolated, UsageError
 from liferaft.raft.types import NodeId
 from liferaft.replicated.serving.waiting import FORGOTTEN_CHANGED

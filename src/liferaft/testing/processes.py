@@ -19,8 +19,9 @@ from types import TracebackType
 from typing import Final, Self
 
 from liferaft import api
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
-from liferaft.cluster.config import CLUSTER_ID_DEFAULT
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
+from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
 from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
 from liferaft.node.child import ChildProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
@@ -249,7 +250,7 @@ class LocalCluster:
         """Return a stub of the node's `_node` object; raises `Unreachable`."""
         if node not in self._admins:
             self._admins[node] = await api.aconnect(
-                NodeAdmin, self.addresses[node], name=ADMIN_OBJECT
+                NodeAdmin, self.addresses[node], name=NODE_OBJECT
             )
         return self._admins[node]
 
@@ -301,7 +302,7 @@ class LocalCluster:
     def _command(self, node: NodeId) -> list[str]:
         peers = ",".join(f"{name}={address}" for name, address in self._peers[node].items())
         command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
-        command += ["--id", node, "--peers", peers, "--cluster", CLUSTER_ID_DEFAULT]
+        command += ["--id", node, "--peers", peers, "--cluster", CLUSTER_NAME_DEFAULT]
         command += ["--data", str(self.data(node)), "--control", self._control(node)]
         command += [f"--segment-bytes={self._segment_bytes}"]
         command += [f"--loss={self._leak.loss}", f"--delay-max={self._leak.delay_max}"]

@@ -8,8 +8,9 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import Member, Membership, NodeAdmin, NodeStatus
-from liferaft.cluster.admin.service import Admin, AdministeredNode
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.admin.service import AdministeredNode, AdminService
+from liferaft.cluster.status.report import Member, Membership, NodeStatus
 from liferaft.errors import ChangeRefused, Unreachable
 from liferaft.raft.state import Leader
 from liferaft.raft.types import Configuration, Promotion
@@ -36,7 +37,7 @@ class FakeDriver:
 
 
 class FakeNode:
-    """The parts of a node that `Admin` uses."""
+    """The parts of a node that `AdminService` uses."""
 
     has_credentials = False
 
@@ -85,10 +86,10 @@ D_WAITS: Answers = {ADDRESSES["d"]: status("d")}
 
 def admin_of(
     cluster: Cluster, node_id: str = "a", *, answers: Answers = D_WAITS
-) -> tuple[Admin, list[Configuration]]:
+) -> tuple[AdminService, list[Configuration]]:
     driver = FakeDriver(cluster, node_id)
     node = cast("AdministeredNode", FakeNode(driver, node_id))
-    return Admin(node, reach=Reached(answers)), driver.targets
+    return AdminService(node, reach=Reached(answers)), driver.targets
 
 
 def lead(*silent: str) -> Cluster:
@@ -151,7 +152,7 @@ ELSEWHERE = "10.0.0.9:7404"
         ({}, "the leader reaches no node at 10.0.0.1:7404 .* Start the node first, with"),
         ({ADDRESSES["d"]: status("c")}, "the node at 10.0.0.1:7404 is c. Correct the name"),
         (
-            {ADDRESSES["d"]: status("d", cluster_id="red")},
+            {ADDRESSES["d"]: status("d", cluster_name="red")},
             "belongs to cluster red, and this is cluster blue",
         ),
         (
@@ -333,7 +334,7 @@ async def test_a_voter_with_a_full_disk_is_no_spare() -> None:
     disk.capacity_bytes = disk.used_bytes()
     await cluster.write(5, data=bytes(2000))
     await asyncio.sleep(0.5)
-    service = Admin(leader, reach=leader.peers.reach_admin)
+    service = AdminService(leader, reach=leader.peers.reach_admin)
     listed = await service.members()
     with pytest.raises(ChangeRefused, match="fewer than a majority are up to date"):
         await service.remove(healthy, is_forced=False)

@@ -15,10 +15,10 @@ import pytest
 from liferaft.cluster.engine.apply_queue import SLICE
 from liferaft.cluster.engine.driver import TIMER_RESOLUTION, Driver
 from liferaft.cluster.engine.snapshots import SnapshotPolicy, Snapshots
-from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.members.envelope import NodeInfo
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.peers import Peers
+from liferaft.cluster.status.events import EventLog
 from liferaft.errors import DiskFailed, LiferaftError
 from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore

@@ -15,11 +15,11 @@ from liferaft.cluster.engine.snapshots import (
     Snapshots,
     checked_policy,
 )
-from liferaft.cluster.event_log import EventLog
 from liferaft.cluster.members.envelope import NodeInfo
 from liferaft.cluster.members.force_new import recover_alone
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.peers import Peers
+from liferaft.cluster.status.events import EventLog
 from liferaft.errors import ConfigurationError, DamagedLog
 from liferaft.raft.events import Event
 from liferaft.raft.types import Configuration, Snapshot
@@ -128,11 +128,11 @@ async def test_a_fetch_continues_after_a_restart(
     is_half_fetched = asyncio.Event()
     real = SnapshotProvider.read
 
-    async def read(self: SnapshotProvider, cluster_id: str, *place: int) -> bytes | None:
+    async def read(self: SnapshotProvider, cluster_name: str, *place: int) -> bytes | None:
         asked.append(place[2])
         if len(asked) == 3:
             is_half_fetched.set()
-        return await real(self, cluster_id, *place)
+        return await real(self, cluster_name, *place)
 
     monkeypatch.setattr(SnapshotProvider, "read", read)
     size_bytes = PIECE_BYTES // 3 + 1000
@@ -193,9 +193,9 @@ async def test_a_snapshot_that_was_damaged_in_transit_is_fetched_again(
     reads = 0
     real = SnapshotProvider.read
 
-    async def flip(self: SnapshotProvider, cluster_id: str, *place: int) -> bytes | None:
+    async def flip(self: SnapshotProvider, cluster_name: str, *place: int) -> bytes | None:
         nonlocal reads
-        piece = await real(self, cluster_id, *place)
+        piece = await real(self, cluster_name, *place)
         reads += 1
         return piece if reads > 1 or piece is None else piece[:-1] + bytes([piece[-1] ^ 1])
 
@@ -315,7 +315,7 @@ async def test_a_node_does_not_start_if_entries_were_only_in_a_damaged_snapshot(
 def cluster_id_of(cluster: NodeCluster) -> str:
     newest = newest_valid(cluster.disks["n1"], "/data")
     assert newest is not None
-    return newest.head.cluster_id
+    return newest.head.cluster_name
 
 
 async def test_no_snapshot_is_taken_without_a_configuration() -> None:

@@ -94,7 +94,7 @@ async def test_only_a_recovery_lets_an_excluded_directory_start(
         await cluster.start(node_id)
 
     await recover_alone(disk, "/data", "second")
-    cluster.cluster_id = "second"
+    cluster.cluster_name = "second"
     await cluster.start(node_id)
     await cluster.write(1)
     await cluster.stop()

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.service import Admin
+from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.members.envelope import NOTHING
 from liferaft.cluster.members.founding import (
     INVITATIONS_MAX,
@@ -40,9 +40,9 @@ pytestmark = pytest.mark.looptime(noop_cycles=0)
 THREE = ("n1", "n2", "n3")
 
 
-def admin_of(node: ClusterNode) -> Admin:
+def admin_of(node: ClusterNode) -> AdminService:
     assert node.peers is not None
-    return Admin(node, reach=node.peers.reach_admin)
+    return AdminService(node, reach=node.peers.reach_admin)
 
 
 # Whole clusters.
@@ -202,7 +202,7 @@ async def test_nodes_with_different_peers_log_it_and_found_a_cluster_after_the_c
 
 
 async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCaptureFixture) -> None:
-    cluster, other = NodeCluster(), NodeCluster(1, cluster_id="payroll")
+    cluster, other = NodeCluster(), NodeCluster(1, cluster_name="payroll")
     other.network = cluster.network
     other.given["n1"] = {"n1": "memory:payroll"}
     cluster.given["n1"]["n3"] = "memory:payroll"
@@ -218,7 +218,7 @@ async def test_an_address_of_another_cluster_is_logged(caplog: pytest.LogCapture
 
 
 async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> None:
-    old = NodeCluster(1, cluster_id="old")
+    old = NodeCluster(1, cluster_name="old")
     await old.start()
     await old.write(30)
     taken = await old.nodes["n1"].driver.take_snapshot()
@@ -229,7 +229,7 @@ async def test_nodes_found_a_cluster_only_if_restored_from_the_same_backup() -> 
     backup = disk.content(path)
 
     async def restored(*node_ids: NodeId) -> NodeCluster:
-        new = NodeCluster(cluster_id="new")
+        new = NodeCluster(cluster_name="new")
         first = Configuration(voters=THREE, addresses=tuple(new.peers.items()))
         for node_id in node_ids:
             target = new.disks[node_id]
@@ -461,7 +461,10 @@ async def test_a_node_whose_name_belongs_to_another_disk_ends() -> None:
 @pytest.mark.parametrize(
     ("standing", "told"),
     [
-        (replace(founder("n2"), cluster_id="red"), "belongs to cluster red, and this node to blue"),
+        (
+            replace(founder("n2"), cluster_name="red"),
+            "belongs to cluster red, and this node to blue",
+        ),
         (founder("n3"), "is node n3: correct the address of n2"),
         (founder("n2", founders=()), "was started with --join"),
         (founder("n2", founders=("n1", "n2")), "was started with other --peers"),

@@ -13,8 +13,8 @@ import pytest
 
 import liferaft
 from liferaft.cli.snapshot import _first_members
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
-from liferaft.cluster.admin.service import Admin
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.admin.service import AdminService
 from liferaft.cluster.members.force_new import recover_alone
 from liferaft.cluster.members.revocation import (
     REMOVAL_OBJECT,
@@ -23,6 +23,7 @@ from liferaft.cluster.members.revocation import (
     revoked_names,
     with_revocations,
 )
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.errors import CannotApply, ChangeRefused, Removed, Unauthenticated
 from liferaft.node.links import Links
 from liferaft.raft.configuration import after_joint, first_step
@@ -73,7 +74,7 @@ class SecuredCluster(NodeCluster):
         await self.start(name, is_joining=True)
 
     async def connect(
-        self, party: str, node: str, interface: Any = NodeAdmin, name: str = ADMIN_OBJECT
+        self, party: str, node: str, interface: Any = NodeAdmin, name: str = NODE_OBJECT
     ) -> Any:
         token = self.secrets[party]
         stub = await liferaft.aconnect(
@@ -87,9 +88,9 @@ class SecuredCluster(NodeCluster):
             with pytest.raises(Unauthenticated, match=f"{party} was revoked"):
                 await self.connect(party, node)
 
-    async def admin(self) -> Admin:
+    async def admin(self) -> AdminService:
         leader = await self.leader()
-        return Admin(leader, reach=leader.peers.reach_admin)
+        return AdminService(leader, reach=leader.peers.reach_admin)
 
     async def follower(self) -> str:
         return min(set(self.nodes) - {(await self.leader()).config.node_id})
@@ -301,7 +302,7 @@ async def test_a_recovered_cluster_keeps_its_revocations(cluster: SecuredCluster
     await cluster.wait_equal()
     await cluster.stop()
     await recover_alone(cluster.disks["n1"], "/data", "recovered")
-    cluster.cluster_id = "recovered"
+    cluster.cluster_name = "recovered"
     await cluster.start("n1")
     await cluster.write(1)
 
@@ -497,7 +498,7 @@ async def test_a_recovery_does_not_revoke_the_host_of_a_renamed_member(
     await asyncio.sleep(5)
     await cluster.stop()
     await recover_alone(cluster.disks["n1"], "/data", "recovered")
-    cluster.cluster_id = "recovered"
+    cluster.cluster_name = "recovered"
     await cluster.start("n1")
     await cluster.write(1)
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import VersionStatus
-from liferaft.cluster.admin.service import Admin
+from liferaft.cluster.admin.service import AdminService
+from liferaft.cluster.status.report import VersionStatus
 from liferaft.errors import ChangeRefused, ConfigurationError, NoSuchObject
 from liferaft.raft.core import RaftCore
 from liferaft.replicated.machine import ReplicatedMachine
@@ -42,11 +42,13 @@ def versions_at_leader(cluster: SimulatedCluster) -> VersionStatus:
 
 
 def administer(
-    cluster: SimulatedCluster, work: Callable[[Admin], Coroutine[Any, Any, None]], node_id: str = ""
+    cluster: SimulatedCluster,
+    work: Callable[[AdminService], Coroutine[Any, Any, None]],
+    node_id: str = "",
 ) -> None:
     node_id = node_id or cluster.run(cluster.wait_leader)
     node, context = cluster.world.nodes[node_id], cluster.world.machines[node_id].context
-    admin = Admin(node, reach=node.peers.reach_admin)
+    admin = AdminService(node, reach=node.peers.reach_admin)
     cluster.run(lambda: asyncio.create_task(work(admin), context=context))
     cluster.sleep(1.5)
 

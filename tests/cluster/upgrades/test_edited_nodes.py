@@ -7,7 +7,7 @@ import pytest
 
 import liferaft
 from liferaft.client.health import ClusterStatus, summarize
-from liferaft.cluster.admin.service import Admin
+from liferaft.cluster.admin.service import AdminService
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
@@ -109,7 +109,7 @@ def cluster_status(cluster: SimulatedCluster) -> ClusterStatus:
         for node_id, node in cluster.world.nodes.items()
     }
 
-    async def ask(admin: Admin) -> None:
+    async def ask(admin: AdminService) -> None:
         leader = await admin.status()
         members, statuses[leader.node_id] = await admin.members(), leader
         found.append(summarize([report_of(each, members) for each in statuses.values()], {}, {}))

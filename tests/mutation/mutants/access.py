@@ -64,7 +64,7 @@ MUTANTS = (
     ),
     Mutant(
         "revoke_a_member",
-        Edit("service:Admin.revoke", "name in names_of([member])", "False"),
+        Edit("service:AdminService.revoke", "name in names_of([member])", "False"),
         test="test_a_member_or_a_path_cannot_be_revoked",
     ),
     Mutant(
@@ -79,32 +79,32 @@ MUTANTS = (
     ),
     Mutant(
         "lock_out_the_new_node",
-        Edit("service:Admin._add", "self._locked_out(target, presented)", "{}"),
+        Edit("service:AdminService._add", "self._locked_out(target, presented)", "{}"),
         test="test_a_new_node_cannot_use_the_credentials_of_the_member_that_it_replaces",
     ),
     Mutant(
         "lock_out_a_member_by_a_removal",
-        Edit("service:Admin.remove", "self._locked_out(target, presented)", "{}"),
+        Edit("service:AdminService.remove", "self._locked_out(target, presented)", "{}"),
         test="test_shared_credentials_are_revoked_by_no_change",
     ),
     Mutant(
         "lock_out_a_member_by_a_revocation",
-        Edit("service:Admin.revoke", "self._locked_out(target, presented)", "{}"),
+        Edit("service:AdminService.revoke", "self._locked_out(target, presented)", "{}"),
         test="test_the_credentials_of_a_running_member_cannot_be_revoked",
     ),
     Mutant(
         "let_a_locked_out_member_block_changes",
-        Edit("service:Admin._locked_out", "lost.keys() & members(current)", "()"),
+        Edit("service:AdminService._locked_out", "lost.keys() & members(current)", "()"),
         test="test_a_member_that_is_locked_out_blocks_no_other_revocation",
     ),
     Mutant(
         "let_a_second_member_shield_a_name",
-        Edit("service:Admin.remove", "names_of([node_id])", "()"),
+        Edit("service:AdminService.remove", "names_of([node_id])", "()"),
         test="test_a_second_member_with_its_name_does_not_shield_a_removed_member",
     ),
     Mutant(
         "end_a_revocation_by_adding_a_member",
-        Edit("service:Admin._configuration", "revoked_names(current)", "current.revoked"),
+        Edit("service:AdminService._configuration", "revoked_names(current)", "current.revoked"),
         test="test_a_new_member_does_not_end_the_revocation_of_its_name",
     ),
     Mutant(

@@ -114,7 +114,7 @@ MUTANTS = (
         "accept_another_snapshot_than_the_offered_one",
         Edit(
             "SnapshotStore._check_fetched",
-            "content.snapshot != snapshot or content.head.cluster_id != self._cluster_id",
+            "content.snapshot != snapshot or content.head.cluster_name != self._cluster_name",
             "False",
         ),
         failure=32,

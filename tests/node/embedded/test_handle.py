@@ -13,7 +13,8 @@ import pytest
 
 import liferaft
 from liferaft import Node, acall
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.recipes.todo import Todo, TodoList
 from liferaft.testing.processes import free_addresses
 from tests.docs.pages import wait_until
@@ -62,7 +63,7 @@ async def test_a_node_in_memory_takes_snapshots_and_drops_old_segments(
 ) -> None:
     async with Node(TodoList, segment_bytes=4096, keep_entries=1) as node:
         todo: Any = node.stub(Todo, is_async=True)
-        admin = node.stub(NodeAdmin, name=ADMIN_OBJECT)
+        admin = node.stub(NodeAdmin, name=NODE_OBJECT)
         for _ in range(4):
             await todo.add("x" * 3000)
             taken = await admin.take_snapshot()

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from tests.running import output_of, running
 from tools.chaos.faults.schedule import FAULTS, chosen, skipped
 from tools.chaos.progress import LiveProgress, RunState

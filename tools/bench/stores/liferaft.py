@@ -11,7 +11,8 @@ from typing import Any, Final
 from typing_extensions import override
 
 from liferaft.api import aclose, aconnect
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.report import NODE_OBJECT
 from liferaft.recipes.kv import KeyValue
 from liferaft.rpc.context.reads import Reads, Within
 from liferaft.sim.dictionary import Dictionary
@@ -82,7 +83,7 @@ class Liferaft(Store):
 
 async def _ask_for_leader(address: str) -> int | None:
     try:
-        admin = await aconnect(NodeAdmin, address, name=ADMIN_OBJECT)
+        admin = await aconnect(NodeAdmin, address, name=NODE_OBJECT)
     except (ConnectionError, TimeoutError):
         return None  # the node is still starting
     try:

@@ -3,7 +3,3 @@
 - `interface`: `NodeAdmin` and its result types; clients such as the CLI import only this module
 - `service`: the implementation, which every node serves under the name `_node`
 """
-
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, NodeAdmin, NodeStatus
-
-__all__ = ["ADMIN_OBJECT", "NodeAdmin", "NodeStatus"]

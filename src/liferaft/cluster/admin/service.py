@@ -13,19 +13,12 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from liferaft.cluster.admin.interface import (
-    Member,
-    Membership,
-    MemberState,
-    NodeAdmin,
-    NodeStatus,
-    StateDigest,
-    TakenSnapshot,
-)
+from liferaft.cluster.admin.interface import NodeAdmin, StateDigest, TakenSnapshot
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier
 from liferaft.cluster.engine.snapshots import SnapshotProvider
 from liferaft.cluster.members.revocation import configured_name, names_of, revoked_names
+from liferaft.cluster.status.report import Member, Membership, MemberState, NodeStatus
 from liferaft.errors import AddressError, ChangeRefused, LiferaftError
 from liferaft.raft.configuration import members, promoted
 from liferaft.raft.core import RaftCore
@@ -60,7 +53,7 @@ Reach = Callable[[str], AbstractAsyncContextManager[NodeAdmin]]
 
 
 class AdministeredNode(Protocol):
-    """The parts of a node that `Admin` uses."""
+    """The parts of a node that `AdminService` uses."""
 
     @property
     def driver(self) -> Driver:
@@ -94,7 +87,7 @@ class AdministeredNode(Protocol):
         """Return the state of one object."""
 
 
-class Admin:
+class AdminService:
     """Implements `NodeAdmin` for one node."""
 
     def __init__(self, node: AdministeredNode, *, reach: Reach) -> None:
@@ -414,9 +407,9 @@ class Admin:
         if status.node_id != node_id:
             return f"is {status.node_id}. Correct the name or the address"
         own = self._node.status()
-        if status.cluster_id != own.cluster_id:
+        if status.cluster_name != own.cluster_name:
             return (
-                f"belongs to cluster {status.cluster_id}, and this is cluster {own.cluster_id}."
+                f"belongs to cluster {status.cluster_name}, and this is cluster {own.cluster_name}."
                 " Correct the address, or start a new node with this --cluster and a new --data"
             )
         if status.cluster and status.cluster != own.cluster:

@@ -22,7 +22,7 @@ from liferaft.cluster.engine.apply_queue import ApplyQueue, Halt
 from liferaft.cluster.engine.executor import CommandMachine, Deliver, Executor
 from liferaft.cluster.engine.pending import Changes, Proposal, Read, ReadKind
 from liferaft.cluster.engine.snapshots import Position, SnapshotMachine, Snapshots
-from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.status.events import EventLog
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import ChangeRefused, LiferaftError, StorageError
 from liferaft.raft.core import RaftCore

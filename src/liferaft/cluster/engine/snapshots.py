@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from liferaft.cluster.event_log import EventLog
+from liferaft.cluster.status.events import EventLog
 from liferaft.cluster.tasks import cancel_and_wait
 from liferaft.errors import (
     ChangeRefused,

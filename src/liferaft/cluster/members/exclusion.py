@@ -63,7 +63,7 @@ def stored_exclusion(disk: Disk, directory: str) -> Exclusion | None:
 
 def check_not_excluded(disk: Disk, directory: DataDirectory) -> None:
     """Raise `OutdatedDirectory` or `Removed` if the directory records an exclusion; blocking."""
-    own, cluster = directory.identity.node_id, directory.identity.cluster_id
+    own, cluster = directory.identity.node_id, directory.identity.cluster_name
     match stored_exclusion(disk, directory.path):
         case "outdated":
             raise OutdatedDirectory(
@@ -84,9 +84,9 @@ def delete_exclusion(disk: Disk, directory: str) -> None:
         sync_directory(disk, directory)
 
 
-def removed_error(path: str, node_id: str, cluster_id: str) -> Removed:
+def removed_error(path: str, node_id: str, cluster_name: str) -> Removed:
     """Return the error of a member that was removed from its cluster."""
     return Removed(
-        f"node {node_id} was removed from cluster {cluster_id}: its name cannot be used again, and"
-        f" {path} is no longer needed"
+        f"node {node_id} was removed from cluster {cluster_name}: its name cannot be used again,"
+        f" and {path} is no longer needed"
     )

@@ -46,7 +46,7 @@ async def survey(disk: Disk, directory: str) -> Survivor:
         return locked.survivor
 
 
-async def recover_alone(disk: Disk, directory: str, cluster_id: str) -> Survivor:
+async def recover_alone(disk: Disk, directory: str, cluster_name: str) -> Survivor:
     """Make the node on this disk the only voter of a cluster with a new name.
 
     All entries in its log will be committed. Returns the node's identity, last entry id, hard state
@@ -56,15 +56,15 @@ async def recover_alone(disk: Disk, directory: str, cluster_id: str) -> Survivor
     """
     async with _Locked(disk, directory) as locked:
         survivor = locked.survivor
-        if survivor.identity.cluster_id == cluster_id:
+        if survivor.identity.cluster_name == cluster_name:
             raise DataDirectoryError(
-                f"{directory} already belongs to cluster {cluster_id}: give the recovered cluster"
+                f"{directory} already belongs to cluster {cluster_name}: give the recovered cluster"
                 " another name, so that nodes of the old one cannot join it"
             )
         await locked.append_configuration()
         try:
-            await disk.run(lambda: change_cluster(disk, directory, cluster_id))
-            await disk.run(lambda: found_alone(disk, directory, cluster_id))
+            await disk.run(lambda: change_cluster(disk, directory, cluster_name))
+            await disk.run(lambda: found_alone(disk, directory, cluster_name))
             # Only now: after an interruption, the node must not start in its old cluster.
             await disk.run(lambda: delete_exclusion(disk, directory))
         except StorageError:

@@ -76,7 +76,7 @@ class IdentityReport(msgspec.Struct, frozen=True):
     """
 
     node_id: NodeId
-    cluster_id: str
+    cluster_name: str
     disk_id: str
     founders: tuple[NodeId, ...] = ()
     origin: str = ""
@@ -170,7 +170,7 @@ class ClusterDiscovery:
         directory = self._directory
         report = IdentityReport(
             node_id=self._own,
-            cluster_id=directory.identity.cluster_id,
+            cluster_name=directory.identity.cluster_name,
             disk_id=directory.disk_id,
             founders=self._founders,
             origin=directory.origin,
@@ -264,10 +264,10 @@ class ClusterDiscovery:
     def _configuration_error(self, node_id: NodeId, report: IdentityReport) -> str | None:
         """Return the configuration error that keeps the two nodes from forming a cluster."""
         directory = self._directory
-        if report.cluster_id != directory.identity.cluster_id:
+        if report.cluster_name != directory.identity.cluster_name:
             return (
-                f"belongs to cluster {report.cluster_id}, and this node to"
-                f" {directory.identity.cluster_id}: correct its address in --peers, or --cluster"
+                f"belongs to cluster {report.cluster_name}, and this node to"
+                f" {directory.identity.cluster_name}: correct its address in --peers, or --cluster"
             )
         if report.node_id != node_id:
             return f"is node {report.node_id}: correct the address of {node_id} in --peers"
@@ -344,7 +344,7 @@ class ClusterDiscovery:
         directory = self._directory
         disks = {node_id: report.disk_id for node_id, report in self._seen.items()}
         disks[self._own] = directory.disk_id
-        return Founding.of(directory.identity.cluster_id, disks, origin=directory.origin)
+        return Founding.of(directory.identity.cluster_name, disks, origin=directory.origin)
 
     async def _join(self, founding: Founding) -> None:
         """Write the cluster's identity to stable storage, then join the cluster."""

@@ -96,11 +96,11 @@ class MemberTable:
         founders = {} if self._founding is None else self._founding.disks
         self._disks = {**founders, **dict(configuration.disks)}
 
-    def check_level(self, configuration: Configuration, cluster_id: str) -> None:
+    def check_level(self, configuration: Configuration, cluster_name: str) -> None:
         """Raise `ConfigurationError` if the cluster uses features that this program lacks."""
         if configuration.level > self.own.level and self.node_id not in configuration.retired:
             raise ConfigurationError(
-                f"cluster {cluster_id} uses features of level {configuration.level}, and this"
+                f"cluster {cluster_name} uses features of level {configuration.level}, and this"
                 f" program has level {self.own.level}: start node {self.node_id} with a newer"
                 " liferaft, as the other nodes are"
             )

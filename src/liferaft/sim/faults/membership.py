@@ -14,7 +14,8 @@ from contextlib import asynccontextmanager
 from random import Random
 from typing import Final
 
-from liferaft.cluster.admin.interface import ADMIN_OBJECT, Membership, NodeAdmin
+from liferaft.cluster.admin.interface import NodeAdmin
+from liferaft.cluster.status.report import NODE_OBJECT, Membership
 from liferaft.errors import ChangeRefused, DeadlineExceeded, LiferaftError, OutcomeUnknown
 from liferaft.raft.effects import ConfigurationChanged, Effect
 from liferaft.raft.events import Event
@@ -99,7 +100,7 @@ class Operator:
         connection = ClientConnection(
             [address],
             interface=Interface.of(NodeAdmin),
-            object=ADMIN_OBJECT,
+            object=NODE_OBJECT,
             network=self._world.network.host(host),
             random=self._world.random(host),
             timeout=timeout,

@@ -81,13 +81,13 @@ def restore_backup(
                     " to move its files to a subdirectory and restore the backup in their place"
                 )
             head = replace(
-                content.head, cluster_id=identity.cluster_id, configuration=configuration
+                content.head, cluster_name=identity.cluster_name, configuration=configuration
             )
             # Copy the backup first: it may be one of the files that are moved, and the disk may
             # have no room for it.
             _stage(disk, read_state(source, backup), directory, head)
             replaced = _move_aside(disk, directory) if has_data else ""
-            origin = f"{content.head.cluster_id} {content.head.index} {content.checksum:08x}"
+            origin = f"{content.head.cluster_name} {content.head.index} {content.checksum:08x}"
             _publish(disk, directory, head, identity, origin=origin)
         finally:
             unlock()

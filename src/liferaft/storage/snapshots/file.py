@@ -45,7 +45,7 @@ this interval keeps that wait short.
 class SnapshotHead(msgspec.Struct, frozen=True):
     """The head of a snapshot file. `index` and `term` identify the last entry that it covers."""
 
-    cluster_id: str
+    cluster_name: str
     index: int
     term: int
     configuration: Configuration

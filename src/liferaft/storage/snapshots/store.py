@@ -81,14 +81,14 @@ def snapshot_name(snapshot: Snapshot | SnapshotHead) -> str:
     return f"{snapshot.index:0{_DIGITS}d}-{snapshot.term:0{_DIGITS}d}{_SUFFIX}"
 
 
-async def open_snapshots(disk: Disk, directory: str, cluster_id: str) -> "SnapshotStore":
+async def open_snapshots(disk: Disk, directory: str, cluster_name: str) -> "SnapshotStore":
     """Return the snapshots in a data directory, after verifying each of them.
 
     A damaged snapshot is only logged and renamed, because an older snapshot and the log may still
     contain all its entries; see `SnapshotStore.check_nothing_lost`. Raises `DataDirectoryError` if
     a snapshot belongs to a different cluster or has an unknown format version, and `DiskFailed`.
     """
-    store = SnapshotStore(disk, directory, cluster_id)
+    store = SnapshotStore(disk, directory, cluster_name)
     try:
         await disk.run(store.load)
     except StorageError:
@@ -104,11 +104,11 @@ class SnapshotStore:
     `on_damaged` is called when a snapshot turns out to be damaged after the start.
     """
 
-    def __init__(self, disk: Disk, directory: str, cluster_id: str) -> None:
+    def __init__(self, disk: Disk, directory: str, cluster_name: str) -> None:
         self._disk = disk
         self._data = directory
         self._directory = snapshot_directory(directory)
-        self._cluster_id = cluster_id
+        self._cluster_name = cluster_name
         self._kept: list[Snapshot] = []
         self._read_at: dict[str, float] = {}
         # The highest entry that a damaged snapshot covered.
@@ -163,10 +163,10 @@ class SnapshotStore:
             )
 
     def _check_cluster(self, path: str, head: SnapshotHead) -> None:
-        if head.cluster_id != self._cluster_id:
+        if head.cluster_name != self._cluster_name:
             raise DataDirectoryError(
-                f"{path} belongs to cluster {head.cluster_id}, not to {self._cluster_id}: to start"
-                " a new cluster from a snapshot, use `liferaft snapshot restore`"
+                f"{path} belongs to cluster {head.cluster_name}, not to {self._cluster_name}: to"
+                " start a new cluster from a snapshot, use `liferaft snapshot restore`"
             )
 
     @property
@@ -220,7 +220,7 @@ class SnapshotStore:
 
         Raises `OSError` (including `StorageError`), and any exception that `state` raises.
         """
-        head = SnapshotHead(self._cluster_id, index, term, configuration)
+        head = SnapshotHead(self._cluster_name, index, term, configuration)
         path = f"{self._directory}/{snapshot_name(head)}"
         written = self._disk.write_in_background(state, partial(_write, self._disk, path, head))
         try:
@@ -316,7 +316,7 @@ class SnapshotStore:
 
     def _check_fetched(self, path: str, snapshot: Snapshot) -> None:
         content = verify_snapshot(self._disk, path)
-        if content.snapshot != snapshot or content.head.cluster_id != self._cluster_id:
+        if content.snapshot != snapshot or content.head.cluster_name != self._cluster_name:
             raise DamagedSnapshot(f"{path} is not the expected snapshot {snapshot}")
 
     async def _free_bytes(self) -> int:
@@ -433,8 +433,8 @@ def valid_snapshots(disk: Disk, directory: str) -> Iterator[tuple[str, SnapshotC
             yield f"{place}/{name}", verify_snapshot(disk, f"{place}/{name}")
 
 
-def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
-    """Rewrite all snapshots in a data directory with a new cluster id; blocking, idempotent.
+def change_cluster(disk: Disk, directory: str, cluster_name: str) -> None:
+    """Rewrite all snapshots in a data directory with a new cluster name; blocking, idempotent.
 
     Used to recover a cluster that lost its majority. The caller holds the lock of the
     directory. Damaged snapshots are removed: the new cluster never had the entries that they
@@ -448,8 +448,8 @@ def change_cluster(disk: Disk, directory: str, cluster_id: str) -> None:
             disk.remove(path)
         elif name.endswith(_SUFFIX):
             content = verify_snapshot(disk, path)
-            if content.head.cluster_id != cluster_id:
-                head = msgspec.structs.replace(content.head, cluster_id=cluster_id)
+            if content.head.cluster_name != cluster_name:
+                head = msgspec.structs.replace(content.head, cluster_name=cluster_name)
                 write_snapshot(disk, path + NEW_SUFFIX, head, read_state(disk, path))
                 disk.rename(path + NEW_SUFFIX, path)
                 sync_directory(disk, place)

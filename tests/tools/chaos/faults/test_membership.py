@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from typing_extensions import override
 
-from liferaft.cluster.admin.interface import NodeStatus
+from liferaft.cluster.status.report import NodeStatus
 from liferaft.raft.types import NodeId
 from liferaft.testing.processes import LocalCluster, NodeDidNotStart
 from tools.chaos.client_pool import ClientPool

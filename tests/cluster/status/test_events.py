@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from liferaft.cluster.event_log import BURST, INTERVAL, EventLog
+from liferaft.cluster.status.events import BURST, INTERVAL, EventLog
 from liferaft.errors import DiskFailed, DiskFull
 from liferaft.raft.effects import ConfigurationChanged
 from liferaft.raft.types import Configuration, Snapshot

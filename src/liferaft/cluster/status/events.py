@@ -108,7 +108,7 @@ class EventLog:
 
     # Start and stop.
 
-    def started(self, core: RaftCore, *, cluster_id: str, data: str, address: str) -> None:
+    def started(self, core: RaftCore, *, cluster_name: str, data: str, address: str) -> None:
         """Log the start, with a summary of the data directory."""
         self._is_started = True
         self._leaderless_since = self._loop.time()
@@ -117,7 +117,7 @@ class EventLog:
         self._write(
             "start",
             logging.INFO,
-            f"started at {address}; cluster {cluster_id}, data directory {data}, last log entry"
+            f"started at {address}; cluster {cluster_name}, data directory {data}, last log entry"
             f" {core.last_index} of term {core.term_at(core.last_index)};"
             f" {_described(core.configuration)}",
         )
