@@ -6,7 +6,7 @@ import sys
 import pytest
 from typing_extensions import override
 
-from liferaft.errors import InvariantViolated
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, simulate
 from liferaft.sim.workloads import BuiltinWorkload, Client
@@ -118,7 +118,7 @@ class FailsAtEnd(BuiltinWorkload):
     """A workload whose final check always fails."""
 
     async def check_end(self, judge: Client, world: World) -> None:
-        raise InvariantViolated("pessimism: nothing is ever right")
+        raise PropertyViolated("pessimism", "nothing is ever right")
 
 
 @pytest.mark.slow

@@ -198,7 +198,7 @@ class Session:
 
 
 def _signatures(remote: RemoteObject) -> list[str]:
-    return [method.text.partition(" where ")[0] for method in remote.interface.methods.values()]
+    return [method.short_text for method in remote.interface.methods.values()]
 
 
 def _literal(node: ast.expr) -> object:
@@ -223,7 +223,7 @@ def completions(line: str, objects: dict[str, RemoteObject]) -> Sequence[tuple[i
         remote = objects.get(name.removeprefix("help ").strip())
         methods = remote.interface.methods.values() if remote is not None else ()
         return [
-            (len(start), f"{method.name}(", method.text.partition(" where ")[0])
+            (len(start), f"{method.name}(", method.short_text)
             for method in methods
             if method.name.startswith(start)
         ]

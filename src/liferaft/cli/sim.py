@@ -203,7 +203,8 @@ def _recorded(
             seed, options, observers=recording.observers, fault_log=recording.fault_log
         )
     except SimulationFailed as failure:
-        recording.finish(RunSummary(seed, failure.command, failure.violation))
+        violated = failure.violated_property
+        recording.finish(RunSummary(seed, failure.command, failure.violation, violated=violated))
         return failure
     recording.finish(RunSummary(seed, options.command(seed), digest=result.digest))
     return result

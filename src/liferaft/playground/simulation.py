@@ -19,6 +19,7 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.events import TimePassed
 from liferaft.recipes.todo import TodoList
 from liferaft.replicated.sessions import SessionTable
+from liferaft.sim.checks.violation import violated_property
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from liferaft.transport.leaky import Leak
@@ -131,8 +132,8 @@ class Simulation:
             loop.run_until(time, after_moment)
         world.check_equal()
         errors = [context.get("exception", context["message"]) for context in loop.unhandled]
-        for text in map(str, (*world.violations, *errors)):
-            self.violations.setdefault(text.partition(":")[0], text)
+        for error in (*world.violations, *errors):
+            self.violations.setdefault(violated_property(error), str(error))
         world.violations.clear()
         loop.unhandled.clear()
 

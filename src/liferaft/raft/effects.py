@@ -93,7 +93,8 @@ class ChangeAccepted(msgspec.Struct, frozen=True):
 class ChangeRejected(msgspec.Struct, frozen=True):
     """The membership change was rejected.
 
-    `reason` explains why, for the operator. `leader` is the node to ask, if it is known.
+    `reason` explains why, for the operator. `leader` is the node to ask instead: None if this node
+    leads, or knows no leader.
     """
 
     leader: NodeId | None

@@ -47,7 +47,7 @@ def begin_change(
     """Begin to change the members to those of `target`, or return why that is impossible."""
     reason = _check_ready(state, leader) or _check_target(state, target)
     if reason is not None:
-        return ChangeRejected(state.node_id, reason)
+        return ChangeRejected(None, reason)
     _append(state, leader, first_step(state.configuration, target))
     return ChangeAccepted(state.current_term, state.log.last_index)
 

@@ -51,7 +51,9 @@ def run_isolated(
             isinstance(again, SimulationResult)
             or again.violated_property != outcome.violated_property
         ):
-            raise SimulationFailed(seed, outcome.violation, "", outcome.steps)
+            raise SimulationFailed(
+                seed, outcome.violated_property, outcome.violation, "", outcome.steps
+            )
         if count >= 2 and again.violation == outcome.violation:
             break
     raise outcome
@@ -83,4 +85,4 @@ def _run_and_report(seed: int, options: SimulationOptions, sender: Connection) -
     try:
         sender.send(run_seed(seed, options))
     except SimulationFailed as failure:
-        sender.send((failure.violation, failure.command, failure.steps))
+        sender.send((failure.violated_property, failure.violation, failure.command, failure.steps))

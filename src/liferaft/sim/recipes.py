@@ -21,10 +21,10 @@ from typing import ClassVar, Final, TypeVar, get_args
 from typing_extensions import override
 
 from liferaft import recipes
-from liferaft.errors import InvariantViolated
 from liferaft.recipes import Compacted, Grant, Lost, NotGranted, Put
 from liferaft.recipes.helpers.base import TEMPORARY, persist
 from liferaft.recipes.helpers.cron import Missed
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.options import Recipe
@@ -67,10 +67,10 @@ class Scenario(ABC):
     async def _work(self) -> None:
         await asyncio.sleep(self._random.expovariate(10))
 
-    def _require(self, condition: object, violation: str) -> None:
+    def _require(self, condition: object, name: str, detail: str) -> None:
         # An exception would not do: helpers treat it as a failure of the user's code.
         if not condition:
-            self._world.violate(InvariantViolated(violation))
+            self._world.violate(PropertyViolated(name, detail))
 
 
 class Locks(Scenario):
@@ -105,12 +105,14 @@ class Locks(Scenario):
         name, greatest = "lock" if kind in ("read", "write") else kind, max(self._tokens)
 
         async def hold(grant: Grant) -> None:
-            self._require(grant.token > greatest, f"falling token: {grant} follows {greatest}")
-            self._require(grant.token not in self._tokens, f"falling token: {grant} repeats")
+            self._require(grant.token > greatest, "falling token", f"{grant} follows {greatest}")
+            self._require(grant.token not in self._tokens, "falling token", f"{grant} repeats")
             self._tokens.add(grant.token)
             kinds = [k for n, k, other in self._holders if n == name and not other.is_lost]
             may_share = {*kinds, kind} == {"read"} or len(kinds) < 1 + (kind == "semaphore")
-            self._require(may_share or not self._are_clocks_sound, f"two holders: {grant}, {kinds}")
+            self._require(
+                may_share or not self._are_clocks_sound, "two holders", f"{grant}, {kinds}"
+            )
             self._outcomes["grants"] += 1
             with _listed(self._holders, (name, kind, grant)):
                 if self._random.random() < 0.03:  # Random pauses rarely hit a holder.
@@ -187,27 +189,27 @@ class Keys(Scenario):
         async for change in store.watch("", revision=revision + 1):
             is_next = change.revision == revision + 1
             is_same = change.revision == revision and events and change.key not in events
-            self._require(is_next or is_same, f"gap in a watch: {change} follows {revision}")
+            self._require(is_next or is_same, "gap in a watch", f"{change} follows {revision}")
             if is_next and events:
                 self._note(revision, events)
                 state |= events
                 if self._random.random() < 0.2:
                     read = {k: v async for k, v in store.items("", revision=revision)}
                     watched = {key: value for key, value in state.items() if value is not None}
-                    self._require(read == watched, f"gap in a watch: {watched} instead of {read}")
+                    self._require(read == watched, "gap in a watch", f"{watched} instead of {read}")
                 events = {}
             revision, events[change.key] = change.revision, change.value
             self._outcomes["events"] += 1
 
     def _note(self, revision: int, changes: dict[str, str | None]) -> None:
         known = self._revisions.setdefault(revision, changes)
-        self._require(known == changes, f"gap in a watch: {revision} is {known} and {changes}")
+        self._require(known == changes, "gap in a watch", f"{revision} is {known} and {changes}")
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
         async with recipes.AsyncStore(judge) as store:
             revision = (await persist(store.status)).revision
-        self._require(revision >= max(self._revisions, default=0), "lost write: revisions fell")
+        self._require(revision >= max(self._revisions, default=0), "lost write", "revisions fell")
 
 
 class Queue(Scenario):
@@ -241,12 +243,12 @@ class Queue(Scenario):
         self._note(name, job_id)
 
     def _note(self, name: str, job_id: int) -> None:
-        self._require(self._ids.setdefault(name, job_id) == job_id, f"job twice: {name}")
+        self._require(self._ids.setdefault(name, job_id) == job_id, "job twice", f"{name}")
 
     async def _handle(self, task: recipes.Task) -> None:
         self._note(task.value, task.id)
         others = [each for each in self._running if each.id == task.id and not each.is_lost]
-        self._require(not (others and self._are_clocks_sound), f"two holders: {task}, {others}")
+        self._require(not (others and self._are_clocks_sound), "two holders", f"{task}, {others}")
         with _listed(self._running, task):
             # Some jobs take longer than the visibility timeout.
             await asyncio.sleep(self._random.choice((0.01, 0.05, 0.1, 0.1, 0.2, 1.2 * LEASE)))
@@ -264,7 +266,7 @@ class Queue(Scenario):
                         self._done.add(task.id)
             dead = {job.id async for job in jobs.jobs("dead")}
         lost = set(self._ids.values()) - self._done - dead
-        self._require(not lost, f"lost job: {sorted(lost)} were neither done nor kept")
+        self._require(not lost, "lost job", f"{sorted(lost)} were neither done nor kept")
 
 
 class Runs(Scenario):
@@ -285,7 +287,7 @@ class Runs(Scenario):
 
     async def _fire(self, firing: recipes.Firing) -> None:
         is_new = all(each.time != firing.time for each in self._fired)
-        self._require(is_new, f"run time twice: {firing.time}")
+        self._require(is_new, "run time twice", f"{firing.time}")
         self._fired.append(firing)
         self._outcomes["runs"] += 1
         await self._work()
@@ -293,7 +295,7 @@ class Runs(Scenario):
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
         tokens = [each.token for each in sorted(self._fired, key=lambda each: each.time)]
-        self._require(tokens == sorted(set(tokens)), f"falling token: the runs have {tokens}")
+        self._require(tokens == sorted(set(tokens)), "falling token", f"the runs have {tokens}")
 
 
 class Permits(Scenario):
@@ -324,8 +326,8 @@ class Permits(Scenario):
             # A leader's clock may be 10 % fast, and each machine may get one delayed answer.
             allowed = self.RATE + (1.1 * (last - first) + 1) * self.RATE + MACHINES
             if count >= allowed:
-                violation = f"rate limit: {count} permits in {last - first:.1f} s"
-                self._require(not self._are_clocks_sound, violation)
+                detail = f"{count} permits in {last - first:.1f} s"
+                self._require(not self._are_clocks_sound, "rate limit", detail)
                 return
 
 
@@ -348,7 +350,7 @@ class Counts(Scenario):
             with suppress(*TEMPORARY):
                 value = await counters.add("visits")
                 is_new = value not in self._results and value <= self._calls
-                self._require(is_new, f"exactly once: call {self._calls} has counted {value}")
+                self._require(is_new, "exactly once", f"call {self._calls} has counted {value}")
                 self._results.add(value)
                 self._outcomes["counts"] += 1
 
@@ -357,7 +359,7 @@ class Counts(Scenario):
         async with recipes.AsyncCounters(judge) as counters:
             value = await persist(lambda: counters.get("visits"))
         is_exact = max(self._results, default=0) <= value <= self._calls
-        self._require(is_exact, f"exactly once: {self._calls} calls have counted {value}")
+        self._require(is_exact, "exactly once", f"{self._calls} calls have counted {value}")
 
 
 SCENARIOS: Final[Mapping[Recipe, type[Scenario]]] = {
@@ -409,7 +411,7 @@ class RecipeWorkload:
             task.cancel()
         for outcome in await asyncio.gather(*self._tasks, return_exceptions=True):
             if isinstance(outcome, Exception):
-                raise InvariantViolated(f"workload: a helper raised {outcome!r}") from outcome
+                raise PropertyViolated("workload", f"a helper raised {outcome!r}") from outcome
         for scenario in self._scenarios:
             await scenario.check_end(SimulatedClient(world, f"judge of {type(scenario).__name__}"))
         await self._stack.aclose()

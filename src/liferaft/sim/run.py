@@ -26,6 +26,7 @@ from liferaft.sim.checks.coverage import MARKS, Coverage
 from liferaft.sim.checks.membership import MEMBER_MARKS, UPGRADE_MARKS
 from liferaft.sim.checks.releases import TALLY
 from liferaft.sim.checks.replicas import compare_replicas
+from liferaft.sim.checks.violation import PropertyViolated, violated_property
 from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.fault_log import FaultLog
 from liferaft.sim.environment.loop import run_simulated, running_loop
@@ -63,27 +64,25 @@ class SimulationResult(msgspec.Struct, frozen=True):
 class SimulationFailed(LiferaftError):
     """A simulated run violated a checked property, such as election safety.
 
-    `violation` describes the failure. `command` repeats the run; it is empty if the failure did not
-    occur again with the same seed. `steps` has the number and the time of each fault.
+    `violated_property` names the property, or the class of an unexpected exception. `violation`
+    describes the failure. `command` repeats the run; it is empty if the failure did not occur again
+    with the same seed. `steps` has the number and the time of each fault.
     """
 
     def __init__(
         self,
         seed: int,
+        violated_property: str,
         violation: str,
         command: str,
         steps: tuple[tuple[int, float], ...] = (),
     ) -> None:
         super().__init__(f"seed {seed}: {violation}\nrepeat it: {command}")
         self.seed = seed
+        self.violated_property = violated_property
         self.violation = violation
         self.command = command
         self.steps = steps
-
-    @property
-    def violated_property(self) -> str:
-        """The name of the violated property: the text before the first colon of `violation`."""
-        return self.violation.partition(":")[0]
 
 
 _BUFFER_BYTES: Final = 64 * 1024
@@ -189,7 +188,8 @@ def simulate(
         first = simulation.first_violation or violation
         steps = tuple((step.number, step.at) for step in simulation.schedule)
         text = str(first) if isinstance(first, LiferaftError) else repr(first)
-        raise SimulationFailed(seed, text, options.command(seed), steps) from first
+        name = violated_property(first)
+        raise SimulationFailed(seed, name, text, options.command(seed), steps) from first
 
 
 class Simulation:
@@ -317,8 +317,8 @@ class Simulation:
             _raise_first(world)
             if isinstance(error, InvariantViolated):
                 raise
-            raise InvariantViolated(
-                f"progress: the cluster does not answer after the faults ended: {error!r}"
+            raise PropertyViolated(
+                "progress", f"the cluster does not answer after the faults ended: {error!r}"
             ) from error
         _raise_first(world)
         await self._settle(world)
@@ -332,9 +332,12 @@ class Simulation:
             _raise_first(world)
             await _discard_lost(world)
             if running_loop().true_time > deadline:
-                raise InvariantViolated(
-                    f"progress: {world.members.committed} is committed, but "
-                    + (f"{', '.join(unaware)} still runs" if unaware else "the change does not end")
+                raise PropertyViolated(
+                    "progress",
+                    f"{world.members.committed} is committed, but "
+                    + (
+                        f"{', '.join(unaware)} still runs" if unaware else "the change does not end"
+                    ),
                 )
             await asyncio.sleep(0.05)
         for node_id in world.non_members:
@@ -346,9 +349,10 @@ class Simulation:
         while late := behind(world) or _unhealed(world):
             _raise_first(world)
             if running_loop().true_time > deadline:
-                raise InvariantViolated(
-                    f"progress: {', '.join(late)} of {', '.join(world.node_ids)} did not catch "
-                    "up after the faults ended"
+                raise PropertyViolated(
+                    "progress",
+                    f"{', '.join(late)} of {', '.join(world.node_ids)} did not catch "
+                    "up after the faults ended",
                 )
             await asyncio.sleep(0.05)
         if any(node.status().compared_index for node in world.nodes.values()):

@@ -38,7 +38,6 @@ from liferaft.errors import (
     ConfigurationError,
     ConnectionLost,
     DeadlineExceeded,
-    InvariantViolated,
     LiferaftError,
     OutcomeUnknown,
     Refused,
@@ -53,6 +52,7 @@ from liferaft.rpc.context.reads import WATCH_MARK
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.releases import TALLY, Releases
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.tally import Tally
@@ -188,21 +188,21 @@ class TodoLedger:
         times = Counter(item.text for item in items)
         for text in self.acknowledged:
             if times[text] != 1:
-                raise InvariantViolated(
-                    f"exactly once: {text!r} was acknowledged, but the list has it {times[text]} "
-                    "times"
+                raise PropertyViolated(
+                    "exactly once",
+                    f"{text!r} was acknowledged, but the list has it {times[text]} times",
                 )
         for text in self.unknown:
             if times[text] > 1:
-                raise InvariantViolated(
-                    f"exactly once: {text!r} has an unknown outcome, but the list has it twice"
+                raise PropertyViolated(
+                    "exactly once", f"{text!r} has an unknown outcome, but the list has it twice"
                 )
         for text in self.refused:
             if times[text]:
-                raise InvariantViolated(f"exactly once: {text!r} was refused, but is in the list")
+                raise PropertyViolated("exactly once", f"{text!r} was refused, but is in the list")
         unexpected = sorted(set(times) - {*self.acknowledged, *self.unknown})
         if unexpected:
-            raise InvariantViolated(f"exactly once: no client has added {unexpected[0]!r}")
+            raise PropertyViolated("exactly once", f"no client has added {unexpected[0]!r}")
 
 
 class BuiltinWorkload:
@@ -260,9 +260,10 @@ class BuiltinWorkload:
             KeyValueModel(), self.history, timeout=CHECK_SECONDS, memory_bytes=CHECK_BYTES
         )
         if verdict.outcome is Outcome.VIOLATION:
-            raise InvariantViolated(
-                f"linearizability: the history of {len(self.history)} operations on the "
-                f"key-value store is wrong: {verdict.reason}"
+            raise PropertyViolated(
+                "linearizability",
+                f"the history of {len(self.history)} operations on the "
+                f"key-value store is wrong: {verdict.reason}",
             )
         world.counts["history undecided"] += verdict.outcome is Outcome.UNDECIDED
 
@@ -280,7 +281,7 @@ class BuiltinWorkload:
             (self.ledger.unknown if is_unknown else self.ledger.refused).append(text)
         else:
             if item.text != text:
-                raise InvariantViolated(f"exactly once: {text!r} was answered with {item!r}")
+                raise PropertyViolated("exactly once", f"{text!r} was answered with {item!r}")
             self.ledger.acknowledged.append(text)
 
     async def _read(self, client: Client) -> None:
@@ -296,8 +297,8 @@ class BuiltinWorkload:
         texts = {item.text for item in items}
         missing = [t for t in self.ledger.acknowledged[:acknowledged] if t not in texts]
         if missing:
-            raise InvariantViolated(
-                f"linearizability: a read began after {missing[0]!r} was added, but lacks it"
+            raise PropertyViolated(
+                "linearizability", f"a read began after {missing[0]!r} was added, but lacks it"
             )
 
     async def _complete(self, client: Client) -> None:
@@ -307,8 +308,8 @@ class BuiltinWorkload:
             await todo.complete(item_id, by=client.name)
         except NoSuchItem as error:
             if error.item_id != item_id:
-                raise InvariantViolated(
-                    f"wrong error: item {item_id} was requested, but the error is: {error}"
+                raise PropertyViolated(
+                    "wrong error", f"item {item_id} was requested, but the error is: {error}"
                 ) from error
             self.ledger.declared_failures += 1
         except LiferaftError as error:
@@ -455,10 +456,10 @@ class UserWorkload:
             self._outcomes["without an answer"] += 1
             return False
         except AssertionError as error:
-            raise InvariantViolated(f"workload: {error!r}") from error
+            raise PropertyViolated("workload", f"{error!r}") from error
         except Exception as error:
             if not self._is_declared(error):
-                raise InvariantViolated(f"workload: unexpected exception {error!r}") from error
+                raise PropertyViolated("workload", f"unexpected exception {error!r}") from error
             self._outcomes["raised by the class"] += 1
         else:
             self._outcomes["acknowledged"] += 1
@@ -487,10 +488,10 @@ class UserWorkload:
                 is_kept = invariant(instance) is not False
             except Exception as error:
                 name = getattr(invariant, "__name__", repr(invariant))
-                raise InvariantViolated(f"{name}: {node_id}: {error!r}") from error
+                raise PropertyViolated(name, f"{node_id}: {error!r}") from error
             if not is_kept:
                 name = getattr(invariant, "__name__", repr(invariant))
-                raise InvariantViolated(f"{name}: it is false on {node_id}")
+                raise PropertyViolated(name, f"it is false on {node_id}")
 
     def _is_declared(self, error: Exception) -> bool:
         methods = Interface.of(self._target).methods.values()

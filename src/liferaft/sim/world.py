@@ -51,6 +51,7 @@ from liferaft.sim.checks.membership import MembershipTracker, Programs
 from liferaft.sim.checks.releases import TALLY, ReleasedMachine, Releases
 from liferaft.sim.checks.replicas import CheckedMachine, ReplicaChecker
 from liferaft.sim.checks.safety import SafetyChecker
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.fault_log import FaultLog, note
 from liferaft.sim.environment.faulty_disk import FaultyDisk
@@ -284,7 +285,7 @@ class World:
             return False
         if node_id in self._excluded:
             verdict = self._excluded[node_id]
-            self.violate(InvariantViolated(f"lasting exclusion: {node_id} runs after: {verdict}"))
+            self.violate(PropertyViolated("lasting exclusion", f"{node_id} runs after: {verdict}"))
         if self.damage.is_damaged(node_id):
             self.marks.hit("a node starts correctly on a damaged disk")
         self.fault_log.end(node_id, "down")
@@ -534,7 +535,7 @@ class World:
         """Record a violation if a running node has found that the replicas differ."""
         for node in () if self.may_differ or self.violations else self.nodes.values():
             if node.is_running and node.comparison.difference:
-                self.violate(InvariantViolated(f"equal replicas: {node.comparison.difference}"))
+                self.violate(PropertyViolated("equal replicas", f"{node.comparison.difference}"))
 
     def violate(self, violation: Exception) -> None:
         """Record a violation. The run ends and reports the first one."""

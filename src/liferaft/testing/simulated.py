@@ -13,13 +13,14 @@ from typing import Any, Final, Self, TypeVar
 
 from typing_extensions import TypeForm
 
-from liferaft.errors import ConfigurationError, InvariantViolated, LiferaftError, NoLeader
+from liferaft.errors import ConfigurationError, LiferaftError, NoLeader
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.connection import ClientConnection
 from liferaft.rpc.context.reads import Reads, read_mode_metadata, read_mode_suffix
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
 from liferaft.sim.checks.replicas import compare_replicas
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.sim.run import behind
@@ -228,7 +229,7 @@ class SimulatedCluster:
         while lagging := self._lagging():
             if self.now > deadline:
                 names = ", ".join(lagging)
-                raise InvariantViolated(f"progress: {names} did not catch up in {timeout:g} s")
+                raise PropertyViolated("progress", f"{names} did not catch up in {timeout:g} s")
             await asyncio.sleep(POLL_INTERVAL)
         digests = self.digests()
         if len(set(digests.values())) != 1:

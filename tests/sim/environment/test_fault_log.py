@@ -3,7 +3,7 @@
 import pytest
 
 from liferaft.errors import InvariantViolated
-from liferaft.sim.environment.fault_log import FaultLog, note
+from liferaft.sim.environment.fault_log import Cut, FaultLog, note
 from liferaft.sim.faults.schedule import draw_schedule
 from liferaft.sim.options import FaultStep, SimulationOptions
 from liferaft.sim.run import SimulationFailed, simulate
@@ -54,10 +54,10 @@ def test_a_pause_lasts_as_long_as_its_fault() -> None:
 def test_a_cut_names_its_direction() -> None:
     fault_log, _ = recorded("one-way cut")
     (fault,) = fault_log.faults
-    source, arrow, target = fault.notes[0].split()
+    cut = fault.notes[0]
 
-    assert "→" == arrow
-    assert source != target
+    assert isinstance(cut, Cut)
+    assert cut.source != cut.target
 
 
 class AlwaysFails(BuiltinWorkload):

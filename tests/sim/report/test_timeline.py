@@ -66,7 +66,8 @@ class Recorded:
             run_seed(seed, options, observers=(recorder,), fault_log=self.fault_log)
         except SimulationFailed as failure:
             self.failure = failure
-            summary = RunSummary(seed, failure.command, failure.violation)
+            violated = failure.violated_property
+            summary = RunSummary(seed, failure.command, failure.violation, violated=violated)
         self.text = render_page(summary, self.transitions, self.fault_log)
         self.data = Page(self.text).data
 
@@ -168,7 +169,7 @@ def test_elections_are_among_the_events_in_the_order_of_time(run: Recorded) -> N
     events = run.data["events"]
     leaders = [f"{t.nid} leads term {t.term}" for t in run.transitions if t.name == "BecomeLeader"]
 
-    assert leaders == [text for _, kind, _, text in events if kind == "election"]
+    assert leaders == [text for _, kind, _, text, _ in events if kind == "election"]
     assert [event[0] for event in events] == sorted(event[0] for event in events)
 
 
@@ -181,6 +182,7 @@ def test_the_page_of_a_failed_run_names_the_violation_and_its_time(failed: Recor
     (told,) = (event for event in failed.data["events"] if event[1] == "violation")
 
     assert failed.failure.violation == failed.data["violation"] == told[3]
+    assert failed.failure.violated_property == failed.data["violated"]
     assert failed.failure.command == failed.data["command"]
     assert 0 < failed.data["violatedAt"] == told[0] <= failed.data["end"]
 

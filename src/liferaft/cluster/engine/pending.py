@@ -179,9 +179,7 @@ class Changes:
     def rejected(self, effect: ChangeRejected) -> None:
         """Reject the oldest requested change."""
         hint = f"; {effect.leader} does" if effect.leader else ""
-        is_elsewhere = "does not lead" in effect.reason
-        text = effect.reason + (hint if is_elsewhere else "")
-        _fail(self._asked.popleft(), ChangeRefused(text))
+        _fail(self._asked.popleft(), ChangeRefused(effect.reason + hint))
 
     def configuration_changed(self, effect: ConfigurationChanged) -> None:
         """Complete the waiting membership changes once their final configuration is committed."""

@@ -135,8 +135,8 @@ class Watch(Generic[ResultT]):
                 )
             )
         except NoSuchObject as error:
-            if self._watched.name not in str(error):
-                raise
+            # If the server has lost the whole object, this raises the failure of the connection.
+            await connection.wait_bound()
             raise UsageError(
                 f"cannot watch {connection.interface.name}.{self._method.name}; nothing was"
                 " executed. liferaft.watch needs a @liferaft.query method of a replicated object."

@@ -144,7 +144,8 @@ class _Writer:
         """Return `Failure.fields` and `Failure.details`."""
         notes = [_sendable(str(note)) for note in vars(error).get("__notes__", ())]
         # Drop the note with an earlier server's traceback: the new traceback includes it.
-        details = _Details(notes=[note for note in notes if not note.startswith(_TRACEBACK_TITLE)])
+        earlier = _sendable(_traceback_note(str(vars(error).get(_TRACEBACK, ""))))
+        details = _Details(notes=[note for note in notes if note != earlier])
         if type(error) is not codec.cls and type(error) in _BUILT_IN.values():
             details.built_in = type(error).__name__
         self._add_nested(_CAUSE, error.__cause__, details)
@@ -306,10 +307,14 @@ def _recreate(
     vars(error)[_TRACEBACK] = failure.traceback
     # Add the remote traceback as a note, which Python prints below the local traceback.
     if failure.traceback:
-        details.notes.append(_TRACEBACK_TITLE + failure.traceback.rstrip())
+        details.notes.append(_traceback_note(failure.traceback))
     if details.notes:
         vars(error)["__notes__"] = details.notes
     return error
+
+
+def _traceback_note(traceback: str) -> str:
+    return _TRACEBACK_TITLE + traceback.rstrip()
 
 
 def _create(cls: Any, args: tuple[Any, ...], attributes: Mapping[str, Any]) -> BaseException:

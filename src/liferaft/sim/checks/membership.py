@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from liferaft.cluster.members.envelope import LEVEL
-from liferaft.errors import InvariantViolated
 from liferaft.raft.configuration import members
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import ConfigurationChanged, Effect, TransferEnded
 from liferaft.raft.types import Configuration, NodeId
+from liferaft.sim.checks.violation import PropertyViolated
 
 MEMBER_MARKS: Final = (
     "a member is added",
@@ -168,6 +168,6 @@ class Programs:
         self._hit("a protocol level comes into use")
         behind = [name for name in members(configuration) if self._run.get(name, LEVEL) < level]
         if behind:
-            raise InvariantViolated(
-                f"upgrade: the cluster uses level {level}, which {', '.join(behind)} never ran"
+            raise PropertyViolated(
+                "upgrade", f"the cluster uses level {level}, which {', '.join(behind)} never ran"
             )

@@ -5,10 +5,10 @@ from typing import Any, Final, NamedTuple
 
 from typing_extensions import override
 
-from liferaft.errors import InvariantViolated
 from liferaft.raft.types import Entry, NodeId
 from liferaft.replicated.command import CommandKind, unpack
 from liferaft.replicated.machine import ReplicatedMachine
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.tally import Tally
 
 TALLY: Final = "Tally"
@@ -50,8 +50,8 @@ class Releases:
         """Check that a node has not replayed a command in an environment that is newer than it."""
         if environment > self._newest_at.setdefault(index, self.target.environment):
             self._violate(
-                InvariantViolated(
-                    f"same environment: {node_id} replayed entry {index} in a new one"
+                PropertyViolated(
+                    "same environment", f"{node_id} replayed entry {index} in a new one"
                 )
             )
 
@@ -59,12 +59,13 @@ class Releases:
         """Check a replica that has applied all entries, after the deployment has ended."""
         for key, total in self.receipts.items():
             if tally.receipts.get(key) != total:
-                raise InvariantViolated(
-                    f"same code: {key!r} was answered with {total}, but the state has"
-                    f" {tally.receipts.get(key)}"
+                raise PropertyViolated(
+                    "same code",
+                    f"{key!r} was answered with {total}, but the state has"
+                    f" {tally.receipts.get(key)}",
                 )
         if tally.migrations not in ([], [self.target.cls.liferaft_version]):
-            raise InvariantViolated(f"same code: the migrations were {tally.migrations}")
+            raise PropertyViolated("same code", f"the migrations were {tally.migrations}")
 
 
 class ReleasedMachine(ReplicatedMachine):

@@ -31,6 +31,7 @@ from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.rpc.wire.frames import Call, Reply
 from liferaft.sim.checks.set_order import SetOrder
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.transport.frames import joined
 
 COPIES_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -73,9 +74,9 @@ class Difference(NamedTuple):
     other: str
 
     def report(self, nodes: tuple[str, str], when: str = "") -> str:
-        """Return the text of the violation, with one line for the value of each node."""
+        """Return the difference as text, with one line for the value of each node."""
         values = f"\n  {nodes[0]}: {self.one}\n  {nodes[1]}: {self.other}"
-        return f"equal replicas: {self.path} differs{when}{values}"
+        return f"{self.path} differs{when}{values}"
 
 
 def compare_replicas(replicas: Mapping[NodeId, Mapping[str, object]]) -> InvariantViolated:
@@ -84,11 +85,12 @@ def compare_replicas(replicas: Mapping[NodeId, Mapping[str, object]]) -> Invaria
     for other in others:
         found = _difference("", _state_of(replicas[first]), _state_of(replicas[other]))
         if found:
-            return InvariantViolated(found.report((first, other)))
-    return InvariantViolated(
-        "equal replicas: the objects are equal, but the stored replies or the client sessions"
+            return PropertyViolated("equal replicas", found.report((first, other)))
+    return PropertyViolated(
+        "equal replicas",
+        "the objects are equal, but the stored replies or the client sessions"
         " differ, or the timers do. Check that the results, exceptions and timers of all commands"
-        " are deterministic."
+        " are deterministic.",
     )
 
 
@@ -107,11 +109,11 @@ class ReplicaChecker:
         is_affordable = self._checked_bytes < CHECKED_BYTES_MAX or number % SPARSE == 0
         return is_affordable and not self._has_failed
 
-    def fail(self, text: str) -> None:
+    def fail(self, name: str, detail: str) -> None:
         """Report a violation, if it is the first one."""
         if not self._has_failed:
             self._has_failed = True
-            self._violate(InvariantViolated(text))
+            self._violate(PropertyViolated(name, detail))
 
     def copy(self, state: object) -> bytes | None:
         """Return a copy of a state; None if it has none, for example with a custom codec."""
@@ -146,7 +148,7 @@ class ReplicaChecker:
         first, expected = self._copies[key]
         if copy != expected and (found := _difference("", pickle.loads(expected), state)):  # noqa: S301
             nodes = first, f"{node_id} after a restart" if node_id == first else node_id
-            self.fail(f"{found.report(nodes, when())}\n{advice}")
+            self.fail("equal replicas", f"{found.report(nodes, when())}\n{advice}")
         return False
 
 
@@ -209,7 +211,7 @@ class CheckedMachine(ReplicatedMachine):
                 pass
         except ConfigurationError as error:
             after = _entry_text(entry, self._timers_run)
-            self._checker.fail(f"storable state: after {after}, {error}")
+            self._checker.fail("storable state", f"after {after}, {error}")
 
     @override
     def execute_query(self, call: Call) -> CallFrame:
@@ -236,9 +238,10 @@ class CheckedMachine(ReplicatedMachine):
             first, _result_in(self._query(call, is_changed=False))
         ):
             self._checker.fail(
-                f"equal replicas: the result of the query {_query_text(call)} depends on the order"
+                "equal replicas",
+                f"the result of the query {_query_text(call)} depends on the order"
                 f" of a set\n  one node: {_shown(first)}\n  another: {_shown(other)}\nSort the set,"
-                " or return it as a set."
+                " or return it as a set.",
             )
 
     def _check_unchanged(self, call: Call, before: bytes | None) -> None:
@@ -248,8 +251,9 @@ class CheckedMachine(ReplicatedMachine):
         if found := _difference("", pickle.loads(before), state):  # noqa: S301 - our own bytes
             report = found.report(("before", "after"), f" after the query {_query_text(call)}")
             self._checker.fail(
+                "equal replicas",
                 f"{report}\nA query runs on one node only, so it must not change the state. Make"
-                " the method a command."
+                " the method a command.",
             )
 
 

@@ -53,7 +53,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from liferaft.errors import InvariantViolated
 from liferaft.raft.config import work_seconds
 from liferaft.raft.configuration import decoded
 from liferaft.raft.core import RaftCore
@@ -88,6 +87,7 @@ from liferaft.raft.messages import (
 from liferaft.raft.quorum import quorum_reached
 from liferaft.raft.state import Leader, RaftState, Role
 from liferaft.raft.types import CONFIGURATION, Configuration, Entry, HardState, NodeId
+from liferaft.sim.checks.violation import PropertyViolated
 
 
 class LogMatching:
@@ -119,9 +119,10 @@ class LogMatching:
         for entry in entries:
             seen = (previous_term, entry.data)
             if self._seen.setdefault((entry.index, entry.term), seen) != seen:
-                raise InvariantViolated(
-                    f"log matching: entry {entry.index} of term {entry.term} on {node_id} differs "
-                    "from the one on another node, or follows a different entry"
+                raise PropertyViolated(
+                    "log matching",
+                    f"entry {entry.index} of term {entry.term} on {node_id} differs "
+                    "from the one on another node, or follows a different entry",
                 )
             previous_term = entry.term
             if entry.kind == CONFIGURATION:
@@ -287,9 +288,10 @@ def check_read(node_id: NodeId, node: NodeHistory, effect: ReadReady) -> None:
     for read_id in effect.read_ids:
         committed_index = node.asked.pop(read_id)
         if effect.index < committed_index:
-            raise InvariantViolated(
-                f"read: {node_id} reads at index {effect.index}, but {committed_index} was known "
-                "as committed when the read began"
+            raise PropertyViolated(
+                "read",
+                f"{node_id} reads at index {effect.index}, but {committed_index} was known "
+                "as committed when the read began",
             )
 
 
@@ -305,15 +307,16 @@ def check_confirmed(node_id: NodeId, node: NodeHistory, state: RaftState, messag
         index = message.match_index
         is_in_log = log.base_index < index <= log.last_index
         if is_in_log and not node.may_have(index, log.term_at(index)):
-            raise InvariantViolated(
-                f"persisted: {node_id} confirms entry {index}, which is not on its disk"
+            raise PropertyViolated(
+                "persisted", f"{node_id} confirms entry {index}, which is not on its disk"
             )
     elif type(message) is RequestVoteReply and message.is_granted and not message.is_prevote:
         said = HardState(message.term, message.target)
         if node.promised != said:
-            raise InvariantViolated(
-                f"persisted: {node_id} votes for {message.target} in term {message.term}, but "
-                f"{node.promised!r} is on its disk"
+            raise PropertyViolated(
+                "persisted",
+                f"{node_id} votes for {message.target} in term {message.term}, but "
+                f"{node.promised!r} is on its disk",
             )
 
 
@@ -321,13 +324,15 @@ def check_hard_state(node_id: NodeId, node: NodeHistory, now: HardState) -> None
     """Raise `InvariantViolated` if the term decreased, or the vote changed within a term."""
     before = node.hard_state
     if now.current_term < before.current_term:
-        raise InvariantViolated(
-            f"monotonic term: {node_id} went back from {before.current_term} to {now.current_term}"
+        raise PropertyViolated(
+            "monotonic term",
+            f"{node_id} went back from {before.current_term} to {now.current_term}",
         )
     if now.current_term == before.current_term and before.voted_for not in (None, now.voted_for):
-        raise InvariantViolated(
-            f"one vote: {node_id} voted for {before.voted_for} and {now.voted_for} in term "
-            f"{now.current_term}"
+        raise PropertyViolated(
+            "one vote",
+            f"{node_id} voted for {before.voted_for} and {now.voted_for} in term "
+            f"{now.current_term}",
         )
     node.hard_state = now
 
@@ -349,19 +354,21 @@ def check_kept(
     _check_hard_state_kept(node_id, node, state.hard_state)
     covered = 0 if state.snapshot is None else state.snapshot.index
     if covered < node.covered != node.damaged_index:
-        raise InvariantViolated(
-            f"kept promise: {node_id} had stored a snapshot up to index {node.covered}, but "
-            f"starts with one up to {covered}"
+        raise PropertyViolated(
+            "kept promise",
+            f"{node_id} had stored a snapshot up to index {node.covered}, but "
+            f"starts with one up to {covered}",
         )
     overwritten = [write.entries[0].index for write in (*node.pending, *writes) if write.entries]
     kept = min([len(node.stored), *(index - 1 for index in overwritten)])
     log = state.log
     wanted = list(committed_terms[log.base_index : covered])
     if terms_of(log)[: len(wanted)] != wanted:
-        raise InvariantViolated(
-            f"log matching: {node_id} starts with a snapshot up to index {covered} and a log after "
+        raise PropertyViolated(
+            "log matching",
+            f"{node_id} starts with a snapshot up to index {covered} and a log after "
             f"index {log.base_index} of terms {runs_of(terms_of(log))}, but the committed terms "
-            f"are {runs_of(wanted)}"
+            f"are {runs_of(wanted)}",
         )
     if node.is_unknown:
         node.is_unknown = False
@@ -383,8 +390,8 @@ def _check_hard_state_kept(node_id: NodeId, node: NodeHistory, now: HardState) -
         now.current_term == promised.current_term and promised.voted_for in (None, now.voted_for)
     )
     if not is_kept:
-        raise InvariantViolated(
-            f"kept promise: {node_id} had stored {promised!r}, but starts with {now!r}"
+        raise PropertyViolated(
+            "kept promise", f"{node_id} had stored {promised!r}, but starts with {now!r}"
         )
 
 
@@ -403,9 +410,10 @@ def _check_discarded_log(
     """After a node discarded its log, check that the new log follows a committed snapshot."""
     base, term = log.base_index, log.runs[0].term
     if base != covered or committed_terms[base - 1 : base] != [term]:
-        raise InvariantViolated(
-            f"kept promise: {node_id} starts with a log after entry {base} of term {term}, which "
-            f"it had not stored, and a snapshot up to index {covered}"
+        raise PropertyViolated(
+            "kept promise",
+            f"{node_id} starts with a log after entry {base} of term {term}, which "
+            f"it had not stored, and a snapshot up to index {covered}",
         )
 
 
@@ -415,9 +423,10 @@ def _check_log_kept(node_id: NodeId, node: NodeHistory, log: RaftLog, kept: int)
     if len(held) < len(wanted) or any(
         want not in (ANY_TERM, have) for want, have in zip(wanted, held, strict=False)
     ):
-        raise InvariantViolated(
-            f"kept promise: {node_id} had stored {kept} entries of terms {runs_of(wanted)}, but "
-            f"starts with {log.last_index} of terms {runs_of(held)}"
+        raise PropertyViolated(
+            "kept promise",
+            f"{node_id} had stored {kept} entries of terms {runs_of(wanted)}, but "
+            f"starts with {log.last_index} of terms {runs_of(held)}",
         )
 
 
@@ -429,14 +438,16 @@ def check_stored(node_id: NodeId, node: NodeHistory, log: RaftLog) -> None:
         if write.entries and write.entries[0].index < overwritten:
             overwritten = write.entries[0].index
     if index > len(stored) or index >= overwritten:
-        raise InvariantViolated(
-            f"stored: {node_id} regards {index} entries as stored, but {len(stored)} are, and "
-            f"those from index {overwritten} on are being overwritten"
+        raise PropertyViolated(
+            "stored",
+            f"{node_id} regards {index} entries as stored, but {len(stored)} are, and "
+            f"those from index {overwritten} on are being overwritten",
         )
     if index > log.base_index and stored[index - 1] != log.term_at(index):
-        raise InvariantViolated(
-            f"stored: {node_id} regards entry {index} of term {log.term_at(index)} as stored, but "
-            f"the stored one is of term {stored[index - 1]}"
+        raise PropertyViolated(
+            "stored",
+            f"{node_id} regards entry {index} of term {log.term_at(index)} as stored, but "
+            f"the stored one is of term {stored[index - 1]}",
         )
 
 
@@ -447,14 +458,16 @@ def check_restored(
     snapshot = effect.snapshot
     index, term = snapshot.index, snapshot.term
     if index <= node.applied_index:
-        raise InvariantViolated(
-            f"a snapshot never rolls back: {node_id} has applied {node.applied_index} entries, "
-            f"and restores a snapshot up to index {index}"
+        raise PropertyViolated(
+            "a snapshot never rolls back",
+            f"{node_id} has applied {node.applied_index} entries, "
+            f"and restores a snapshot up to index {index}",
         )
     if committed_terms[index - 1 : index] != [term]:
-        raise InvariantViolated(
-            f"state machine safety: {node_id} restores a snapshot up to entry {index} of term "
-            f"{term}, which is not committed"
+        raise PropertyViolated(
+            "state machine safety",
+            f"{node_id} restores a snapshot up to entry {index} of term "
+            f"{term}, which is not committed",
         )
     node.applied_index = index
     if effect.keeps_log:
@@ -462,9 +475,10 @@ def check_restored(
     being_written = [write.entries[0].index for write in node.pending if write.entries]
     is_met = len(node.stored) >= index and node.stored[index - 1] == term
     if is_met and all(first > index for first in being_written):
-        raise InvariantViolated(
-            f"kept promise: {node_id} discards its log of {len(node.stored)} entries, which "
-            f"contains entry {index} of term {term}"
+        raise PropertyViolated(
+            "kept promise",
+            f"{node_id} discards its log of {len(node.stored)} entries, which "
+            f"contains entry {index} of term {term}",
         )
     node.stored = [ANY_TERM] * index
     node.pending = deque(replace(write, entries=()) for write in node.pending)
@@ -473,8 +487,8 @@ def check_restored(
 def check_members(node_id: NodeId, core: RaftCore, expected: Configuration) -> None:
     """Check that a node uses the configuration in its log."""
     if core.configuration != expected:
-        raise InvariantViolated(
-            f"members: {node_id} uses {core.configuration}, but its log names {expected}"
+        raise PropertyViolated(
+            "members", f"{node_id} uses {core.configuration}, but its log names {expected}"
         )
 
 
@@ -482,9 +496,10 @@ def check_won(node_id: NodeId, core: RaftCore, granted: AbstractSet[NodeId]) -> 
     """Check that these votes are enough to elect a leader."""
     for voters in _majorities(core.configuration):
         if 2 * len(granted & set(voters)) <= len(voters):
-            raise InvariantViolated(
-                f"won votes: {node_id} leads term {core.current_term} with the votes of "
-                f"{sorted(granted)}, which are no majority of {len(voters)} voters"
+            raise PropertyViolated(
+                "won votes",
+                f"{node_id} leads term {core.current_term} with the votes of "
+                f"{sorted(granted)}, which are no majority of {len(voters)} voters",
             )
 
 
@@ -508,9 +523,10 @@ def check_counted(
         was_counted = _has_quorum(core, named_at, before, nodes)
         is_counted = (is_counted and was_counted) or _has_quorum(core, index, before, nodes)
     if not is_counted:
-        raise InvariantViolated(
-            f"quorum: {node_id} leads term {core.current_term} and commits entry {index}, which "
-            f"is not stored by a quorum of {core.configuration}"
+        raise PropertyViolated(
+            "quorum",
+            f"{node_id} leads term {core.current_term} and commits entry {index}, which "
+            f"is not stored by a quorum of {core.configuration}",
         )
 
 
@@ -563,9 +579,10 @@ def check_contact(node: NodeHistory, core: RaftCore, events: Sequence[Event]) ->
     work = 2 * work_seconds(state.log.tail_bytes)
     node.contact_until = contact + 2 * state.config.election_timeout + work
     if now >= node.contact_until:
-        raise InvariantViolated(
-            f"check-quorum: {state.node_id} leads term {state.current_term} at {now:.3f} s of its "
-            f"clock, but last received answers from a quorum at {contact:.3f} s"
+        raise PropertyViolated(
+            "check-quorum",
+            f"{state.node_id} leads term {state.current_term} at {now:.3f} s of its "
+            f"clock, but last received answers from a quorum at {contact:.3f} s",
         )
 
 
@@ -689,9 +706,10 @@ class SafetyChecker:
             check_restored(node_id, node, effect, self._committed_terms)
             self._are_members_due = True
         elif isinstance(effect, Compact) and effect.index > node.covered:
-            raise InvariantViolated(
-                f"compacted: {node_id} drops its log up to index {effect.index}, but its snapshot "
-                f"covers only the entries up to {node.covered}"
+            raise PropertyViolated(
+                "compacted",
+                f"{node_id} drops its log up to index {effect.index}, but its snapshot "
+                f"covers only the entries up to {node.covered}",
             )
 
     def _check_members(self, node_id: NodeId, core: RaftCore) -> None:
@@ -724,9 +742,10 @@ class SafetyChecker:
         earliest = max(node.hard_state.current_term, 1)
         logs = [self._led_logs.get(t) for t in range(earliest, core.current_term + 1)]
         if None not in logs and terms not in [log[first - 1 : last] for log in logs if log]:
-            raise InvariantViolated(
-                f"its leader's log: {node_id} writes entries {first} to {last} of terms "
-                f"{runs_of(terms)} in term {core.current_term}, which are not in its leader's log"
+            raise PropertyViolated(
+                "its leader's log",
+                f"{node_id} writes entries {first} to {last} of terms "
+                f"{runs_of(terms)} in term {core.current_term}, which are not in its leader's log",
             )
 
     def _note_last_own(self, node: NodeHistory, entries: Sequence[Entry]) -> None:
@@ -749,18 +768,20 @@ class SafetyChecker:
             node.led_term = core.current_term
             return
         if core.state.hard_state.current_term != node.led_term:
-            raise InvariantViolated(
-                f"one term, one leader's role: {node_id} was elected in term {node.led_term} and "
-                f"still leads in term {core.current_term}"
+            raise PropertyViolated(
+                "one term, one leader's role",
+                f"{node_id} was elected in term {node.led_term} and "
+                f"still leads in term {core.current_term}",
             )
         rewritten = core.state.log.last_index < node.last_index
         for effect in effects:
             if type(effect) is Persist and effect.entries:
                 rewritten |= effect.entries[0].index <= node.last_index
         if rewritten:
-            raise InvariantViolated(
-                f"leader append-only: {node_id} leads term {core.current_term} and has rewritten "
-                f"its log of {node.last_index} entries"
+            raise PropertyViolated(
+                "leader append-only",
+                f"{node_id} leads term {core.current_term} and has rewritten "
+                f"its log of {node.last_index} entries",
             )
 
     def _check_new_leader(self, node_id: NodeId, node: NodeHistory, core: RaftCore) -> None:
@@ -776,10 +797,11 @@ class SafetyChecker:
         log = core.state.log
         held, wanted = terms_of(log), self._committed_terms[log.base_index : required]
         if held[: len(wanted)] != wanted:
-            raise InvariantViolated(
-                f"leader completeness: {node_id} leads term {term} with "
+            raise PropertyViolated(
+                "leader completeness",
+                f"{node_id} leads term {term} with "
                 f"{log.last_index} entries of terms {runs_of(held)}, but lacks some of the first "
-                f"{required} committed entries, of terms {runs_of(wanted)}"
+                f"{required} committed entries, of terms {runs_of(wanted)}",
             )
 
     def _note_leader(self, node_id: NodeId, term: int) -> None:
@@ -788,8 +810,8 @@ class SafetyChecker:
             self._leaders[term] = node_id
             self.elections += 1
         elif leader != node_id:
-            raise InvariantViolated(
-                f"election safety: {leader} and {node_id} both lead in term {term}"
+            raise PropertyViolated(
+                "election safety", f"{leader} and {node_id} both lead in term {term}"
             )
 
     def _check_commit(self, node_id: NodeId, node: NodeHistory, core: RaftCore) -> None:
@@ -797,31 +819,35 @@ class SafetyChecker:
         state, committed = core.state, self._committed_terms
         log, commit_index = state.log, state.commit_index
         if commit_index < node.commit_index:
-            raise InvariantViolated(
-                f"monotonic commit: {node_id} went back from {node.commit_index} to {commit_index}"
+            raise PropertyViolated(
+                "monotonic commit",
+                f"{node_id} went back from {node.commit_index} to {commit_index}",
             )
         node.commit_index = commit_index
         known = min(commit_index, len(committed))
         base_index = log.base_index
         if base_index > len(committed):
-            raise InvariantViolated(
-                f"state machine safety: the log of {node_id} begins after index {base_index}, but "
-                f"only {len(committed)} entries are known as committed"
+            raise PropertyViolated(
+                "state machine safety",
+                f"the log of {node_id} begins after index {base_index}, but "
+                f"only {len(committed)} entries are known as committed",
             )
         if known and known >= base_index and log.term_at(known) != committed[known - 1]:
-            raise InvariantViolated(
-                f"state machine safety: entry {known} is committed with term "
+            raise PropertyViolated(
+                "state machine safety",
+                f"entry {known} is committed with term "
                 f"{log.term_at(known)} on {node_id}, and with term {committed[known - 1]} on "
-                "another node"
+                "another node",
             )
         is_leader = type(state.role) is Leader and node.role is state.role
         if commit_index > known:
             committed += [log.term_at(index) for index in range(known + 1, commit_index + 1)]
             self._committed_in[state.current_term] = commit_index
             if is_leader and log.term_at(commit_index) != core.current_term:
-                raise InvariantViolated(
-                    f"own term: {node_id} leads term {core.current_term} and commits entry "
-                    f"{commit_index} of term {log.term_at(commit_index)} by counting replicas"
+                raise PropertyViolated(
+                    "own term",
+                    f"{node_id} leads term {core.current_term} and commits entry "
+                    f"{commit_index} of term {log.term_at(commit_index)} by counting replicas",
                 )
         if is_leader and node.members is not None:
             check_counted(node_id, core, node, self._nodes)
@@ -829,22 +855,22 @@ class SafetyChecker:
     def _check_applied(self, node_id: NodeId, node: NodeHistory, entries: Sequence[Entry]) -> None:
         first, last = entries[0].index, entries[-1].index
         if first != node.applied_index + 1 or last - first + 1 != len(entries):
-            raise InvariantViolated(
-                f"state machine safety: {node_id} applies entries {first} to {last} after entry "
-                f"{node.applied_index}"
+            raise PropertyViolated(
+                "state machine safety",
+                f"{node_id} applies entries {first} to {last} after entry {node.applied_index}",
             )
         node.applied_index = last
         seen = self._applied[first - 1 : last]
         if seen != list(entries[: len(seen)]):
             for entry, other in zip(entries, seen, strict=False):
                 if entry != other:
-                    raise InvariantViolated(
-                        f"state machine safety: {node_id} applies {entry!r}, another node "
-                        f"applied {other!r}"
+                    raise PropertyViolated(
+                        "state machine safety",
+                        f"{node_id} applies {entry!r}, another node applied {other!r}",
                     )
         if first > len(self._applied) + 1:
-            raise InvariantViolated(
-                f"state machine safety: {node_id} applies entry {first}, but no node has applied "
-                "the one before it"
+            raise PropertyViolated(
+                "state machine safety",
+                f"{node_id} applies entry {first}, but no node has applied the one before it",
             )
         self._applied += entries[len(seen) :]

@@ -18,6 +18,13 @@ from liferaft.sim.environment.loop import running_loop
 Condition = Literal["down", "paused"]
 
 
+class Cut(msgspec.Struct, frozen=True):
+    """A direction in which a fault drops all frames."""
+
+    source: str
+    target: str
+
+
 class FaultSpan(msgspec.Struct):
     """One injected fault. `end` is None while it is active; `notes` name the affected nodes.
 
@@ -29,7 +36,7 @@ class FaultSpan(msgspec.Struct):
     family: str
     begin: float
     end: float | None = None
-    notes: list[str] = msgspec.field(default_factory=list)
+    notes: list[str | Cut] = msgspec.field(default_factory=list)
 
 
 class NodeSpan(msgspec.Struct):
@@ -45,11 +52,11 @@ class NodeSpan(msgspec.Struct):
 _fault: ContextVar[FaultSpan | None] = ContextVar("liferaft_simulated_fault", default=None)
 
 
-def note(text: str) -> None:
+def note(affected: str | Cut) -> None:
     """Add a note to the fault that the current task is executing, if any. Skip duplicates."""
     fault = _fault.get()
-    if fault is not None and fault.end is None and text not in fault.notes:
-        fault.notes.append(text)
+    if fault is not None and fault.end is None and affected not in fault.notes:
+        fault.notes.append(affected)
 
 
 class FaultLog:

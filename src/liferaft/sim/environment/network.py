@@ -24,7 +24,7 @@ from typing import Final, Protocol
 import msgspec
 
 from liferaft.errors import AddressError, ConnectionLost, LiferaftError, Unreachable
-from liferaft.sim.environment.fault_log import note
+from liferaft.sim.environment.fault_log import Cut, note
 from liferaft.sim.environment.loop import SimulatedMachine, running_loop
 from liferaft.transport.address import Address
 from liferaft.transport.base import (
@@ -148,7 +148,7 @@ class SimulatedNetwork:
         """
         self.cuts.update(directions)
         for source, target in directions:
-            note(f"{source} → {target}")
+            note(Cut(source, target))
         pending = [directions]
 
         def undo() -> None:

@@ -14,9 +14,9 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from liferaft.errors import InvariantViolated
 from liferaft.raft.types import NodeId
 from liferaft.sim.checks.releases import TALLY, Release
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.faults.process import restart
 from liferaft.sim.options import FaultStep, SimulationOptions
 from liferaft.sim.tally import CompatibleTally, EditedTally, NewTally, Tally
@@ -116,7 +116,9 @@ async def finish_deployment(world: World) -> None:
             world.counts["a state that differs is accepted"] += 1
             machine.accepts_changed_code = True
         await _wait_until_applying(world)
-    raise InvariantViolated("progress: nodes apply no entries although the operator has intervened")
+    raise PropertyViolated(
+        "progress", "nodes apply no entries although the operator has intervened"
+    )
 
 
 def _release_for(world: World, node_id: NodeId) -> Release:

@@ -16,12 +16,13 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from liferaft.errors import InvariantViolated, LiferaftError, RemoteError
+from liferaft.errors import LiferaftError, RemoteError
 from liferaft.raft.types import NodeId
 from liferaft.rpc.client.watch import watch
 from liferaft.rpc.context.reads import Reads, Within, read_mode_metadata, read_mode_suffix
 from liferaft.rpc.runtime.stub import borrowing_stub
 from liferaft.rpc.schema.interface import Interface
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.costly import COSTLY, Costly
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.faults.process import restart
@@ -156,7 +157,7 @@ async def _when_calm(kind: str, load: Load, elections_max: int, world: World, dr
     if elections > elections_max:
         problem = f"it cost {elections} elections"
     if problem:
-        raise InvariantViolated(f"one client: {kind}: {problem}")
+        raise PropertyViolated("one client", f"{kind}: {problem}")
 
 
 async def _elections_when_steady(world: World) -> int:
@@ -167,7 +168,7 @@ async def _elections_when_steady(world: World) -> int:
         await asyncio.sleep(STEADY_SECONDS)
         if leader is not None and (elections, leader) == (world.safety.elections, world.leader()):
             return elections
-    raise InvariantViolated("progress: the cluster keeps no leader after the faults ended")
+    raise PropertyViolated("progress", "the cluster keeps no leader after the faults ended")
 
 
 _LOADS: Final[Mapping[str, tuple[Load, int]]] = {

@@ -14,7 +14,8 @@ import random as random_module
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from liferaft.errors import ConfigurationError, InvariantViolated
+from liferaft.errors import ConfigurationError
+from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.faults import (
     clock,
     deployments,
@@ -142,7 +143,7 @@ class FaultInjector:
             if world.violations:
                 break
             if asyncio.get_running_loop().time() > deadline:
-                raise InvariantViolated(f"progress: {', '.join(missing)} did not start again")
+                raise PropertyViolated("progress", f"{', '.join(missing)} did not start again")
             for node_id in world.down:
                 if node_id not in world.nodes:
                     await world.start(node_id)

@@ -97,9 +97,7 @@ function fillFilter() {
 }
 
 function colourOf(event) {
-  if (event.kind !== "fault") return EVENT_COLOURS[event.kind] || "faint";
-  return faults.find((each) => each.begin === event.time && event.text.startsWith(each.kind))
-    ?.family || "faint";
+  return event.family || EVENT_COLOURS[event.kind] || "faint";
 }
 
 function fillEvents() {

@@ -68,7 +68,8 @@ export function parseRun(run) {
   const faults = run.faults.map(
     ([number, kind, family, begin, end, notes]) => ({ number, kind, family, begin, end, notes }),
   );
-  const events = run.events.map(([time, kind, node, text]) => ({ time, kind, node, text }));
+  const events = run.events.map(([time, kind, node, text, family]) =>
+    ({ time, kind, node, text, family }));
 
   return { ...run, end: Math.max(run.end, 0.001), states, messages, conditions, faults, events };
 }
@@ -577,7 +578,7 @@ export function createTimeline(canvas, tooltip = null) {
     pen.lineWidth = 2;
     line(at, OVERVIEW, at, height);
     pen.lineWidth = 1;
-    const text = `violated: ${run.violation.split(":")[0]}`;
+    const text = `violated: ${run.violated}`;
     const room = pen.measureText(text).width + 10;
     const left = at + room > width ? at - room : at;
     pen.fillRect(left, OVERVIEW + 4, room, 16);

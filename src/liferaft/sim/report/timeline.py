@@ -14,20 +14,22 @@ from typing import Final
 import msgspec
 
 from liferaft.raft.types import NodeId
-from liferaft.sim.environment.fault_log import FaultLog, FaultSpan
+from liferaft.sim.environment.fault_log import Cut, FaultLog, FaultSpan
 from liferaft.sim.report.events import TracedMessage, Transition
 
 
 class RunSummary(msgspec.Struct, frozen=True):
     """General information about the run. `violation` is empty if there was none.
 
-    `command` repeats the run; `digest` is empty if the run did not complete.
+    `command` repeats the run; `digest` is empty if the run did not complete. `violated` is the name
+    of the violated property.
     """
 
     seed: int
     command: str
     violation: str = ""
     digest: str = ""
+    violated: str = ""
 
 
 class MessageRow(msgspec.Struct, array_like=True):
@@ -84,12 +86,16 @@ class FaultRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NotableEvent(msgspec.Struct, frozen=True, array_like=True):
-    """An entry of the page's event list. `node` is -1 if it concerns the whole cluster."""
+    """An entry of the page's event list. `node` is -1 if it concerns the whole cluster.
+
+    `family` is that of a fault, and empty for other events.
+    """
 
     time: float
     kind: str
     node: int
     text: str
+    family: str = ""
 
 
 class PageData(msgspec.Struct, frozen=True, rename="camel"):
@@ -99,6 +105,7 @@ class PageData(msgspec.Struct, frozen=True, rename="camel"):
     command: str
     digest: str
     violation: str
+    violated: str
     violated_at: float | None
     end: float
     nodes: Sequence[NodeId]
@@ -153,6 +160,7 @@ def page_data(
         command=summary.command,
         digest=summary.digest,
         violation=summary.violation,
+        violated=summary.violated,
         violated_at=None if violated_at is None else _rounded(violated_at),
         end=_rounded(max(end, last)),
         nodes=nodes,
@@ -271,17 +279,18 @@ def _fault_row(fault: FaultSpan, end: float, position: dict[NodeId, int]) -> Fau
     )
 
 
-def _condensed(notes: Sequence[str], position: dict[NodeId, int]) -> list[str]:
+def _condensed(notes: Sequence[str | Cut], position: dict[NodeId, int]) -> list[str]:
     """Shorten a fault's notes: merge the two directions of a cut, and group all clients as one."""
     condensed: list[str] = []
     for note in notes:
-        source, arrow, target = note.partition(" → ")
-        text = note
-        if arrow and "," not in target:
-            target = target if target in position else "clients"
-            is_both = f"{target} → {source}" in notes
-            first, second = sorted((source, target)) if is_both else (source, target)
-            text = f"{first} {'↔' if is_both else '→'} {second}"
+        if isinstance(note, str):
+            text = note
+        elif note.target not in position:
+            text = f"{note.source} → clients"
+        elif Cut(note.target, note.source) in notes:
+            text = " ↔ ".join(sorted((note.source, note.target)))
+        else:
+            text = f"{note.source} → {note.target}"
         if text not in condensed:
             condensed.append(text)
     return condensed
@@ -325,7 +334,7 @@ def _fault_events(fault_log: FaultLog, position: dict[NodeId, int]) -> Iterator[
     for fault in fault_log.faults:
         notes = "; ".join(_condensed(fault.notes, position))
         text = f"{fault.kind}: {notes or 'no node was affected'}"
-        yield NotableEvent(_rounded(fault.begin), "fault", -1, text)
+        yield NotableEvent(_rounded(fault.begin), "fault", -1, text, fault.family)
     for span in fault_log.nodes:
         at = position.get(span.node_id, -1)
         yield NotableEvent(_rounded(span.begin), span.condition, at, f"{span.node_id}: {span.why}")
