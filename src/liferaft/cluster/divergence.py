@@ -383,7 +383,7 @@ class Comparison:
         """
         driver, core = self._driver, self._driver.core
         self._differing_index = max(self._differing_index, index)
-        while self._machine.corrected_index < index == self._differing_index:
+        while self._machine.corrected_index < index and self._differing_index == index:
             # With an entry of its own term, the leader has applied all earlier verdicts. Otherwise
             # two verdicts could each make a node wait for the state of the other.
             is_current = core.term_at(driver.applied_index) == core.current_term

@@ -168,11 +168,9 @@ class Keys:
 
     async def _complete(self, store: KeyValue, request: Message, page: Page) -> Message:
         """Read the rest of a range after its first page. Filter, sort and cut the entries."""
-        response, needed, entries = (
-            pb.RangeResponse(count=page.count),
-            _needed(request),
-            page.entries,
-        )
+        response = pb.RangeResponse(count=page.count)
+        needed = _needed(request)
+        entries = page.entries
         while page.next is not None and len(entries) < needed:
             limit = min(KEYS_MAX, needed - len(entries))
             page = await acall(

@@ -307,16 +307,16 @@ def _check(summary: LogSummary) -> None:
     """Raise `InvariantViolated` if the summary contradicts itself."""
     firsts = [run.first for run in summary.runs]
     indexes = [entry.index for entry in summary.tail]
-    is_valid = (
-        summary.first >= 1
-        and summary.last >= summary.first - 1
-        and firsts[:1] == ([summary.first] if summary.last >= summary.first else [])
-        and all(before < after for before, after in pairwise(firsts))
-        and firsts[-1:] <= [summary.last]
-        and indexes == list(range(summary.last - len(indexes) + 1, summary.last + 1))
-        and len(indexes) <= summary.last - summary.first + 1
-    )
-    if not is_valid:
+    count = summary.last - summary.first + 1
+    is_range_valid = summary.first >= 1 and count >= 0
+    if firsts:
+        are_runs_in_range = firsts[0] == summary.first and firsts[-1] <= summary.last
+    else:
+        are_runs_in_range = count == 0
+    are_runs_in_order = all(before < after for before, after in pairwise(firsts))
+    last_indexes = range(summary.last - len(indexes) + 1, summary.last + 1)
+    is_tail_valid = len(indexes) <= count and indexes == list(last_indexes)
+    if not (is_range_valid and are_runs_in_range and are_runs_in_order and is_tail_valid):
         raise InvariantViolated(
             f"the log on disk is inconsistent: entries {summary.first} to {summary.last},"
             f" terms start at {firsts}"

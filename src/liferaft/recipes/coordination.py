@@ -294,7 +294,8 @@ def _fits(name: _Name, claim: Claim) -> bool:
     """Return whether the claim can hold the name together with its present holders."""
     if claim.kind == "member" or len(name.holders) < name.size:
         return True
-    return claim.kind == "read" == next(iter(name.holders.values())).kind
+    holder = next(iter(name.holders.values()))
+    return claim.kind == "read" and holder.kind == "read"
 
 
 def _is_granted_at_once(name: _Name, claim: Claim) -> bool:

@@ -237,7 +237,7 @@ class JobQueue:
         job = table.find(self._jobs, job_id)
         if job is None:
             return
-        if not 0 < job.token == token:
+        if job.token == 0 or job.token != token:
             raise JobLost(f"job {job_id} was taken by another worker. Nothing was changed")
         self.delete(job.queue, job_id)
 

@@ -136,12 +136,8 @@ def segment_path(directory: str, number: int) -> str:
 
 def segment_numbers(names: Sequence[str]) -> list[int]:
     """Return the sorted numbers of the segments among the names in a directory."""
-    return sorted(
-        int(stem)
-        for name in names
-        if name.endswith(_SEGMENT_SUFFIX)
-        and (stem := name.removesuffix(_SEGMENT_SUFFIX)).isdecimal()
-    )
+    stems = [name.removesuffix(_SEGMENT_SUFFIX) for name in names if name.endswith(_SEGMENT_SUFFIX)]
+    return sorted(int(stem) for stem in stems if stem.isdecimal())
 
 
 def marked_segment(names: Sequence[str]) -> int:

@@ -214,7 +214,7 @@ MUTANTS = (
         "trust_every_higher_version",
         Edit(
             "ClassId.imitates",
-            "self.behaves_like == other.version < self.version",
+            "self.behaves_like == other.version and other.version < self.version",
             "other.version < self.version",
         ),
         failure=46,

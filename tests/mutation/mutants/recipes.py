@@ -7,7 +7,7 @@ MUTANTS = (
         "let_a_reader_join_a_writer",
         Edit(
             "_fits",
-            'claim.kind == "read" == next(iter(name.holders.values())).kind',
+            'claim.kind == "read" and holder.kind == "read"',
             'claim.kind == "read"',
         ),
         simulation={"recipe": "coordination"},

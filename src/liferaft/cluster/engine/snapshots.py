@@ -141,7 +141,8 @@ class SnapshotProvider:
 
     async def applied_index(self, cluster: str) -> int:
         """See `SnapshotSource`."""
-        return self._applied_index() if cluster == self._cluster() != "" else 0
+        is_same_cluster = cluster != "" and cluster == self._cluster()
+        return self._applied_index() if is_same_cluster else 0
 
     async def offer(self, cluster: str, index: int) -> Snapshot | None:
         """See `SnapshotSource`."""

@@ -39,7 +39,7 @@ class ClassId(msgspec.Struct, frozen=True, array_like=True):
 
     def imitates(self, other: "ClassId") -> bool:
         """Return whether this is a higher version that may execute the entries of `other`."""
-        return self.behaves_like == other.version < self.version
+        return self.behaves_like == other.version and other.version < self.version
 
 
 ClassIds: TypeAlias = Mapping[str, ClassId]

@@ -250,8 +250,10 @@ def _unwrapped(value: Any) -> Any:
         return value.__func__
     if isinstance(value, types.MethodType) and not isinstance(value.__self__, random.Random):
         return value.__func__
+    if isinstance(value, property):
+        return value.fget
     is_cached = type(value).__module__ == "functools" and hasattr(value, "__wrapped__")
-    return value.fget if isinstance(value, property) else value.__wrapped__ if is_cached else value
+    return value.__wrapped__ if is_cached else value
 
 
 def _values(scope: Scope, path: list[str] | None) -> list[object]:

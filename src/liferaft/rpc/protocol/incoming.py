@@ -88,7 +88,7 @@ class IncomingSession(Generic[ExecutionT]):
     def is_unused(self) -> bool:
         """Whether no call of this session was ever executed."""
         is_empty = not self.running and not self._replies
-        return is_empty and self.acked_below == self.dropped_below == 1
+        return is_empty and self.acked_below == 1 and self.dropped_below == 1
 
     def receive(self, number: int, acked_below: int) -> Action:
         """Return what to do with call `number`. With EXECUTE, also record the call as running.

@@ -374,8 +374,9 @@ class ObjectDispatcher:
         """
         call, session = request.call, execution.session
         signature, number = self._own.methods[call.method], call.number
-        is_next = number == call.acked_below == execution.number + 1
-        if not is_next or call.object != execution.request.call.object:
+        is_next = number == execution.number + 1
+        is_acknowledged = call.acked_below == number
+        if not is_next or not is_acknowledged or call.object != execution.request.call.object:
             return False
         if self._refusal(request, signature) or session.receive(number, number) is not EXECUTE:
             return False

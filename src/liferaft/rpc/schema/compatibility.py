@@ -71,14 +71,19 @@ class _Translator:
             return _unchanged
         targets = {_kind(each, self._received): each for each in _members(target)}
         pairs = [(each, targets.get(_kind(each, self._sent))) for each in _members(source)]
-        if all(other is None or each == _NONE != source for each, other in pairs):
+        shared = [each for each, other in pairs if other is not None]
+        # `int | None` and `str | None` share None, but are different types.
+        if source != _NONE:
+            shared = [each for each in shared if each != _NONE]
+        if not shared:
             raise InterfaceMismatch(f"{where} has another type")
         self.is_by_name &= all(other is not None for _, other in pairs)
-        changes = [
-            (self._sent[each.key] if isinstance(each, described.Named) else each, change)
-            for each, other in pairs
-            if other is not None and (change := self._member(each, other, where)) is not _unchanged
-        ]
+        changes: list[tuple[Any, _Convert]] = []
+        for each, other in pairs:
+            change = _unchanged if other is None else self._member(each, other, where)
+            if change is not _unchanged:
+                sent = self._sent[each.key] if isinstance(each, described.Named) else each
+                changes.append((sent, change))
 
         def convert(data: Raw) -> Raw:
             try:
@@ -115,7 +120,7 @@ class _Translator:
             case described.Mapped():
                 key = self.of(source.key, target.key, where)
                 item = self.of(source.value, target.value, where)
-                if key is item is _unchanged:
+                if key is _unchanged and item is _unchanged:
                     return _unchanged
                 return lambda items: {_key(key, each): item(items[each]) for each in items}
             case described.Reference() | described.Function():
@@ -261,7 +266,8 @@ class Adapter:
         arguments: _Translator,
         results: _Translator,
     ) -> None:
-        name, streams, their_streams = self._name, _streams(caller), _streams(callee)
+        name = self._name
+        streams, their_streams = _streams(caller), _streams(callee)
         if _MISSING in (caller, callee):
             raise InterfaceMismatch(f"the other side has no method {name}")
         if streams.keys() != their_streams.keys() or caller.is_oneway != callee.is_oneway:

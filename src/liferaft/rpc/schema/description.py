@@ -383,13 +383,11 @@ class TypeDescriber:
         return key
 
     def _enum(self, name: str, info: Any) -> EnumDescription:
-        kind = (
-            "IntEnum"
-            if issubclass(info.cls, int)
-            else "StrEnum"
-            if issubclass(info.cls, str)
-            else "Enum"
-        )
+        kind = "Enum"
+        if issubclass(info.cls, int):
+            kind = "IntEnum"
+        elif issubclass(info.cls, str):
+            kind = "StrEnum"
         return EnumDescription(
             name, doc_of(info.cls), kind, {each.name: each.value for each in info.cls}
         )

@@ -663,7 +663,9 @@ class _Writer:
         return f"{_python_name(type(value).__name__)}({', '.join(given)})"
 
     def _body(self, head: str, doc: str, lines: list[str]) -> str:
-        doc_lines = [_docstring(doc), *([""] if lines else [])] if doc else []
+        doc_lines = [_docstring(doc)] if doc else []
+        if doc and lines:
+            doc_lines.append("")
         body = "\n".join([*doc_lines, *lines] or ["pass"])
         return f"{head}\n{textwrap.indent(body, '    ')}"
 

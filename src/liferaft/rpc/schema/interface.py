@@ -143,11 +143,9 @@ class MethodSignature:
     """
 
     def __init__(self, cls: type, name: str, found: Method) -> None:
-        where, function, result = (
-            f"{cls.__name__}.{name}",
-            found.function,
-            found.hints.get("return"),
-        )
+        where = f"{cls.__name__}.{name}"
+        function = found.function
+        result = found.hints.get("return")
         self.name = name
         self.function = function
         self._where, self._found = where, found

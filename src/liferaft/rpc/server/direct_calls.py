@@ -25,8 +25,10 @@ from liferaft.transport.loan import SocketLoan
 
 def call_in(frame: bytes | None) -> wire.Call | None:
     """Return the call in a frame; None for anything else, which only the event loop can handle."""
+    if not frame:
+        return None
     try:
-        call = frame and decode_frame(frame)
+        call = decode_frame(frame)
     except ProtocolError:
         return None
     return call if type(call) is wire.Call else None
@@ -64,12 +66,17 @@ class DirectServing:
         with socket.lock:
             frame = socket.peek()
         call = call_in(frame)
-        function = call and dispatcher.bind_arguments(call)
-        if not (frame and call and function):
+        if frame is None or call is None:
+            return False
+        function = dispatcher.bind_arguments(call)
+        if function is None:
             return False
         with socket.lock:
-            request = socket.is_usable and self._protocol.request_of(call, frame, self._loop.time())
-            if not (request and dispatcher.reuse(job, request, function)):
+            # The loop may have taken the socket back while the lock was free.
+            if not socket.is_usable:
+                return False
+            request = self._protocol.request_of(call, frame, self._loop.time())
+            if request is None or not dispatcher.reuse(job, request, function):
                 return False
             self._protocol.in_flight[call.number] = None
             socket.consume(frame)

@@ -41,13 +41,13 @@ def may_change_value(metadata: Iterable[object]) -> bool:
 
 def limits_in(metadata: Iterable[object]) -> dict[str, Any]:
     """Return the limits in `metadata`. As in pydantic, the last one of each name counts."""
-    return {
-        name: value
-        for each in _flattened(metadata)
-        if _is_foreign(each)
-        for name in (*_BOUNDS, *_LENGTHS)
-        if (value := getattr(each, name, None)) is not None
-    }
+    limits: dict[str, Any] = {}
+    for each in filter(_is_foreign, _flattened(metadata)):
+        for name in (*_BOUNDS, *_LENGTHS):
+            value = getattr(each, name, None)
+            if value is not None:
+                limits[name] = value
+    return limits
 
 
 def _is_foreign(metadata: object) -> bool:

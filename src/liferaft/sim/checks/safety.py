@@ -353,7 +353,7 @@ def check_kept(
     writes = [effect for effect in effects if isinstance(effect, Persist)]
     _check_hard_state_kept(node_id, node, state.hard_state)
     covered = 0 if state.snapshot is None else state.snapshot.index
-    if covered < node.covered != node.damaged_index:
+    if covered < node.covered and node.covered != node.damaged_index:
         raise PropertyViolated(
             "kept promise",
             f"{node_id} had stored a snapshot up to index {node.covered}, but "

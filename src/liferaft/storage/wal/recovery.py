@@ -296,8 +296,10 @@ class _Reader:
         try:
             for number in numbers:
                 expected = headers[-1].number + 1 if headers else 1
+                is_last = number == numbers[-1]
                 # The marker is written after the header was synced.
-                can_be_torn = number == numbers[-1] == expected > newest
+                is_marked = number <= newest
+                can_be_torn = is_last and number == expected and not is_marked
                 header = self._read_header(number, can_be_torn=can_be_torn)
                 if header is None:
                     continue
@@ -305,7 +307,8 @@ class _Reader:
                     # Segments that a snapshot covers are dropped, the newest of them first. If the
                     # dropping was interrupted, the numbers have a gap, and the segments before the
                     # gap are obsolete.
-                    is_covered = 0 < self._base.index >= header.first - 1
+                    has_snapshot = self._base.index > 0
+                    is_covered = has_snapshot and header.first <= self._base.index + 1
                     if not is_covered and (headers or self._base.index == 0):
                         return headers, Damage(expected, 0, "the file is missing")
                     self._strays += [each.number for each in headers]
