@@ -12,7 +12,6 @@ from liferaft.raft.config import RaftConfig
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Persist, Send
 from liferaft.raft.events import Received, Stored, TimePassed
-from liferaft.raft.invariants import check_state, check_transition, observe
 from liferaft.raft.log import LogSummary
 from liferaft.raft.messages import (
     AppendEntries,
@@ -24,6 +23,7 @@ from liferaft.raft.messages import (
 from liferaft.raft.types import Configuration, Entry, HardState, TermRun
 from liferaft.storage.wal.records import encode_entries, encode_hard_state
 from tests.fuzz.target import Broken, Target
+from tools.exhaustive.invariants import check_state, check_transition, observe
 
 CLUSTER = "blue"
 CONTRADICTIONS = (

@@ -47,7 +47,6 @@ from liferaft.raft.events import (
     TimePassed,
     TransferAsked,
 )
-from liferaft.raft.invariants import check_state, check_transition, observe
 from liferaft.raft.log import LogSummary
 from liferaft.raft.messages import (
     AppendEntries,
@@ -66,6 +65,7 @@ from liferaft.raft.types import (
     Snapshot,
     TermRun,
 )
+from tools.exhaustive.invariants import check_state, check_transition, observe
 
 NODES = ("a", "b", "c", "d", "e")
 MANY_NODES = (*NODES, "f", "g")

@@ -20,10 +20,10 @@ from liferaft.errors import InvariantViolated
 from liferaft.raft.core import RaftCore
 from liferaft.raft.effects import Apply, Persist, Send
 from liferaft.raft.events import Event, Proposed, Received, Stored, TimePassed
-from liferaft.raft.invariants import check_state
 from liferaft.raft.messages import Message
 from liferaft.raft.state import Follower, Leader, PreCandidate
 from liferaft.raft.types import Entry, HardState, NodeId
+from tools.exhaustive.invariants import check_state
 from tools.exhaustive.server import (
     LONG_AGO,
     NAMINGS,

@@ -29,7 +29,7 @@ Where to find the paper's rules:
 - Figure 2, Rules for Servers, All Servers: `core`
 - Figure 2, Rules for Servers, Followers and Candidates: `election`
 - Figure 2, Rules for Servers, Leaders: `replication` (rules 1 to 3), `commitment` (rule 4)
-- Figure 3, the safety properties: `invariants`, for tests and the simulator
+- Figure 3, the safety properties: the simulator checks them in `sim.checks.safety`
 - Section 6, cluster membership changes: `membership`, `configuration`, and `quorum` for joint
   consensus
 - Section 7 and Figure 13, snapshots: `snapshots`
