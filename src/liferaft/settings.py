@@ -111,6 +111,7 @@ def find_config(config: ConfigPath) -> ConfigPath:
 def read_client_settings(config: ConfigPath, **arguments: object) -> dict[str, Any]:
     """Return the settings of a client, which always contain an address; see `read_sources`."""
     settings = read_sources(config, arguments, _CLIENT_TYPES | {"peers": str})
+    # A client can use the file of a node, whose peers are the addresses of the cluster.
     peers = settings.pop("peers", "")
     if not settings.get("address"):
         addresses = dict(parse_peers(peers)).values() if peers else [ADDRESS_DEFAULT]
@@ -122,6 +123,7 @@ def environment_without_settings() -> dict[str, str]:
     """Return the environment for a node that must take its settings only from its options."""
     hidden = set(map(_variable_of, NODE_NAMES))
     kept = {name: value for name, value in os.environ.items() if name not in hidden}
+    # An empty file, because without the variable the node would read liferaft.toml.
     return kept | {CONFIG_VARIABLE: os.devnull}
 
 
@@ -161,9 +163,11 @@ def _read_file(path: Path, types: Mapping[str, Any]) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     names = [key.replace("-", "_") for key in table]
     for name, value in zip(names, table.values(), strict=True):
+        # TOML itself accepts log-level next to log_level.
         if names.count(name) > 1:
             raise ConfigurationError(f"{path} sets {name} twice: remove one of the lines")
         _check_name(name, str(path), _NAMES)
+        # The setting is for the other reader of a shared file: the node or the client.
         if name not in types:
             continue
         settings[name] = _converted(name, value, str(path), types)
@@ -185,6 +189,7 @@ def _converted(name: str, value: object, source: str, types: Mapping[str, Any]) 
     if isinstance(value, os.PathLike):
         value = os.fspath(value)
     elif name == "peers" and isinstance(value, Mapping):
+        # In TOML, every line after [peers] belongs to that table, and would become a node.
         if misplaced := [key for key in value if key.replace("-", "_") in _NAMES]:
             raise ConfigurationError(
                 f"the setting {misplaced[0]} is inside the table [peers] in {source}: move it above"
@@ -194,9 +199,11 @@ def _converted(name: str, value: object, source: str, types: Mapping[str, Any]) 
         value = ",".join(map(str, value))
     elif name.endswith("object") and isinstance(value, str):
         value = value.replace(",", " ").split()
+    # An unset variable in a script must not silently choose the place of the data.
     if name == "data" and value == "":
         raise ConfigurationError(f"data is empty in {source}: give a directory")
     try:
+        # Not strict, because variables give numbers and booleans as text.
         return msgspec.convert(value, types[name], strict=False)
     except msgspec.ValidationError as error:
         raise ConfigurationError(f"{name} is {value!r} in {source}: {error}") from error

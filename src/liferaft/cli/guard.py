@@ -40,7 +40,9 @@ POLL_INTERVAL: Final = 0.02
 def stop_descendants(root: int, grace: float) -> None:
     """End all descendants of a process: with SIGTERM, and after `grace` seconds with SIGKILL."""
     deadline = lease_clock() + grace
+    # A stopped process handles SIGTERM only after SIGCONT.
     _signal_all(_descendants(root), signal.SIGTERM, signal.SIGCONT)
+    # Look again each time, because the processes may still start others.
     while remaining := _descendants(root):
         if lease_clock() >= deadline:
             _signal_all(remaining, signal.SIGKILL)
@@ -76,11 +78,13 @@ class _Guard:
 
     def run(self, command: Sequence[str]) -> int:
         """Run the command, and return its exit status as a shell reports it."""
+        # Otherwise a process whose parent ends would no longer be found as a descendant.
         adopt_orphans()
         os.set_inheritable(self._pipe, False)
         wakeup, wakeup_writer = os.pipe()
         os.set_blocking(wakeup_writer, False)
         signal.set_wakeup_fd(wakeup_writer)
+        # Only a signal with a handler writes to `wakeup`, and so ends the `select` below.
         signal.signal(signal.SIGCHLD, lambda *_: None)
         for name in FORWARDED_SIGNALS:
             if signal.getsignal(signal.Signals[name]) != signal.SIG_IGN:  # as under nohup
@@ -123,6 +127,7 @@ class _Guard:
         return self._is_closed or lease_clock() >= self._until - self._grace
 
     def _stop(self) -> None:
+        # The grace period must not extend beyond the grant.
         stop_descendants(os.getpid(), min(self._grace, self._until - lease_clock()))
 
     def _note(self, number: int) -> None:

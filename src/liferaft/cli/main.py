@@ -109,6 +109,7 @@ def main() -> NoReturn:
 
 def run(arguments: Sequence[str]) -> int:
     """Run a command line and return its exit status. An error is printed as one line to stderr."""
+    # A node has its own exit statuses, from which a supervisor decides whether to restart it.
     is_node = list(arguments[:1]) == ["node"]
     try:
         return _run(arguments)
@@ -122,6 +123,7 @@ def run(arguments: Sequence[str]) -> int:
             return _crash(error, is_node=is_node)
         advice = f"pip install 'liferaft[{EXTRAS[package]}]'"
         return _fail(f"this command needs the package {package}: {advice}", ExitStatus.USAGE)
+    # This is an `OSError`, but `main` must handle it: printing a message could fail too.
     except BrokenPipeError:
         raise
     except OSError as error:
@@ -161,6 +163,7 @@ def create_app(command: str) -> "App":
     for name, (group, summary) in COMMANDS.items():
         module = MODULES.get(name, name)
         app.command(
+            # A name instead of a function, so that only the chosen command is imported.
             f"liferaft.cli.{module}:{name}",
             name=name,
             group=groups[group],

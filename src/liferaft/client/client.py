@@ -93,6 +93,7 @@ class Client:
 
     def start(self, work: Coroutine[Any, Any, ResultT]) -> asyncio.Task[ResultT]:
         """Start a task to which the caller's `liferaft.deadline` does not apply."""
+        # A renewal must continue after the deadline of the call that took the lease.
         context = contextvars.copy_context()
         context.run(deadline.clear)
         return asyncio.create_task(work, context=context)

@@ -104,12 +104,14 @@ class Backups:
         is_current = driver.core.leader is not None and driver.halt is None
         if not is_current or self._node.machine.is_initial:
             return False
+        # A backup is also due if the clock was set back to before the newest one.
         return newest is None or not newest <= time.time() < newest + self._policy.interval
 
     async def _back_up(self) -> None:
         now = int(time.time())
         name = dt.datetime.fromtimestamp(now, dt.UTC).strftime(_TIME_FORMAT)
         path = self._directory / f"{self._prefix}{name}.backup"
+        # After a crash, an incomplete file must not have the name of a backup.
         aside = self._directory / f".{self._prefix}new"
         snapshot, provider = await self._node.driver.take_snapshot(), self._node.snapshot_provider
         try:
@@ -118,6 +120,7 @@ class Backups:
                 while piece := await provider.read_own(
                     snapshot.index, snapshot.term, offset, PIECE_BYTES
                 ):
+                    # The directory may be on a slow disk, which must not delay heartbeats.
                     offset += await asyncio.to_thread(file.write, piece)
                 await asyncio.to_thread(file.flush)
                 await asyncio.to_thread(sync_all, file.fileno())

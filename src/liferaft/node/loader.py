@@ -78,6 +78,7 @@ def _find_class(spec: str, path: str) -> type:
 
 def _make(found: type) -> object:
     try:
+        # The constructor runs on every node, so it must not act as a client.
         with replica.in_hook():
             return found()
     except Exception as error:

@@ -142,10 +142,13 @@ class Coordination:
         check_range("size", size, 1, NAME_CLAIMS_MAX if kind in ("semaphore", "barrier") else 1)
         check_range("the length of the value", len(value), 0, VALUE_CHARACTERS_MAX)
         owner = self._living(session)
+        # The helper repeats a claim whose outcome is unknown. It keeps its place in the queue.
         if owner.names.get(number) == name:
             return self._claim(session, number).token
+        # A delayed claim may arrive after its release. No client would release it again.
         if number <= owner.last_number:
             raise LockLost(f"claim {number} was released or overtaken: claim with a new number")
+        # Readers and writers use the same name, so both count as a lock.
         wanted = _Name(name, "lock" if kind == "read" else kind, size)
         found = table.find(self._names, name) or wanted
         if (found.kind, found.size) != (wanted.kind, wanted.size):
@@ -196,6 +199,8 @@ class Coordination:
         for claim in holders:
             owner = self._sessions[claim.session]
             if claim.number not in owner.revoked:
+                # The holder still works. It gets one lease to find out and stop before the next
+                # grant.
                 after(owner.ttl, self.release, claim.session, claim.number)
                 owner.revoked.append(claim.number)
         return holders
@@ -271,6 +276,7 @@ class Coordination:
         No claim overtakes another, so readers that keep arriving cannot starve a writer.
         """
         if name.kind == "barrier":
+            # The participants pass the barrier as one grant, so they share a token.
             if len(name.waiters) == name.size:
                 self._admit(name, list(name.waiters), self._next_token())
             return
@@ -286,6 +292,7 @@ class Coordination:
         changed(name.key, *keys)
 
     def _next_token(self) -> int:
+        # A restored state has forgotten the tokens that were given out after its backup.
         self._last_token = max(self._last_token + 1, generation())
         return self._last_token
 
@@ -294,6 +301,7 @@ def _fits(name: _Name, claim: Claim) -> bool:
     """Return whether the claim can hold the name together with its present holders."""
     if claim.kind == "member" or len(name.holders) < name.size:
         return True
+    # A writer holds the name alone, so the first holder shows the kind of all.
     holder = next(iter(name.holders.values()))
     return claim.kind == "read" and holder.kind == "read"
 

@@ -57,6 +57,7 @@ class RateLimiter:
         # The small addend keeps a rounding error from withholding a permit.
         permits = max(0, min(wanted, int(burst - missing + 1e-3)))
         missing += permits
+        # A full bucket equals a new one, so names that are no longer used cost no memory.
         after(missing / rate, self._forget, name)
         self._full_at[name] = now + missing / rate
         return Share(permits, max(0.0, missing + 1 - burst) / rate)

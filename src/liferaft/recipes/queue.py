@@ -184,6 +184,7 @@ class JobQueue:
             if earlier := table.find(self._keys, (queue, key)):
                 return earlier.id
         check_room("jobs and idempotency keys", self._item_count, ITEMS_MAX)
+        # A restored state must not reuse the ids of jobs that were put after its backup.
         self._last_id = max(self._last_id + 1, generation())
         job = Job(self._last_id, queue, body, priority, attempts, backoff, now())
         self._item_count += 1
@@ -237,6 +238,7 @@ class JobQueue:
         job = table.find(self._jobs, job_id)
         if job is None:
             return
+        # The state is not checked: a late worker has still done the job, so it must not run again.
         if job.token == 0 or job.token != token:
             raise JobLost(f"job {job_id} was taken by another worker. Nothing was changed")
         self.delete(job.queue, job_id)
@@ -278,6 +280,7 @@ class JobQueue:
 
         For the next page, pass the priority and the id of the last job. The last page is empty.
         """
+        # Jobs leave between two pages, so a page starts after a key and not at a position.
         start = (queue, state) if last is None else (queue, state, -last[0], last[1] + 1)
         places = islice(table.rows(self._places, start, (queue, state + "\0")), JOBS_PER_PAGE)
         return [job for place in places if (job := table.find(self._jobs, place.id))]
@@ -338,6 +341,7 @@ class JobQueue:
             self._schedule(_Due(job.due, job.id))
         elif tickets := self._tickets.get(job.queue):
             self._call(job.queue, next(iter(tickets)))
+            # The worker with that ticket may have died while it waited.
             after(_CALL_SECONDS, self._call_more, job.queue, 2)
         return job
 
@@ -362,6 +366,7 @@ class JobQueue:
 
     def _schedule(self, due: _Due) -> None:
         table.store(self._due, due)
+        # There is only one timer, for the earliest due time.
         if self._due[0][0] is due:
             self._arm()
 
@@ -370,6 +375,7 @@ class JobQueue:
             after(max(0.0, self._due[0][0].at - monotonic()), self._handle_due)
 
     def _handle_due(self) -> None:
+        # The loop changes the table, so it needs a copy of the rows.
         for due in list(islice(table.rows(self._due, (0.0,)), _SLICE)):
             if due.at > monotonic():
                 break

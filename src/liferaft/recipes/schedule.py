@@ -75,9 +75,11 @@ class Schedule:
         `worker` must be unique. A worker that repeats its claim gets the same token again.
         """
         check_name("the worker's name", worker)
+        # The schedule may have been removed since this worker joined.
         self.join(name, time_wall)
         schedule = self._schedules[name]
         if schedule.last_wall < time_wall <= now() + EARLY_MAX:
+            # A restored state has forgotten the tokens that were given out after its backup.
             self._last_token = max(self._last_token + 1, generation())
             schedule.last_wall = time_wall
             schedule.runs = [*schedule.runs, Run(time_wall, worker, self._last_token)][-RUNS_KEPT:]

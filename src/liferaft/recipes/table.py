@@ -91,6 +91,7 @@ def _search(table: Table[Row], key: Any) -> tuple[int, int, Row | None]:
     """Return the number of the key's block, the key's position in it, and its row if it has one."""
     if not table:
         return 0, 0, None
+    # The search omits the last block, so that a key after all others belongs to that block.
     number = bisect_left(table, key, 0, len(table) - 1, key=_last_key_of)
     block = table[number]
     place = bisect_left(block, key, key=_key_of)
