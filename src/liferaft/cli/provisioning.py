@@ -9,7 +9,6 @@ Each folder is complete: its paths are relative, so it works wherever it is copi
 is the key of its certificate, which has the folder's name and one role.
 """
 
-import ipaddress
 import json
 import re
 import tomllib
@@ -32,6 +31,7 @@ from liferaft.node.certificates import (
 from liferaft.operating_system import create_private
 from liferaft.settings import CONFIG_DEFAULT
 from liferaft.transport.address import Address, parse_address
+from liferaft.transport.names import is_ip
 
 PORT: Final = 7400
 HTTP_PORT_OFFSET: Final = 100
@@ -265,20 +265,12 @@ def _write_node(
     unit = _UNIT.format(node=name, cluster=shared["cluster"])
     _write(folder / "liferaft.service", unit.strip(), mode=0o644)
     # On its own machine, a host name often resolves to a loopback address.
-    is_name = not (address.is_loopback or _is_ip(address.host))
+    is_name = not (address.is_loopback or is_ip(address.host))
     listen = replace(address, host="0.0.0.0") if is_name else address
     settings = {"id": name, **shared, "data": "data", "listen": str(listen)}
     settings["http_listen"] = str(replace(listen, port=listen.port + HTTP_PORT_OFFSET))
     settings |= {"backup_directory": "backups", **_credential_settings(name)}
     _write_settings(folder, settings | {"tokens": "tokens.json"}, peers)
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _write_clients(directory: Path, shared: dict[str, Any], peers: Mapping[str, str]) -> None:

@@ -9,7 +9,6 @@ import dataclasses
 import difflib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
-from types import TracebackType
 from typing import Any, Self
 
 import msgspec
@@ -86,12 +85,7 @@ class RemoteServer:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         objects, self._objects = self._objects, {}
         for each in objects.values():
             await aclose(each.stub)

@@ -40,7 +40,7 @@ class NameConnector:
 
     async def connect(self, address: Address, connect: Connect) -> Transport:
         """Return a connection; raises `Unreachable` with the reason for each IP address."""
-        if _is_ip(address.host):
+        if is_ip(address.host):
             return await connect(address.host)
         try:
             ips = await resolve(address)
@@ -59,7 +59,8 @@ class NameConnector:
         return await _first_connected([*(ip for ip in ips if ip not in tried), *tried], attempt)
 
 
-def _is_ip(host: str) -> bool:
+def is_ip(host: str) -> bool:
+    """Return whether `host` is an IP address instead of a name."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -69,7 +70,7 @@ def _is_ip(host: str) -> bool:
 
 async def resolve(address: Address) -> list[str]:
     """Return the IP addresses of a host; raises the exceptions of `socket.getaddrinfo`."""
-    if _is_ip(address.host):
+    if is_ip(address.host):
         return [address.host]
     future: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
     future.set_running_or_notify_cancel()

@@ -3,7 +3,7 @@
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Final
 
 import msgspec
@@ -136,12 +136,7 @@ class RecursionDepth:
             used = self._used[frames] = frames + MEASURED_DEPTH - _free_depth(0)
         sys.setrecursionlimit(self._limit_before + used)
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         sys.setrecursionlimit(self._limit_before)
 
 
