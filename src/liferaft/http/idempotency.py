@@ -8,16 +8,15 @@ stores nothing, and the rule holds as long as the cluster keeps the session.
 import hashlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from random import Random
 from typing import Any, Final
 
 import msgspec
-from typing_extensions import override
 
 from liferaft.errors import InvalidArgument
 from liferaft.rpc.client.router import Router
 from liferaft.rpc.runtime.interception import InterceptedConnection
 from liferaft.rpc.runtime.stub import borrowing_stub, core_of, is_stub
+from liferaft.rpc.wire.frames import SESSION_BYTES
 
 KEY_HEADER: Final = "Idempotency-Key"
 KEY_CHARACTERS_MAX: Final = 255
@@ -26,18 +25,6 @@ _NEEDS_CLUSTER: Final = (
     f"{KEY_HEADER} works only for the objects of a cluster. Nothing was executed: send the request"
     " without this header"
 )
-
-
-class _SessionOfRequest(Random):
-    """Gives a connection the same session id for each request with the same digest."""
-
-    def __init__(self, digest: bytes) -> None:
-        super().__init__()
-        self._digest = digest
-
-    @override
-    def randbytes(self, n: int) -> bytes:
-        return self._digest[:n]
 
 
 @asynccontextmanager
@@ -59,8 +46,8 @@ async def stub_for_key(stub: object, key: str, method: str, body: bytes) -> Asyn
     # White space and the order of the members do not change a request.
     arguments = msgspec.json.decode(body or b"{}")
     request = msgspec.json.encode([key, method, arguments], order="sorted")
-    session = _SessionOfRequest(hashlib.blake2b(request).digest())
-    connection = router.make(shared.addresses, random=session, is_balanced=False)
+    session_id = hashlib.blake2b(request).digest()[:SESSION_BYTES]
+    connection = router.make(shared.addresses, session_id=session_id, is_balanced=False)
     connection.open()
     try:
         await connection.wait_bound()

@@ -102,6 +102,7 @@ class ClientConnection(CallDriver):
         timeout: float | None = 10.0,
         timing: Timing | None = None,
         is_balanced: bool = False,
+        session_id: bytes = b"",
         token: str = "",
         metadata: dict[str, str] | None = None,
         interceptors: Sequence[Interceptor] = (),
@@ -113,7 +114,8 @@ class ClientConnection(CallDriver):
         call that another server may execute raises `Unreachable` or `Reassignable` as soon as the
         current server is gone. `token` authenticates the client. `metadata` is sent with every
         call. `interceptors` wrap the calls to objects that the server passed by reference.
-        `callback_interceptors` wrap the server's calls to objects of this client.
+        `callback_interceptors` wrap the server's calls to objects of this client. With
+        `session_id`, each session of this connection has that id instead of a random one.
         """
         self._book = AddressBook(addresses, random)
         self._random = random
@@ -122,7 +124,7 @@ class ClientConnection(CallDriver):
         self._owner: Owner | None = None
         calls: OutgoingCalls[Waiter] = OutgoingCalls(
             Handshake(interface, object, token),
-            new_session_id=lambda: random.randbytes(wire.SESSION_BYTES),
+            new_session_id=lambda: session_id or random.randbytes(wire.SESSION_BYTES),
             timing=timing,
             is_balanced=is_balanced,
             metadata=metadata,
