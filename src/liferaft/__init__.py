@@ -97,6 +97,7 @@ if TYPE_CHECKING:
         uuid4,
     )
     from liferaft.replicated.versions.declared import version
+    from liferaft.rpc.client.retry_policy import RetryPolicy
     from liferaft.rpc.client.stub_creator import CallerStubCreator
     from liferaft.rpc.client.watch import Watch, watch
     from liferaft.rpc.context.cancellation import cancelled
@@ -160,6 +161,7 @@ __all__ = [
     "Refused",
     "RemoteError",
     "Removed",
+    "RetryPolicy",
     "SessionExpired",
     "StorageError",
     "StubClosed",
@@ -223,6 +225,7 @@ _MODULES: Final = {
     "version": "liferaft.replicated.versions.declared",
     "CalleeStub": "liferaft.rpc.server.callee_stub",
     "CallerStubCreator": "liferaft.rpc.client.stub_creator",
+    "RetryPolicy": "liferaft.rpc.client.retry_policy",
     "codec": "liferaft.rpc.wire.custom",
     "Limits": "liferaft.rpc.server.server",
     "MemoryLimits": "liferaft.rpc.protocol.incoming",

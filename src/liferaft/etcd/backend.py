@@ -7,7 +7,7 @@ from typing import Final
 
 import liferaft
 from liferaft import acall
-from liferaft.etcd.errors import NO_LEADER, NO_SPACE, OUTAGE, EtcdError
+from liferaft.etcd.errors import NO_LEADER, NO_SPACE, RETRIES, EtcdError
 from liferaft.etcd.messages import Message, pb
 from liferaft.recipes.kv import Entry, KeyValue, Status
 
@@ -26,8 +26,6 @@ CHECK_INTERVAL: Final = 1.0
 LEADER_TIMEOUT: Final = 4.0
 """Seconds without an answer after which the cluster counts as without a leader. An ordinary
 election takes less, also with the profile wan."""
-
-RETRY_AFTER: Final = 0.2
 
 TERM: Final = 1
 """The term in each header. Patroni leaves a server whose term is lower than the last one that it
@@ -115,22 +113,21 @@ class Backend:
 
     async def wait_status(self) -> Status:
         """Read the status, and wait for the end of an outage."""
-        while True:
-            try:
-                return await self.status()
-            except OUTAGE:
-                await asyncio.sleep(RETRY_AFTER)
+        return await RETRIES.repeat(self.status)
 
     async def run(self) -> None:
         """Check the store and its leader again and again, until this is cancelled."""
         while True:
+            pause = CHECK_INTERVAL
             try:
                 with liferaft.deadline(LEADER_TIMEOUT):
                     await self.status()
             except liferaft.Overloaded as error:
                 log.debug("the leader is busy: %s", error)
+                pause = max(pause, RETRIES.pause(error))
             except liferaft.LiferaftError as error:
                 if not self.leader_lost.is_set():
                     log.warning("the etcd API gets no answer from the cluster: %s", error)
                 self.leader_lost.set()
-            await asyncio.sleep(RETRY_AFTER if self.leader_lost.is_set() else CHECK_INTERVAL)
+                pause = RETRIES.pause(error)  # Requests fail until a check succeeds.
+            await asyncio.sleep(pause)

@@ -38,13 +38,9 @@ RESULT_LOST: Final = (
     "liferaft: the transaction was executed, but its ranges are too large: read them separately",
 )
 
-OUTAGE: Final = (
-    liferaft.ConnectionLost,
-    liferaft.DeadlineExceeded,
-    liferaft.NoLeader,
-    liferaft.OutcomeUnknown,
-    liferaft.Overloaded,
-)
+RETRIES: Final = liferaft.RetryPolicy()
+
+OUTAGE: Final = RETRIES.errors
 """The exceptions of a stub after which the same call may succeed later."""
 
 # The first matching row applies. An empty text means the message of the exception.

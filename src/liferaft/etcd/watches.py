@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import liferaft
 from liferaft import acall
-from liferaft.etcd.backend import REQUEST_BYTES_MAX, RETRY_AFTER, Backend, end_of, key_value
-from liferaft.etcd.errors import OUTAGE
+from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
+from liferaft.etcd.errors import OUTAGE, RETRIES
 from liferaft.etcd.messages import Message, pb
 from liferaft.recipes import Compacted
 from liferaft.recipes.kv import Event
@@ -75,8 +75,8 @@ async def _complete_revisions(
             )
         except liferaft.DeadlineExceeded:
             continue  # Nothing has changed, or the leader does not answer.
-        except OUTAGE:
-            await asyncio.sleep(RETRY_AFTER)
+        except OUTAGE as error:
+            await RETRIES.wait(error)
             continue
         events, revision, position = held + page.events, page.revision, page.position
         held = [each for each in events if each.entry.mod_revision >= revision]

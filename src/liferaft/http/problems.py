@@ -27,12 +27,13 @@ from liferaft.errors import (
     Unauthenticated,
     Unreachable,
 )
+from liferaft.rpc.client.retry_policy import PERMANENT, RetryPolicy
 from liferaft.rpc.schema.interface import MethodSignature
 from liferaft.rpc.wire.exceptions import declared_codec, text_of
 from liferaft.rpc.wire.values import public_value
 
 CONTENT_TYPE: Final = "application/problem+json"
-RETRY_AFTER_SECONDS: Final = 1
+_RETRIES: Final = RetryPolicy(backoff=1.0)  # Retry-After has whole seconds.
 
 
 class Problem(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -76,8 +77,6 @@ _STATUSES: Final[tuple[tuple[type[LiferaftError], int], ...]] = (
     (ClusterReplaced, 502),
     (Unreachable, 502),
 )
-_PERMANENT: Final = (NoSuchObject, PermissionDenied, ReadOnly)
-"""Refusals that a retry cannot fix, so their responses have no Retry-After header."""
 
 
 def problem(status: int, detail: str = "") -> Problem:
@@ -104,10 +103,9 @@ def problem_of(error: BaseException, method: MethodSignature) -> Problem:
 
 def retry_after(error: BaseException) -> int | None:
     """Return the seconds that the client should wait before a retry, or None if none is advised."""
-    if not isinstance(error, Refused) or isinstance(error, _PERMANENT):
+    if not isinstance(error, Refused) or isinstance(error, PERMANENT):
         return None
-    hint = error.retry_after if isinstance(error, Overloaded) else None
-    return max(RETRY_AFTER_SECONDS, math.ceil(hint or 0))
+    return math.ceil(_RETRIES.pause(error))
 
 
 def _declared(error: BaseException, name: str, fields: Mapping[str, Any]) -> Problem:

@@ -5,27 +5,12 @@ deadline. A call that may have been executed is repeated only if its method is i
 with streams is never repeated.
 """
 
-import asyncio
-import random as random_module
 from random import Random
-from typing import Any, Final
+from typing import Any
 
-from liferaft.errors import (
-    ChangeRefused,
-    ConfigurationError,
-    NoSuchObject,
-    OutcomeUnknown,
-    Overloaded,
-    PermissionDenied,
-    ReadOnly,
-    Refused,
-    Unauthenticated,
-    Unreachable,
-)
-from liferaft.rpc.context import deadline as ambient
+from liferaft.errors import ConfigurationError, OutcomeUnknown, Refused, Unreachable
+from liferaft.rpc.client.retry_policy import PERMANENT, RetryPolicy
 from liferaft.rpc.runtime.interception import Interceptor, Invocation, Proceed
-
-_PERMANENT: Final = (ChangeRefused, NoSuchObject, PermissionDenied, ReadOnly, Unauthenticated)
 
 
 def retry(
@@ -50,44 +35,33 @@ def retry(
     """
     if attempts < 1:
         raise ConfigurationError(f"attempts is {attempts}: it must be at least 1")
-    source = random or random_module.Random()
+    policy = RetryPolicy(backoff=backoff, backoff_max=backoff_max, random=random or Random())
 
     async def intercept(invocation: Invocation, proceed: Proceed) -> Any:
-        pause = backoff
         unknown: OutcomeUnknown | None = None
-        for left in range(attempts - 1, -1, -1):
-            try:
-                return await proceed(invocation)
-            except (Refused, OutcomeUnknown, Unreachable) as error:
-                jitter = source.random() / 2
-                wait = max(pause * (0.5 + jitter), _retry_after(error) * (1.0 + jitter))
-                if isinstance(error, OutcomeUnknown):
-                    unknown = error
-                if not left or not _may_repeat(error, invocation) or _exceeds_deadline(wait):
-                    if unknown is None or unknown is error:
+        try:
+            for attempt in range(1, attempts):
+                try:
+                    return await proceed(invocation)
+                except (Refused, OutcomeUnknown, Unreachable) as error:
+                    if not _may_repeat(error, invocation):
                         raise
-                    # Raise the earlier `OutcomeUnknown`. The last error says that nothing was
-                    # executed, but an earlier attempt may have been executed.
-                    raise unknown from error
-            await asyncio.sleep(wait)
-            pause = min(2 * pause, backoff_max)
-        raise AssertionError("the last attempt returned or raised")
+                    if isinstance(error, OutcomeUnknown):
+                        unknown = error
+                    await policy.wait(error, attempt)
+            return await proceed(invocation)
+        except (Refused, Unreachable) as error:
+            if unknown is None:
+                raise
+            # The last error says that nothing was executed, but an earlier attempt may have been.
+            raise unknown from error
 
     return intercept
 
 
-def _retry_after(error: Exception) -> float:
-    return (error.retry_after or 0.0) if isinstance(error, Overloaded) else 0.0
-
-
 def _may_repeat(error: Exception, invocation: Invocation) -> bool:
     if invocation.has_streams:
-        return False
+        return False  # The first attempt has consumed a part of the stream.
     if isinstance(error, OutcomeUnknown):
         return invocation.is_idempotent
-    return not isinstance(error, _PERMANENT)
-
-
-def _exceeds_deadline(wait: float) -> bool:
-    left = ambient.time_left()
-    return left is not None and wait >= left
+    return not isinstance(error, PERMANENT)

@@ -18,17 +18,13 @@ Cluster: TypeAlias = "str | liferaft.Client"
 
 log: Final = logging.getLogger("liferaft.recipes")
 
-TEMPORARY: Final = (
-    liferaft.ClusterReplaced,
-    liferaft.ConnectionLost,
-    liferaft.DeadlineExceeded,
-    liferaft.NoLeader,
-    liferaft.OutcomeUnknown,
-    liferaft.Overloaded,
-)
+# A helper also continues with a restored cluster, where it finds out that its grants are lost.
+TEMPORARY: Final = (*liferaft.RetryPolicy().errors, liferaft.ClusterReplaced)
 """The errors of an outage. The failed call may have been executed."""
 
-RETRY_SECONDS: Final = 0.2
+_RETRIES: Final = liferaft.RetryPolicy(errors=TEMPORARY)
+persist: Final = _RETRIES.repeat
+pause_after: Final = _RETRIES.wait
 
 RELEASE_WAIT: Final = 1.0
 """Seconds to wait for a release. In an outage it continues in the background."""
@@ -117,24 +113,6 @@ class AsyncHelper(Generic[ObjectT]):
         renewal = Renewal(self._client.monotonic, seconds, began, lambda: persist(renew))
         renewal.task = self._start(renewal.run())
         return renewal
-
-
-async def persist(call: Callable[[], Awaitable[ResultT]]) -> ResultT:
-    """Repeat a call through outages, until it is answered or a `liferaft.deadline` has passed."""
-    while True:
-        try:
-            return await call()
-        except TEMPORARY as error:
-            await pause_after(error)
-
-
-async def pause_after(error: Exception) -> None:
-    """Wait before a retry; raise the error if a `liferaft.deadline` leaves no time for one."""
-    left = liferaft.time_left()
-    if left is not None and left <= RETRY_SECONDS:
-        raise error
-    log.debug("retrying after: %s", error)
-    await asyncio.sleep(RETRY_SECONDS)
 
 
 def describe(error: Exception) -> str:

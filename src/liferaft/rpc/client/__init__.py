@@ -6,5 +6,6 @@
 - `thread_calls`: the calls of blocking stubs, which a thread may send itself
 - `addresses`: which address to try next, and when
 - `inquiry`: finds the new leader of a cluster while the current server is silent
+- `retry_policy`: which failed calls are repeated, and after which pause
 - `watch`: iterates over the results of a query of a replicated object
 """

@@ -19,11 +19,11 @@ from liferaft.errors import (
     DeadlineExceeded,
     NoSuchObject,
     OutcomeUnknown,
-    Overloaded,
     Refused,
     Unreachable,
     UsageError,
 )
+from liferaft.rpc.client.retry_policy import RetryPolicy
 from liferaft.rpc.context import deadline as ambient
 from liferaft.rpc.context.reads import SEEN_KEY, WATCH_MARK, result_digest
 from liferaft.rpc.runtime.bridge import Bridge
@@ -40,6 +40,9 @@ the watch still sees the new result within this time."""
 
 PAUSE: Final = 0.5
 """Seconds after which a watch asks again if its connection cannot send calls."""
+
+_RETRIES: Final = RetryPolicy(backoff=0.0)
+"""After a refusal, a watch asks again only if the server says when, and exactly then."""
 
 logger = logging.getLogger("liferaft.rpc")
 
@@ -97,7 +100,7 @@ class Watch(Generic[ResultT]):
             try:
                 result = await self._ask(seen, min(deadline - asked_at, RENEW_INTERVAL))
             except (DeadlineExceeded, OutcomeUnknown, Refused, Unreachable) as error:
-                pause = error.retry_after if isinstance(error, Overloaded) else None
+                pause = _RETRIES.pause(error)
                 if pause and clock() + pause < deadline:
                     # Pause and retry if the server is overloaded. One command can wake so many
                     # watches that their next calls exceed the server's limit on calls in flight.
