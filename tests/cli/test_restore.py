@@ -5,13 +5,14 @@ import os
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
-from unittest.mock import Mock, patch
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 import liferaft
 from liferaft.cli import main, snapshot
-from liferaft.cluster.auto_join import AutoJoin
+from liferaft.cluster.startup import with_auto_join
 from liferaft.node.settings import NodeSettings, read_settings
 from liferaft.raft.types import Configuration
 from liferaft.recipes import Store
@@ -109,13 +110,11 @@ async def test_a_restored_node_does_not_add_itself_to_the_previous_cluster() -> 
     provision("n1", "n3", "n4")
     assert 0 == restore("n4")
     config = NodeSettings(**read_settings("cluster/n4/liferaft.toml")).node_config()
-    joining, disk = AutoJoin(config, MemoryNetwork(), "n2"), SystemDisk()
-    await joining.choose_identity(disk)
+    disk = SystemDisk()
+    chosen = await with_auto_join(config, network=MemoryNetwork(), disk=disk, random=Random(0))
     await disk.close()
-    unfounded = Mock(config=config, configuration=Configuration(()))
 
-    with patch.object(joining, "_ask_contacts", side_effect=AssertionError("it asks to join")):
-        await joining.join(unfounded)
+    assert () == chosen.contacts
 
 
 def test_root_does_not_restore_into_the_folder_of_another_user(

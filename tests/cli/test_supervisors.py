@@ -11,6 +11,7 @@ import pytest
 
 from liferaft import errors
 from liferaft.cli import main, run_node
+from liferaft.cluster import auto_join
 from liferaft.cluster.node import ClusterNode
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk, SystemFile
@@ -132,10 +133,14 @@ def test_wrong_settings_keep_a_node_down(option: str, is_restarted: IsRestarted)
 def test_a_node_with_a_new_disk_is_restarted_only_if_it_can_take_a_new_name(
     is_restarted: IsRestarted, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def wait_failed(_: ClusterNode) -> errors.LiferaftError:
-        return errors.OutdatedDirectory("not the directory that the cluster knows")
+    async def wait_failed(node: ClusterNode) -> errors.LiferaftError:
+        node.driver.fail(errors.OutdatedDirectory("not the directory that the cluster knows"))
+        assert node.failure is not None
+        return node.failure
 
     monkeypatch.setattr(ClusterNode, "wait_failed", wait_failed)
+    monkeypatch.setattr(auto_join, "ASK_TIMEOUT", 0.01)
+    joining = ("--join", "--peers=n1=127.0.0.1:7400,n2=127.0.0.1:1")
 
-    assert not is_restarted("--join")
-    assert is_restarted("--join", "--auto-join")
+    assert not is_restarted(*joining)
+    assert is_restarted(*joining, "--auto-join")

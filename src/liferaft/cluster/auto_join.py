@@ -1,8 +1,9 @@
 """`--auto-join`: a node with an empty data directory adds itself to its cluster.
 
 A node that has lost its disk must never vote under its old name, but a Kubernetes pod keeps its
-name. So `choose_identity` gives such a node a new name, for example liferaft-0.3f9a, which its data
-directory then remembers. `join` asks the leader to add the node in place of the old member.
+name. So `choose_name` gives such a node a new name, for example liferaft-0.3f9a, which its data
+directory then remembers. When the node runs, `AutoJoin` asks the leader to add it in place of the
+old member. The leader's side is `join` in `cluster.admin.service`.
 
 Invariant: this module renames only a directory that has never belonged to a cluster, and therefore
 holds no vote and no entry. All other checks of a node's disk still apply.
@@ -10,20 +11,19 @@ holds no vote and no entry. All other checks of a node's disk still apply.
 
 import asyncio
 import logging
-import secrets
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
+from random import Random
+from typing import Final, Protocol
 
-from msgspec.structs import replace
+import msgspec
 
-from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.cluster.config import NodeConfig
-from liferaft.cluster.members.founding import IDENTITY_OBJECT, IdentityReport, IdentitySource
-from liferaft.cluster.node import ClusterNode
-from liferaft.cluster.node_connection import NodeConnection, peer_creator
-from liferaft.cluster.status.report import NODE_OBJECT
-from liferaft.errors import LiferaftError, NoLeader
+from liferaft.cluster.engine.driver import Driver
+from liferaft.cluster.members.founding import IdentityReport, Reach, identify
+from liferaft.cluster.members.member_table import MemberTable
+from liferaft.errors import LiferaftError, NoLeader, Refused
 from liferaft.raft.configuration import members
+from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
 from liferaft.storage.directory import (
     Identity,
@@ -33,138 +33,187 @@ from liferaft.storage.directory import (
     write_identity,
 )
 from liferaft.storage.disk import Disk
-from liferaft.transport.address import parse_address
-from liferaft.transport.base import Network
 
 ASK_TIMEOUT: Final = 2.0
+JOIN_TIMEOUT: Final = 10.0
+"""Seconds to wait for the leader, which asks the new node and the members before it answers."""
+
 RETRY_AFTER: Final = 1.0
 
 _log: Final = logging.getLogger("liferaft.node")
 
 
-class AutoJoin:
-    """Chooses the name of one node, and adds the node to the cluster at `config.peers`.
+class Contacts:
+    """The other nodes in `--peers`, which a node asks for the cluster with the given name."""
 
-    `replaces` names a voter whose place the node takes, or is empty.
-    """
+    def __init__(self, cluster_name: str, addresses: Sequence[str], reach: Reach) -> None:
+        self.failures: Final[list[str]] = []
+        """Why contacts did not answer the last request."""
+        self._cluster_name = cluster_name
+        self._addresses = addresses
+        self._reach = reach
 
-    def __init__(self, config: NodeConfig, network: Network, replaces: str) -> None:
-        self._config = config
-        self._network = network
-        self._replaces = replaces
-        self._contacts = [at for node, at in config.peers.items() if node != config.node_id]
-        self._address = str(parse_address(config.peers[config.node_id]))
-        self._failures: list[str] = []  # why contacts did not answer the last request
-        self._is_restored = False
-
-    async def choose_identity(self, disk: Disk) -> NodeConfig:
-        """Return the configuration with the name that the node must use.
-
-        Raises `DataDirectoryError` and `DiskFailed`, as the start of the node would.
-        """
-        config, name = self._config, self._config.node_id
-        if has_identity(disk, config.data):
-            stored = read_identity(disk, config.data)[0].node_id
-            name = stored if stored.rpartition(".")[0] == name else name
-        identity = Identity(config.cluster_name, name)
-        directory = await open_directory(disk, config.data, identity, disk_id=secrets.token_hex(16))
-        self._is_restored = bool(directory.origin)
-        try:
-            if directory.founding is not None or directory.origin:
-                # The directory belongs to a cluster or holds a restored backup: it keeps its name.
-                is_founder = directory.founding is None or name in directory.founding.disks
-                return config if is_founder else self._as_joiner(name)
-            cluster = await self._ask_contacts()
-            if cluster is None:
-                # The cluster may be new. If it turns out to know this name, the node ends with an
-                # error, and gets a new name at its next start.
-                return config if name == config.node_id else self._as_joiner(name)
-            assert cluster.founding is not None
-            # A member without a recorded disk was added, but has never answered. Any empty disk can
-            # take that place.
-            known_disk = cluster.members.get(name) or directory.disk_id
-            if name in cluster.retired or known_disk != directory.disk_id:
-                name = f"{config.node_id}.{secrets.token_hex(2)}"
-                _log.warning(
-                    "node %s: %s does not have the data of the member with this name. It joins as"
-                    " the new member %s",
-                    *(config.node_id, config.data, name),
-                )
-                renamed = Identity(config.cluster_name, name)
-                write_identity(disk, config.data, renamed, disk_id=directory.disk_id)
-            is_founder = cluster.founding.disks.get(name) == directory.disk_id
-            return config if is_founder else self._as_joiner(name)
-        finally:
-            directory.close()
-
-    def _as_joiner(self, name: str) -> NodeConfig:
-        # Leave the other nodes out, because their configured names may be outdated too. The node
-        # learns the members from the leader that adds it.
-        peers = {name: self._config.peers[self._config.node_id]}
-        return replace(self._config, node_id=name, peers=peers, is_joining=True)
-
-    async def join(self, node: ClusterNode) -> None:
-        """Ask the leader to add the node, until it is a member."""
-        if self._is_restored:
-            # The node founds a cluster. Its contacts may still belong to the previous one.
-            return
-        own = node.config.node_id
-        while own not in members(node.configuration):
-            await asyncio.sleep(RETRY_AFTER)
-            cluster = await self._ask_contacts()
-            if cluster is None and node.config.is_joining:
-                problem = "; ".join(["no member of the cluster answers", *self._failures])
-            elif cluster is None or own in cluster.members:
-                continue
-            else:
-                try:
-                    await self._ask_leader(own, cluster.addresses.values())
-                    continue
-                except LiferaftError as error:
-                    problem = str(error)
-            node.event_log.line("join", logging.WARNING, "cannot join yet: %s", problem)
-
-    async def _ask_leader(self, own: str, addresses: Iterable[str]) -> None:
-        """Add the node. Raises `NoLeader`, and the errors of `NodeAdmin`."""
-        creator, reasons = peer_creator(self._config, self._network, NodeAdmin, NODE_OBJECT), []
-        for address in addresses:
-            connection = NodeConnection(creator, address)
-            try:
-                with deadline(ASK_TIMEOUT):
-                    admin = await connection.stub()
-                    status = await admin.status()
-            except LiferaftError as error:
-                reasons.append(str(error))
-            else:
-                if status.role == "leader":
-                    await admin.join(own, self._address, replaces=self._replaces)
-                    return
-            finally:
-                await connection.close()
-        raise NoLeader("; ".join(["the cluster has no leader", *reasons]))
-
-    async def _ask_contacts(self) -> IdentityReport | None:
-        """Return the answer of a node that belongs to the cluster, or None."""
-        creator = peer_creator(self._config, self._network, IdentitySource, IDENTITY_OBJECT)
-
-        async def ask(address: str) -> IdentityReport | None:
-            connection = NodeConnection(creator, address)
-            try:
-                with deadline(ASK_TIMEOUT):
-                    return await (await connection.stub()).identify()
-            except LiferaftError as error:
-                self._failures.append(str(error))
-                return None
-            finally:
-                await connection.close()
-
-        self._failures.clear()
-        answers = await asyncio.gather(*map(ask, self._contacts))
-        known = [
-            each
-            for each in answers
-            if each and each.founding and each.members
-            if each.cluster_name == self._config.cluster_name
-        ]
+    async def ask(self) -> IdentityReport | None:
+        """Return the newest report of a node that belongs to the cluster, or None."""
+        self.failures.clear()
+        answers = await asyncio.gather(*map(self._ask_one, self._addresses))
+        known = [each for each in answers if each is not None]
         # Names are only ever added to `retired`, so the longest list is the newest.
         return max(known, key=lambda each: (len(each.retired), len(each.members)), default=None)
+
+    async def _ask_one(self, address: str) -> IdentityReport | None:
+        try:
+            report = await identify(self._reach, address, ASK_TIMEOUT)
+        except (LiferaftError, OSError) as error:
+            self.failures.append(str(error))
+            return None
+        # A node reports no members until it has a cluster, and has received its configuration.
+        return report if report.members and report.cluster_name == self._cluster_name else None
+
+
+class Choice(msgspec.Struct, frozen=True):
+    """The name that a node must use, and whether it is or may become a first member."""
+
+    name: NodeId
+    is_founder: bool
+    is_restored: bool = False
+
+
+async def choose_name(
+    configured: Identity, path: str, contacts: Contacts, *, disk: Disk, random: Random
+) -> Choice:
+    """Return the name for the node with the data directory `path`, and store it there.
+
+    Raises `DataDirectoryError` and `DiskFailed`, as the start of the node would.
+    """
+    name = _stored_name(disk, path, configured.node_id)
+    identity = Identity(configured.cluster_name, name)
+    disk_id = f"{random.getrandbits(128):032x}"
+    directory = await open_directory(disk, path, identity, disk_id=disk_id)
+    try:
+        if directory.founding is not None or directory.origin:
+            # The directory belongs to a cluster or holds a restored backup: it keeps its name.
+            is_founder = directory.founding is None or name in directory.founding.disks
+            return Choice(name, is_founder, is_restored=bool(directory.origin))
+        cluster = await contacts.ask()
+        if cluster is None:
+            # The cluster may be new. If it turns out to know this name, see `restart_error`.
+            return Choice(name, is_founder=name == configured.node_id)
+        if _is_taken(name, directory.disk_id, cluster):
+            name = f"{configured.node_id}.{random.getrandbits(16):04x}"
+            _log.warning(
+                "node %s: %s does not have the data of the member with this name. It joins as"
+                " the new member %s",
+                *(configured.node_id, path, name),
+            )
+            renamed = Identity(configured.cluster_name, name)
+            write_identity(disk, path, renamed, disk_id=directory.disk_id)
+        # A first member may have crashed before it stored that the cluster was founded.
+        assert cluster.founding is not None
+        return Choice(name, is_founder=cluster.founding.disks.get(name) == directory.disk_id)
+    finally:
+        directory.close()
+
+
+def _stored_name(disk: Disk, path: str, configured: NodeId) -> NodeId:
+    """Return the name that an earlier start has given to this node, or else `configured`."""
+    if not has_identity(disk, path):
+        return configured
+    stored = read_identity(disk, path)[0].node_id
+    # With the configured name, `open_directory` refuses the directory of another node.
+    return stored if stored.rpartition(".")[0] == configured else configured
+
+
+def _is_taken(name: NodeId, disk_id: str, cluster: IdentityReport) -> bool:
+    """Return whether the cluster has removed this name, or knows it with another disk."""
+    # A member without a recorded disk was added by an operator, and has not answered yet. Any empty
+    # disk can take that place.
+    return name in cluster.retired or cluster.members.get(name, "") not in ("", disk_id)
+
+
+def restart_error(name: NodeId) -> Refused:
+    """Return the error of a node that learns only after its start that its name is taken.
+
+    Supervisors restart a node that ends with this error, and `choose_name` then renames it.
+    """
+    return Refused(
+        f"the cluster knows node {name} with another data directory: start the node again, and it"
+        " joins under a new name"
+    )
+
+
+class _Status(Protocol):
+    @property
+    def role(self) -> str: ...
+
+
+class Admitter(Protocol):
+    """The methods of another node's `NodeAdmin` that a joining node calls."""
+
+    async def status(self) -> _Status:
+        """Return the node's role."""
+
+    async def join(self, node_id: NodeId, address: str, *, replaces: NodeId) -> None:
+        """Add a node in place of the members at its address, or else of `replaces`."""
+
+
+class AutoJoin:
+    """Asks the leader to add a running node.
+
+    `replaces` names a voter whose place the node takes, or is empty. `on_problem` is called with
+    the reason whenever an attempt fails.
+    """
+
+    def __init__(
+        self,
+        member_table: MemberTable,
+        driver: Driver,
+        contacts: Contacts,
+        *,
+        replaces: NodeId,
+        is_joining: bool,
+        reach: Callable[[str], AbstractAsyncContextManager[Admitter]],
+        on_problem: Callable[[str], None],
+    ) -> None:
+        self._table = member_table
+        self._driver = driver
+        self._contacts = contacts
+        self._replaces = replaces
+        self._is_joining = is_joining
+        self._reach = reach
+        self._on_problem = on_problem
+
+    async def run(self) -> None:
+        """Repeat the request until the node is a member."""
+        own, core = self._table.node_id, self._driver.core
+        while own not in members(core.configuration):
+            await asyncio.sleep(RETRY_AFTER)
+            cluster = await self._contacts.ask()
+            if cluster is None:
+                # For a first member this is normal, and `ClusterDiscovery` logs why it waits.
+                if self._is_joining:
+                    failures = self._contacts.failures
+                    self._on_problem("; ".join(["no member of the cluster answers", *failures]))
+            elif own not in cluster.members:
+                try:
+                    await self._ask_leader(cluster.addresses.values())
+                except (LiferaftError, OSError) as error:
+                    self._on_problem(str(error))
+
+    async def _ask_leader(self, addresses: Iterable[str]) -> None:
+        """Add the node. Raises `NoLeader`, and the errors of `NodeAdmin.join`."""
+        name, own = self._table.node_id, self._table.own
+        reasons: list[str] = []
+        for address in addresses:
+            async with self._reach(address) as admin:
+                try:
+                    with deadline(ASK_TIMEOUT):
+                        status = await admin.status()
+                except (LiferaftError, OSError) as error:
+                    reasons.append(str(error))
+                    continue
+                if status.role == "leader":
+                    with deadline(JOIN_TIMEOUT):
+                        await admin.join(name, own.address, replaces=self._replaces)
+                    return
+        raise NoLeader("; ".join(["the cluster has no leader", *reasons]))

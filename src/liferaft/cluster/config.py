@@ -32,6 +32,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     - `listen`: the address at which the node listens; by default its address in `peers`.
     - `is_joining`: whether the node waits to be added to a running cluster. `peers` then has this
       node and some of the members.
+    - `contacts`: the addresses at which the node asks to be added; see `startup.with_auto_join`.
+    - `replaces`: the voter whose place the node asks for there, or "".
     - `cluster_name`: the name of the cluster.
     - `segment_bytes`: the size of the files of the log.
     - `snapshots`: when snapshots are taken.
@@ -58,6 +60,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     data: str
     listen: str = ""
     is_joining: bool = False
+    contacts: tuple[str, ...] = ()
+    replaces: NodeId = ""
     cluster_name: str = CLUSTER_NAME_DEFAULT
     raft: RaftConfig = msgspec.field(default_factory=RaftConfig)
     segment_bytes: int = SEGMENT_BYTES

@@ -14,10 +14,12 @@ import random as random_module
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Protocol
 
 from liferaft.cluster.admin.interface import NodeAdmin, QueryCounts, StateDigest
 from liferaft.cluster.admin.service import AdminService
+from liferaft.cluster.auto_join import AutoJoin, Contacts, restart_error
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.disk_watch import watch_disk
 from liferaft.cluster.divergence import (
@@ -64,6 +66,8 @@ from liferaft.cluster.upgrades.state_transfer import OverridableMachine, StateTr
 from liferaft.errors import (
     ConfigurationError,
     LiferaftError,
+    OutdatedDirectory,
+    Refused,
     Removed,
     StorageError,
     StubClosed,
@@ -281,7 +285,21 @@ class ClusterNode:
             work.append(check.run())
         if config.is_authenticating:
             work.append(self._end_if_removed(driver))
+        if config.contacts:
+            work.append(self._auto_join(driver, peers).run())
         self._tasks = [self._loop.create_task(each) for each in work]
+
+    def _auto_join(self, driver: Driver, peers: Peers) -> AutoJoin:
+        config = self.config
+        return AutoJoin(
+            self.member_table,
+            driver,
+            Contacts(config.cluster_name, config.contacts, peers.reach_identity),
+            replaces=config.replaces,
+            is_joining=config.is_joining,
+            reach=peers.reach_admin,
+            on_problem=partial(self.event_log.line, "join", logging.WARNING, "cannot join yet: %s"),
+        )
 
     async def _ask_for_revocations(self, configuration: Configuration) -> None:
         """Learn the names that were revoked while the node was down, before it listens."""
@@ -437,9 +455,12 @@ class ClusterNode:
 
         Nothing is stopped here: the code that awaits `wait_failed` stops the node.
         """
+        can_be_renamed = bool(self.config.contacts) and not self.is_in_cluster
+        if can_be_renamed and isinstance(error, OutdatedDirectory):
+            error = restart_error(self.config.node_id)
         # For these errors, the message is enough for an operator. Any other error is a bug in
         # liferaft, and needs its traceback.
-        explained = StorageError | Removed | ConfigurationError
+        explained = StorageError | Removed | ConfigurationError | Refused
         shown = None if isinstance(error, explained) else error
         _log.critical("node %s ends: %s", self.config.node_id, error, exc_info=shown)
         if not self._failure.done():

@@ -10,17 +10,20 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from liferaft.cluster.auto_join import Contacts, choose_name
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.snapshots import SnapshotMachine
 from liferaft.cluster.members.addresses import Addresses, read_stored_peers, write_stored_peers
 from liferaft.cluster.members.envelope import NodeInfo
 from liferaft.cluster.members.exclusion import check_not_excluded
 from liferaft.cluster.members.member_table import MemberTable
+from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
 from liferaft.errors import DiskFailed
 from liferaft.raft.core import RaftCore
 from liferaft.raft.log import LogSummary
 from liferaft.raft.types import Configuration, NodeId, Snapshot
+from liferaft.rpc.server.access import read_token
 from liferaft.storage.directory import (
     DataDirectory,
     Founding,
@@ -33,6 +36,7 @@ from liferaft.storage.snapshots.store import SnapshotStore, open_snapshots
 from liferaft.storage.wal.log import WriteAheadLog
 from liferaft.storage.wal.recovery import Recovered
 from liferaft.transport.address import parse_address
+from liferaft.transport.base import Network
 
 _log = logging.getLogger("liferaft.cluster")
 
@@ -51,6 +55,32 @@ class RecoveredNode(msgspec.Struct, frozen=True):
     member_table: MemberTable
     first: Configuration
     peers_before: Mapping[NodeId, str]
+
+
+async def with_auto_join(
+    config: NodeConfig, *, network: Network, disk: Disk, random: random_module.Random
+) -> NodeConfig:
+    """Return the settings of a node that adds itself to the cluster at `config.peers`.
+
+    Call this before the node is created, because the node may get a new name. Raises the errors of
+    `choose_name`.
+    """
+    own = config.node_id
+    others = tuple(at for node, at in config.peers.items() if node != own)
+    token = read_token(config.token) if config.token else ""
+    connections = PeerConnections({}, network=network, random=random, token=token)
+    contacts = Contacts(config.cluster_name, others, connections.reach_identity)
+    configured = Identity(config.cluster_name, own)
+    choice = await choose_name(configured, config.data, contacts, disk=disk, random=random)
+    if not choice.is_restored:
+        # A restored node founds a cluster. Its contacts may still belong to the previous one.
+        config = replace(config, contacts=others)
+    if choice.is_founder:
+        return config
+    # Leave the other nodes out, because their configured names may be outdated too. The node learns
+    # the members from the leader that adds it.
+    peers = {choice.name: config.peers[own]}
+    return replace(config, node_id=choice.name, peers=peers, is_joining=True)
 
 
 async def recover_node(

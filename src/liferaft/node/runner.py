@@ -23,12 +23,12 @@ import msgspec
 from typing_extensions import override
 
 from liferaft.api import aserve
-from liferaft.cluster.auto_join import AutoJoin
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.node import ClusterNode
+from liferaft.cluster.startup import with_auto_join
 from liferaft.cluster.tasks import cancel_and_wait
-from liferaft.errors import ConfigurationError, OutdatedDirectory, Refused
+from liferaft.errors import ConfigurationError
 from liferaft.node.backups import BackupPolicy, Backups
 from liferaft.node.endpoints import Endpoints
 from liferaft.node.etcd_process import EtcdProcess
@@ -76,7 +76,6 @@ class NodeOptions(msgspec.Struct, frozen=True):
     http_listen: str = ""
     backups: BackupPolicy | None = None
     auto_join: bool = False
-    replaces: str = ""
     etcd_listen: str = ""
     log_format: str = "text"
 
@@ -95,7 +94,6 @@ class NodeOptions(msgspec.Struct, frozen=True):
             settings.http_listen,
             backups if backups.directory else None,
             settings.auto_join,
-            settings.replaces,
             settings.etcd_listen,
             settings.log_format,
         )
@@ -123,9 +121,10 @@ async def serve_node(
     async with _network(system, options, socket_path) as network, AsyncExitStack() as stack:
         disk = make_disk()
         stack.push_async_callback(disk.close)
-        joining = AutoJoin(config, network, options.replaces) if options.auto_join else None
-        if joining is not None:
-            config = await joining.choose_identity(disk)
+        # Do not use the seed here: a restarted node must not use the same session ids again.
+        random = random_module.Random()
+        if options.auto_join:
+            config = await with_auto_join(config, network=network, disk=disk, random=random)
         recorder = Recorder(config.node_id)
         _run_aside(stack, recorder.watch_loop())
         # Listen before the recovery, which can take minutes, so that /livez answers meanwhile.
@@ -141,8 +140,6 @@ async def serve_node(
             recorder.turn_ended(driver, effects)
             elections.turn_ended(events, effects)
 
-        # Do not use the seed here: a restarted node must not use the same session ids again.
-        random = random_module.Random()
         node = replicated_node(
             config,
             options.objects,
@@ -171,22 +168,11 @@ async def serve_node(
         if etcd is not None:
             service.etcd_url = etcd.url
             _run_aside(stack, etcd.run(options.log_format, node.revocations))
-        if joining is not None:
-            _run_aside(stack, joining.join(node))
         on_listening(
             f"node {config.node_id} of cluster {config.cluster_name} "
             f"listens on {config.address}, data in {config.data}"
         )
-        try:
-            await _wait_stopped_or_failed(node, stop)
-        except OutdatedDirectory as error:
-            if joining is None or node.is_in_cluster:
-                raise
-            # No member answered when the node chose its name. Now a restart helps.
-            raise Refused(
-                f"the cluster knows node {config.node_id} with another data directory: start the"
-                " node again, and it joins under a new name"
-            ) from error
+        await _wait_stopped_or_failed(node, stop)
         service.is_stopping = True
         await node.prepare_stop()
 

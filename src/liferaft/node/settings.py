@@ -190,6 +190,7 @@ class NodeSettings:
             data=str(Path(self.data)),
             listen=self.listen,
             is_joining=self.join,
+            replaces=self.replaces,
             cluster_name=self.cluster,
             segment_bytes=self.segment_bytes,
             raft=replace(

@@ -230,7 +230,7 @@ MUTANTS = (
     ),
     Mutant(
         "add_a_restored_node_to_the_previous_cluster",
-        Edit("AutoJoin.join", "self._is_restored", "False"),
+        Edit("with_auto_join", "choice.is_restored", "False"),
         test="test_a_restored_node_does_not_add_itself_to_the_previous_cluster",
     ),
     Mutant(
