@@ -11,7 +11,7 @@ import pytest
 
 from liferaft import errors
 from liferaft.cli import main, run_node
-from liferaft.cluster import auto_join
+from liferaft.cluster.members import auto_join
 from liferaft.cluster.node import ClusterNode
 from liferaft.storage.directory import lock_directory
 from liferaft.storage.disk import SystemDisk, SystemFile

@@ -26,7 +26,7 @@ Subpackages:
 Modules:
 
 - Start and stop: `config` (settings), `startup` (recovery from the disk), `shutdown` (orderly
-  stop), `tasks` (cancelling background tasks), `auto_join` (an empty node adds itself).
+  stop), `tasks` (cancelling background tasks).
 - Other nodes: `peers` (connections), `inbox` (checks of received messages), `node_connection`
   (asks one node, and says why it cannot be reached).
 - Checks while the node runs: `disk_watch` (its files still exist), `divergence` (the replicas are

@@ -19,7 +19,6 @@ from typing import Protocol
 
 from liferaft.cluster.admin.interface import NodeAdmin, QueryCounts, StateDigest
 from liferaft.cluster.admin.service import AdminService
-from liferaft.cluster.auto_join import AutoJoin, Contacts, restart_error
 from liferaft.cluster.config import NodeConfig, checked
 from liferaft.cluster.disk_watch import watch_disk
 from liferaft.cluster.divergence import (
@@ -38,6 +37,7 @@ from liferaft.cluster.engine.snapshots import (
     SnapshotSource,
 )
 from liferaft.cluster.inbox import Inbox
+from liferaft.cluster.members.auto_join import AutoJoin, Contacts, restart_error
 from liferaft.cluster.members.envelope import LEVEL, NodeInfo
 from liferaft.cluster.members.exclusion import exclusion_for, removed_error, store_exclusion
 from liferaft.cluster.members.founding import (

@@ -10,10 +10,10 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.auto_join import Contacts, choose_name
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.engine.snapshots import SnapshotMachine
 from liferaft.cluster.members.addresses import Addresses, read_stored_peers, write_stored_peers
+from liferaft.cluster.members.auto_join import Contacts, choose_name
 from liferaft.cluster.members.envelope import NodeInfo
 from liferaft.cluster.members.exclusion import check_not_excluded
 from liferaft.cluster.members.member_table import MemberTable
