@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from random import Random
 from typing import Final, Protocol
 
@@ -21,7 +22,7 @@ import msgspec
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.members.founding import IdentityReport, Reach, identify
 from liferaft.cluster.members.member_table import MemberTable
-from liferaft.errors import LiferaftError, NoLeader, Refused
+from liferaft.errors import DiskFailed, LiferaftError, NoLeader, Refused, StorageError
 from liferaft.raft.configuration import members
 from liferaft.raft.types import NodeId
 from liferaft.rpc.context.deadline import deadline
@@ -86,7 +87,18 @@ async def choose_name(
 
     Raises `DataDirectoryError` and `DiskFailed`, as the start of the node would.
     """
-    name = _stored_name(disk, path, configured.node_id)
+    try:
+        return await _choose_name(configured, path, contacts, disk, random)
+    except StorageError:
+        raise
+    except OSError as error:
+        raise DiskFailed(f"the identity of {path} could not be read or written: {error}") from error
+
+
+async def _choose_name(
+    configured: Identity, path: str, contacts: Contacts, disk: Disk, random: Random
+) -> Choice:
+    name = await disk.run(partial(_stored_name, disk, path, configured.node_id))
     identity = Identity(configured.cluster_name, name)
     disk_id = f"{random.getrandbits(128):032x}"
     directory = await open_directory(disk, path, identity, disk_id=disk_id)
@@ -107,7 +119,7 @@ async def choose_name(
                 *(configured.node_id, path, name),
             )
             renamed = Identity(configured.cluster_name, name)
-            write_identity(disk, path, renamed, disk_id=directory.disk_id)
+            await disk.run(partial(write_identity, disk, path, renamed, disk_id=directory.disk_id))
         # A first member may have crashed before it stored that the cluster was founded.
         assert cluster.founding is not None
         return Choice(name, is_founder=cluster.founding.disks.get(name) == directory.disk_id)
