@@ -75,7 +75,8 @@ async def with_auto_join(
     if not choice.is_restored:
         # A restored node founds a cluster. Its contacts may still belong to the previous one.
         config = replace(config, contacts=others)
-    if choice.is_founder:
+    # A renamed node is a founder too after `liferaft recover`, but `--peers` does not name it.
+    if choice.is_founder and choice.name == own:
         return config
     # Leave the other nodes out, because their configured names may be outdated too. The node learns
     # the members from the leader that adds it.

@@ -110,7 +110,7 @@ async def _choose_name(
         cluster = await contacts.ask()
         if cluster is None:
             # The cluster may be new. If it turns out to know this name, see `restart_error`.
-            return Choice(name, is_founder=name == configured.node_id)
+            return Choice(name, is_founder=True)
         if _is_taken(name, directory.disk_id, cluster):
             name = f"{configured.node_id}.{random.getrandbits(16):04x}"
             _log.warning(
