@@ -456,7 +456,7 @@ class ClusterNode:
         Nothing is stopped here: the code that awaits `wait_failed` stops the node.
         """
         can_be_renamed = bool(self.config.contacts) and not self.is_in_cluster
-        if can_be_renamed and isinstance(error, OutdatedDirectory):
+        if can_be_renamed and isinstance(error, OutdatedDirectory | Removed):
             error = restart_error(self.config.node_id)
         # For these errors, the message is enough for an operator. Any other error is a bug in
         # liferaft, and needs its traceback.

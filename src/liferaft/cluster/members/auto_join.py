@@ -197,7 +197,8 @@ class AutoJoin:
 
     async def run(self) -> None:
         """Repeat the request until the node is a member."""
-        own, core = self._table.node_id, self._driver.core
+        table, core = self._table, self._driver.core
+        own = table.node_id
         while own not in members(core.configuration):
             await asyncio.sleep(RETRY_AFTER)
             cluster = await self._contacts.ask()
@@ -206,6 +207,10 @@ class AutoJoin:
                 if self._is_joining:
                     failures = self._contacts.failures
                     self._on_problem("; ".join(["no member of the cluster answers", *failures]))
+            elif not table.cluster and _is_taken(own, table.own.disk_id, cluster):
+                # The name was chosen without an answer, or from an outdated one.
+                self._driver.fail(restart_error(own))
+                return
             elif own not in cluster.members:
                 try:
                     await self._ask_leader(cluster.addresses.values())
