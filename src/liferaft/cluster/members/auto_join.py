@@ -199,7 +199,8 @@ class AutoJoin:
         """Repeat the request until the node is a member."""
         table, core = self._table, self._driver.core
         own = table.node_id
-        while own not in members(core.configuration):
+        # The entry that adds the node can be lost until it is committed, even if the node has it.
+        while own not in members(core.configuration_at(core.commit_index)):
             await asyncio.sleep(RETRY_AFTER)
             cluster = await self._contacts.ask()
             if cluster is None:
