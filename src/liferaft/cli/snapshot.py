@@ -15,7 +15,8 @@ from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.client.admin import AsyncAdmin
 from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
-from liferaft.cluster.members.revocation import configured_name, with_revocations
+from liferaft.cluster.members.founding import configured_name
+from liferaft.cluster.members.revocation import with_revocations
 from liferaft.errors import ConfigurationError
 from liferaft.node.settings import read_settings
 from liferaft.operating_system import is_root

@@ -11,7 +11,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from liferaft.cluster.members.revocation import configured_name
+from liferaft.cluster.members.founding import configured_name
 from liferaft.cluster.node_connection import SILENT
 from liferaft.cluster.status.report import (
     Event,

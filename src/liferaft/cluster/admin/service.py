@@ -17,7 +17,8 @@ from liferaft.cluster.admin.interface import NodeAdmin, StateDigest, TakenSnapsh
 from liferaft.cluster.engine.driver import Driver
 from liferaft.cluster.engine.pending import Barrier
 from liferaft.cluster.engine.snapshots import SnapshotProvider
-from liferaft.cluster.members.revocation import configured_name, names_of, revoked_names
+from liferaft.cluster.members.founding import configured_name
+from liferaft.cluster.members.revocation import names_of, revoked_names
 from liferaft.cluster.status.report import Member, Membership, MemberState, NodeStatus
 from liferaft.errors import AddressError, ChangeRefused, LiferaftError
 from liferaft.raft.configuration import members, promoted

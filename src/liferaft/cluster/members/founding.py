@@ -24,6 +24,7 @@ import asyncio
 import contextlib
 import errno
 import logging
+import re
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
@@ -269,7 +270,8 @@ class ClusterDiscovery:
                 f"belongs to cluster {report.cluster_name}, and this node to"
                 f" {directory.identity.cluster_name}: correct its address in --peers, or --cluster"
             )
-        if report.node_id != node_id:
+        # A node that has lost its disk keeps its address, but `auto_join` has renamed it.
+        if configured_name(report.node_id) != configured_name(node_id):
             return f"is node {report.node_id}: correct the address of {node_id} in --peers"
         is_founder = report.founding is None and node_id in self._founders
         return self._founder_conflict(report) if is_founder else None
@@ -377,6 +379,14 @@ class ClusterDiscovery:
         if now >= self._logged_at.get(subject, float("-inf")) + LOG_INTERVAL:
             self._logged_at[subject] = now
             _log.warning("node %s waits: %s", self._own, reason)
+
+
+def configured_name(node_id: NodeId) -> str:
+    """Return the `--id` of a member, without the suffix that `--auto-join` may have added.
+
+    This is the name of the member's certificate and token.
+    """
+    return re.sub(r"\.[0-9a-f]{4}$", "", node_id)
 
 
 async def identify(reach: Reach, address: str, seconds: float = ASK_SECONDS) -> IdentityReport:

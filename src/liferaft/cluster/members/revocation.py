@@ -14,14 +14,13 @@ its removal through `RemovalSource`, the only object that a refused client may c
 
 import asyncio
 import logging
-import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from liferaft.cluster.members.founding import Reach
+from liferaft.cluster.members.founding import Reach, configured_name
 from liferaft.errors import LiferaftError, Unreachable
 from liferaft.raft.configuration import members
 from liferaft.raft.types import Configuration, NodeId
@@ -37,14 +36,6 @@ ASK_INTERVAL: Final = 1.0
 """Seconds between two questions of a node that others refuse, and the timeout of each."""
 
 _log: Final = logging.getLogger("liferaft.cluster")
-
-
-def configured_name(node_id: NodeId) -> str:
-    """Return the `--id` of a member, without the suffix that `--auto-join` may have added.
-
-    This is the name of the member's certificate and token.
-    """
-    return re.sub(r"\.[0-9a-f]{4}$", "", node_id)
 
 
 def names_of(nodes: Iterable[NodeId]) -> set[str]:
