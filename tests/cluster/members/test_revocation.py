@@ -66,6 +66,10 @@ class SecuredCluster(NodeCluster):
             own.write_text(self.secrets[host])
         return str(own)
 
+    async def join(self, node_id: str, address: str, *, replaces: str) -> None:
+        disk_id = self.nodes[node_id].member_table.own.disk_id
+        await (await self.admin()).join(node_id, address, disk_id=disk_id, replaces=replaces)
+
     async def start_new(self, name: str, *, host: str) -> None:
         """Start a node that waits to be added, with a token that is named like its host."""
         self.given[name], self.data[name] = {name: f"memory:{host}"}, "/data"
@@ -318,7 +322,7 @@ async def test_a_learner_that_lost_its_disk_joins_with_its_old_credentials(
     await admin.add("n4", "memory:n4", is_learner=True, replaces="")
     await cluster.stop("n4")
     await cluster.start_new("n4.3f9a", host="n4")
-    await admin.join("n4.3f9a", "memory:n4", replaces="")
+    await cluster.join("n4.3f9a", "memory:n4", replaces="")
     await cluster.write(1)
     await cluster.wait_equal()
 
@@ -333,7 +337,7 @@ async def test_a_renamed_member_is_replaced_and_revoked_by_its_configured_name(
     await cluster.found()
     for name, host, replaces in (("n4.3f9a", "n4", ""), ("n5", "n5", "n4")):
         await cluster.start_new(name, host=host)
-        await (await cluster.admin()).join(name, f"memory:{host}", replaces=replaces)
+        await cluster.join(name, f"memory:{host}", replaces=replaces)
         await asyncio.sleep(5)
 
     leader = await cluster.leader()
@@ -352,7 +356,7 @@ async def test_a_new_node_cannot_use_the_credentials_of_the_member_that_it_repla
     if way == "add after the removal":
         await admin.remove(old, is_forced=True)
     replaces = old if way == "replace" else ""
-    change = admin.join if way == "join" else partial(admin.add, is_learner=False)
+    change = cluster.join if way == "join" else partial(admin.add, is_learner=False)
 
     with pytest.raises(ChangeRefused, match=f"n4 uses .* {old}, .*`liferaft init n4=HOST"):
         await change("n4", f"memory:{old}", replaces=replaces)
@@ -424,7 +428,7 @@ async def test_a_second_member_with_its_name_does_not_shield_a_removed_member(
     if has_same_token:
         Path(cluster.own_tokens[bad]).with_name("elsewhere").write_text(cluster.secrets[bad])
     await cluster.start_new(f"{bad}.aaaa", host="elsewhere")
-    await admin.join(f"{bad}.aaaa", "memory:elsewhere", replaces="")
+    await cluster.join(f"{bad}.aaaa", "memory:elsewhere", replaces="")
     await asyncio.sleep(5)
     if has_same_token:
         with pytest.raises(ChangeRefused, match="--force to remove both"):
@@ -478,10 +482,10 @@ async def test_a_new_member_does_not_end_the_revocation_of_its_name(
     cluster: SecuredCluster,
 ) -> None:
     await cluster.found()
-    old, admin = await cluster.follower(), await cluster.admin()
+    old = await cluster.follower()
     for name, replaces in (("n4", old), (f"{old}.aaaa", "")):
         await cluster.start_new(name, host=name)
-        await admin.join(name, f"memory:{name}", replaces=replaces)
+        await cluster.join(name, f"memory:{name}", replaces=replaces)
         await asyncio.sleep(5)
 
     assert {old} == revoked_names((await cluster.leader()).configuration)
@@ -494,7 +498,7 @@ async def test_a_recovery_does_not_revoke_the_host_of_a_renamed_member(
     await cluster.stop("n3")
     await asyncio.sleep(5)
     await cluster.start_new("n3.3f9a", host="n3")
-    await (await cluster.admin()).join("n3.3f9a", "memory:n3", replaces="")
+    await cluster.join("n3.3f9a", "memory:n3", replaces="")
     await asyncio.sleep(5)
     await cluster.stop()
     await recover_alone(cluster.disks["n1"], "/data", "recovered")

@@ -156,7 +156,7 @@ class AdminService:
         at, current, presented = await self._check_candidate(node_id, address, replaces)
         await self._add(current, Promotion(node_id, replaces), at, presented, is_learner=is_learner)
 
-    async def join(self, node_id: NodeId, address: str, *, replaces: NodeId) -> None:
+    async def join(self, node_id: NodeId, address: str, *, disk_id: str, replaces: NodeId) -> None:
         """Add a node in place of the members at its address, or else of `replaces`."""
         at, current, presented = await self._check_candidate(node_id, address, "")
         # A member at the node's address cannot be running, so the node is its successor.
@@ -168,6 +168,9 @@ class AdminService:
         # have the name of the node's certificate, and it would be revoked.
         for learner in [each for each in earlier if each not in current.voters]:
             current = _without(current, learner)
+        # `MemberTable` may record the disk only seconds after the promotion. Until then, an empty
+        # disk could take the name of this voter.
+        current = replace(current, disks=_pairs({**dict(current.disks), node_id: disk_id}))
         promotion = Promotion(node_id, next(iter(voters), ""))
         await self._add(current, promotion, at, presented, is_learner=was_learner)
 

@@ -165,7 +165,7 @@ class Admitter(Protocol):
     async def status(self) -> _Status:
         """Return the node's role."""
 
-    async def join(self, node_id: NodeId, address: str, *, replaces: NodeId) -> None:
+    async def join(self, node_id: NodeId, address: str, *, disk_id: str, replaces: NodeId) -> None:
         """Add a node in place of the members at its address, or else of `replaces`."""
 
 
@@ -232,6 +232,8 @@ class AutoJoin:
                     continue
                 if status.role == "leader":
                     with deadline(JOIN_TIMEOUT):
-                        await admin.join(name, own.address, replaces=self._replaces)
+                        await admin.join(
+                            name, own.address, disk_id=own.disk_id, replaces=self._replaces
+                        )
                     return
         raise NoLeader("; ".join(["the cluster has no leader", *reasons]))
