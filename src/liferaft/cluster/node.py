@@ -281,7 +281,9 @@ class ClusterNode:
             check.watch_addresses(),
             self._stale_disk.ask_members(),
         ]
-        if directory.founding is not None:
+        # `with_auto_join` has left the other nodes out of `peers`, and not the operator.
+        has_own_peers = config.is_joining and bool(config.contacts)
+        if directory.founding is not None and not has_own_peers:
             work.append(check.run())
         if config.is_authenticating:
             work.append(self._end_if_removed(driver))
