@@ -1,9 +1,9 @@
 """All long-running tests with new random seeds: `python -m tests.soak --seconds 3600`.
 
 The parts share the time and run one after the other: simulations of clusters, the schedules for
-replicated objects, the state machines of hypothesis, fuzzing, bit flips in files of a node, hostile
-clients, and fault injection on real processes. `--part` gives all the time to one part. The exit
-status is 1 if a part has found a fault; its output shows how to repeat it.
+replicated objects and for `--auto-join`, the state machines of hypothesis, fuzzing, bit flips in
+files of a node, hostile clients, and fault injection on real processes. `--part` gives all the time
+to one part. The exit status is 1 if a part has found a fault; its output shows how to repeat it.
 """
 
 import argparse
@@ -89,12 +89,12 @@ def _clusters(seconds: float) -> bool:
 def _schedules(seconds: float) -> bool:
     """Run all schedules with new seeds until the time is up or one fails."""
     first, end = time.time_ns() // 1_000_000 % 10**9, time.monotonic() + seconds
-    path = "tests/replicated/schedules"
+    paths = ("tests/replicated/schedules", "tests/cluster/members/test_auto_join_schedules.py")
     count, has_held = 0, True
     while has_held and time.monotonic() < end:
-        print(f"-- LIFERAFT_FIRST_SEED={first + count} pytest {path}", flush=True)  # noqa: T201
+        print(f"-- LIFERAFT_FIRST_SEED={first + count} pytest", *paths, flush=True)  # noqa: T201
         environment = os.environ | {"LIFERAFT_FIRST_SEED": str(first + count)}
-        command = [sys.executable, "-m", "pytest", "-q", "-n", "2", path]
+        command = [sys.executable, "-m", "pytest", "-q", "-n", "2", *paths]
         has_held = subprocess.run(command, env=environment, check=False).returncode == 0
         count += SEEDS
     result = "all passed" if has_held else "some failed"
