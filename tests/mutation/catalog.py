@@ -2,6 +2,7 @@
 
 from tests.mutation.mutants import (
     access,
+    auto_join,
     calls,
     clients,
     disk,
@@ -19,6 +20,7 @@ ALL = [
         elections,
         replication,
         membership,
+        auto_join,
         access,
         snapshots,
         disk,

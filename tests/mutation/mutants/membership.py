@@ -229,11 +229,6 @@ MUTANTS = (
         test="test_a_preferred_voter_gets_the_leadership_back_only_when_it_is_fit_again",
     ),
     Mutant(
-        "add_a_restored_node_to_the_previous_cluster",
-        Edit("with_auto_join", "choice.is_restored", "False"),
-        test="test_a_restored_node_does_not_add_itself_to_the_previous_cluster",
-    ),
-    Mutant(
         "ask_former_members_after_a_restore",
         Edit("ClusterDiscovery.start", "not self._directory.origin", "True"),
         test="test_a_restored_node_does_not_ask_former_members_in_its_peers",
