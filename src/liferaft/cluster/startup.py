@@ -19,7 +19,7 @@ from liferaft.cluster.members.exclusion import check_not_excluded
 from liferaft.cluster.members.member_table import MemberTable
 from liferaft.cluster.peers import PeerConnections
 from liferaft.cluster.status.events import EventLog
-from liferaft.errors import DiskFailed
+from liferaft.errors import DiskFailed, StorageError
 from liferaft.raft.core import RaftCore
 from liferaft.raft.log import LogSummary
 from liferaft.raft.types import Configuration, NodeId, Snapshot
@@ -137,7 +137,12 @@ async def recover_node(
     core = _make_core(config, directory.founding, recovered, store.newest, random)
     store.check_nothing_lost(core.state.log.has)
     if store.newest is not None:
-        prepared = await disk.run(partial(machine.prepare, store.state(store.newest)))
+        try:
+            prepared = await disk.run(partial(machine.prepare, store.state(store.newest)))
+        except StorageError:
+            raise
+        except OSError as error:
+            raise DiskFailed(f"the snapshot in {config.data} could not be read: {error}") from error
         prepared.install()
     table.learn(core.configuration)
     peers_before = await _recover_addresses(config, disk, table, dict(core.configuration.addresses))

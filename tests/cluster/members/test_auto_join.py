@@ -209,12 +209,26 @@ def test_a_fault_at_any_step_of_the_renaming_only_delays_it(fault: str) -> None:
 
 
 @simulated
-async def test_a_pod_that_cannot_read_its_name_tries_again(pods: StatefulSet) -> None:
-    pods.cut_power("n2")
-    pods.disks["n2"].fail("read", errno.EIO)
-    await pods.wait_voters()
+async def test_a_pod_that_cannot_read_its_name_or_its_snapshot_says_so(pods: StatefulSet) -> None:
+    await admin_of(pods).take_snapshot()
+    pod = leader_of(pods)
+    volume = pods.disks[pod]
 
-    assert [DiskFailed] == [type(error) for _, error in pods.endings]
+    def take_fault(step: int, operation: Operation) -> None:
+        if operation == "read" and next(reads) == step:
+            volume.fail("read", errno.EIO)
+        FaultyDisk.take_fault(volume, operation)
+
+    # Each start fails at a later read, until a start has no further read.
+    for step in count():
+        reads = count()
+        vars(volume)["take_fault"] = partial(take_fault, step)
+        pods.cut_power(pod)
+        await pods.start(pod)
+        if volume.failures == step:
+            break
+
+    assert {DiskFailed} == {type(error) for _, error in pods.endings}
 
 
 # A name that turns out to be taken.

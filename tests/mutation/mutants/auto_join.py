@@ -77,7 +77,7 @@ MUTANTS = [
     Mutant(
         "leave_a_disk_error_of_the_renaming_unexplained",
         Edit("choose_name", "OSError", "()"),
-        test="test_a_pod_that_cannot_read_its_name_tries_again",
+        test="test_a_pod_that_cannot_read_its_name_or_its_snapshot_says_so",
     ),
     # A name that turns out to be taken.
     Mutant(
