@@ -66,7 +66,7 @@ class Contacts:
         try:
             report = await identify(self._reach, address, ASK_TIMEOUT)
         except (LiferaftError, OSError) as error:
-            self.failures.append(str(error))
+            self.failures.append(f"{address}: {error}")
             return None
         # A node reports no members until it has a cluster, and has received its configuration.
         return report if report.members and report.cluster_name == self._cluster_name else None
@@ -228,7 +228,7 @@ class AutoJoin:
                     with deadline(ASK_TIMEOUT):
                         status = await admin.status()
                 except (LiferaftError, OSError) as error:
-                    reasons.append(str(error))
+                    reasons.append(f"{address}: {error}")
                     continue
                 if status.role == "leader":
                     with deadline(JOIN_TIMEOUT):
