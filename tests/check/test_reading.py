@@ -10,8 +10,8 @@ from liferaft.check.edn import DEPTH_MAX
 from liferaft.check.history import HistoryError, Operation
 from liferaft.check.reading import (
     LINE_BYTES_MAX,
-    Event,
     EventType,
+    HistoryEvent,
     edn_events,
     event_of,
     jepsen_events,
@@ -154,8 +154,8 @@ def test_any_bytes_are_read_or_raise_history_error(
     assert len(operations) <= content.count(b"nvoke")
 
 
-def event(line: int, process: int | str, kind: EventType, value: object = None) -> Event:
-    return Event(process, kind, "write", value, None, line)
+def event(line: int, process: int | str, kind: EventType, value: object = None) -> HistoryEvent:
+    return HistoryEvent(process, kind, "write", value, None, line)
 
 
 def test_the_times_of_an_operation_are_its_lines() -> None:
@@ -165,7 +165,7 @@ def test_the_times_of_an_operation_are_its_lines() -> None:
 
 
 @pytest.mark.parametrize("answers", [[event(2, 1, "info", "timed-out")], []])
-def test_an_operation_without_a_return_has_no_time_of_return(answers: list[Event]) -> None:
+def test_an_operation_without_a_return_has_no_time_of_return(answers: list[HistoryEvent]) -> None:
     operations = operations_of([event(1, 1, "invoke", "v"), *answers])
 
     assert [Operation(1, "write", "v", None, 1, None, None, 1)] == operations
@@ -199,16 +199,16 @@ def test_a_process_may_continue_after_info() -> None:
         ([event(1, 1, "invoke"), event(2, 1, "invoke")], "line 2: .* of line 1 has not ended"),
         ([event(1, 1, "invoke"), event(2, "1", "ok")], "line 2: .* was not invoked"),
         (
-            [event(1, 1, "invoke"), Event(1, "ok", "read", None, None, 2)],
+            [event(1, 1, "invoke"), HistoryEvent(1, "ok", "read", None, None, 2)],
             "line 2: read of process 1 ends with ok, but the process invoked write in line 1",
         ),
         (
-            [event(1, 1, "invoke"), Event(1, "ok", "write", None, "k", 2)],
+            [event(1, 1, "invoke"), HistoryEvent(1, "ok", "write", None, "k", 2)],
             "line 2: .* for key 'k', but was invoked for key None",
         ),
     ],
 )
-def test_events_that_do_not_match_are_refused(events: list[Event], message: str) -> None:
+def test_events_that_do_not_match_are_refused(events: list[HistoryEvent], message: str) -> None:
     with pytest.raises(HistoryError, match=message):
         operations_of(events)
 
@@ -259,11 +259,13 @@ JSON_START = b'{"process": 1, "type": "invoke", "f": "put"'
 def test_a_json_object_is_an_event() -> None:
     text = JSON_START + b', "key": "k", "value": [1, null], "time": 1.25, "index": 7}'
 
-    assert [Event(1, "invoke", "put", [1, None], "k", 4)] == list(json_events([(4, text)]))
+    assert [HistoryEvent(1, "invoke", "put", [1, None], "k", 4)] == list(json_events([(4, text)]))
 
 
 def test_key_value_and_time_are_optional() -> None:
-    assert [Event(1, "invoke", "put", None, None, 1)] == list(json_events([(1, JSON_START + b"}")]))
+    assert [HistoryEvent(1, "invoke", "put", None, None, 1)] == list(
+        json_events([(1, JSON_START + b"}")])
+    )
 
 
 @pytest.mark.parametrize(
@@ -297,13 +299,13 @@ def test_values_can_be_nested_up_to_the_limit() -> None:
 def test_an_edn_map_is_an_event() -> None:
     text = b'{:process 9, :type :invoke, :f :append, :key "0", :value "x 0 y"}'
 
-    assert [Event(9, "invoke", "append", "x 0 y", "0", 1)] == list(edn_events([(1, text)]))
+    assert [HistoryEvent(9, "invoke", "append", "x 0 y", "0", 1)] == list(edn_events([(1, text)]))
 
 
 def test_strings_and_keywords_are_equal_in_edn() -> None:
     text = b'{"f" "get" :value nil "type" :ok, :key :k :process "a" :index 3 :time 5}'
 
-    assert [Event("a", "ok", "get", None, "k", 1)] == list(edn_events([(1, text)]))
+    assert [HistoryEvent("a", "ok", "get", None, "k", 1)] == list(edn_events([(1, text)]))
 
 
 def test_comments_tags_and_the_nemesis_are_ignored_in_edn() -> None:
@@ -313,7 +315,7 @@ def test_comments_tags_and_the_nemesis_are_ignored_in_edn() -> None:
         b"{:process :nemesis, :type :info, :f :start, :value {:n1 #{:n2 :n3}}}",
     ]
 
-    assert [Event(1, "info", "read", None, None, 2)] == list(edn_events(enumerate(lines, 1)))
+    assert [HistoryEvent(1, "info", "read", None, None, 2)] == list(edn_events(enumerate(lines, 1)))
 
 
 @pytest.mark.parametrize("text", [b"[:process 1]", b"{:process \xff}", b"{:process 1}"])
@@ -327,26 +329,29 @@ def test_invalid_edn_is_refused_with_its_line(text: bytes) -> None:
     [
         (
             b"INFO  jepsen.util - 3\t:invoke\t:cas\t[1 2]",
-            Event(3, "invoke", "cas", [1, 2], None, 1),
+            HistoryEvent(3, "invoke", "cas", [1, 2], None, 1),
         ),
-        (b"INFO  jepsen.util - 0\t:ok\t:read\tnil", Event(0, "ok", "read", None, None, 1)),
-        (b"  INFO jepsen.util -  12  :ok :write  -4 ", Event(12, "ok", "write", -4, None, 1)),
-        (b"3 :invoke :read", Event(3, "invoke", "read", None, None, 1)),
+        (b"INFO  jepsen.util - 0\t:ok\t:read\tnil", HistoryEvent(0, "ok", "read", None, None, 1)),
+        (
+            b"  INFO jepsen.util -  12  :ok :write  -4 ",
+            HistoryEvent(12, "ok", "write", -4, None, 1),
+        ),
+        (b"3 :invoke :read", HistoryEvent(3, "invoke", "read", None, None, 1)),
         (
             b"2015-06-01 12:00:00,001{GMT} INFO [worker 3] jepsen.util - 3\t:ok\t:read\t2",
-            Event(3, "ok", "read", 2, None, 1),
+            HistoryEvent(3, "ok", "read", 2, None, 1),
         ),
         (
             b"INFO  jepsen.util - 3\t:fail\t:read\t:timed-out",
-            Event(3, "fail", "read", None, None, 1),
+            HistoryEvent(3, "fail", "read", None, None, 1),
         ),
         (
             b"INFO  jepsen.util - 3\t:info\t:write\t4\tjava.net.SocketException: (closed",
-            Event(3, "info", "write", None, None, 1),
+            HistoryEvent(3, "info", "write", None, None, 1),
         ),
     ],
 )
-def test_lines_of_a_jepsen_log_with_an_operation(text: bytes, event: Event) -> None:
+def test_lines_of_a_jepsen_log_with_an_operation(text: bytes, event: HistoryEvent) -> None:
     assert [event] == list(jepsen_events([(1, text)]))
 
 

@@ -8,8 +8,8 @@ import pytest
 from liferaft.demo.clients import (
     Added,
     AddStarted,
-    Client,
     Completed,
+    DemoClient,
     Failed,
     Listed,
     Report,
@@ -37,7 +37,7 @@ class ForgetfulList(TodoList):
 
 def run(todo: TodoList, steps: int) -> list[Report]:
     reports: list[Report] = []
-    client = Client("client 1", todo, random=random.Random(1), report=reports.append)
+    client = DemoClient("client 1", todo, random=random.Random(1), report=reports.append)
     for _ in range(steps):
         client.make_call()
     return reports

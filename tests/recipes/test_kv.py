@@ -25,7 +25,7 @@ from liferaft.recipes.kv import (
     VALUE_BYTES_MAX,
     Changed,
     Entry,
-    Event,
+    KeyEvent,
     Operation,
     Outcome,
     Page,
@@ -53,8 +53,8 @@ class Lab:
             entries, start = entries + page.entries, page.next
         return entries
 
-    def events(self, revision: int) -> list[Event]:
-        events: list[Event] = []
+    def events(self, revision: int) -> list[KeyEvent]:
+        events: list[KeyEvent] = []
         position = 0
         while revision <= self.stub.status().revision:
             page = self.stub.changes(b"", b"", revision, position, with_previous=True)

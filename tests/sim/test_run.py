@@ -9,7 +9,7 @@ from typing_extensions import override
 from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, simulate
-from liferaft.sim.workloads import BuiltinWorkload, Client
+from liferaft.sim.workloads import BuiltinWorkload, WorkloadClient
 from liferaft.sim.world import World
 
 SHORT = SimulationOptions(seconds=3.0)
@@ -69,7 +69,7 @@ class ConcurrencyRecorder(BuiltinWorkload):
         self._under_way = 0
 
     @override
-    async def step(self, client: Client) -> None:
+    async def step(self, client: WorkloadClient) -> None:
         self._under_way += 1
         ConcurrencyRecorder.most = max(ConcurrencyRecorder.most, self._under_way)
         try:
@@ -117,7 +117,7 @@ def test_a_run_executes_only_the_selected_steps() -> None:
 class FailsAtEnd(BuiltinWorkload):
     """A workload whose final check always fails."""
 
-    async def check_end(self, judge: Client, world: World) -> None:
+    async def check_end(self, judge: WorkloadClient, world: World) -> None:
         raise PropertyViolated("pessimism", "nothing is ever right")
 
 

@@ -9,7 +9,7 @@ from liferaft.rpc.context.reads import ReadMode
 from liferaft.sim.dictionary import Dictionary
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import SimulationFailed, SimulationResult, run_seed, simulate
-from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, Client, _key
+from liferaft.sim.workloads import DICTIONARY, KEYS, BuiltinWorkload, WorkloadClient, _key
 
 BANK = "examples.bank.bank"
 BANKS = "tests.sim.banks"
@@ -147,7 +147,7 @@ VIEWS = ("", ReadMode.LEASE.value, ReadMode.FOLLOWER.value, ReadMode.WITHIN.valu
 class ByViews(BuiltinWorkload):
     """Reads each key through a randomly chosen view."""
 
-    async def _get(self, client: Client) -> None:
+    async def _get(self, client: WorkloadClient) -> None:
         name = DICTIONARY + client.random.choice(VIEWS)
         store: Any = client.stub(name, Dictionary)
         try:

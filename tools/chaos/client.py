@@ -23,7 +23,7 @@ from liferaft.recipes.todo import Todo
 from liferaft.transport.base import Network
 from liferaft.transport.leaky import Leak, LeakyNetwork
 from liferaft.transport.system import SystemNetwork
-from tools.chaos.history import Event, Recorder, Value
+from tools.chaos.history import CallEvent, Recorder, Value
 
 CALL_TIMEOUT: Final = 5.0
 """Timeout in seconds for each call.
@@ -70,7 +70,7 @@ class KeyValueStore(Protocol):
         """Return the value of a key, or None if it has no value."""
 
 
-class Client:
+class ChaosClient:
     """Makes random calls and records them. `clock` returns seconds."""
 
     def __init__(
@@ -80,7 +80,7 @@ class Client:
         todo: Todo,
         *,
         random: random_module.Random,
-        record: Callable[[Event], None],
+        record: Callable[[CallEvent], None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._number = number
@@ -120,18 +120,18 @@ class Client:
 
     def _call(self, f: str, key: str | None, value: Value, do: Callable[[], Value]) -> None:
         process = self._process
-        self._record(Event(process, "invoke", f, self._clock(), key, value))
+        self._record(CallEvent(process, "invoke", f, self._clock(), key, value))
         try:
             result = do()
         except (Refused, Unreachable):  # these errors guarantee that the call was not executed
-            self._record(Event(process, "fail", f, self._clock(), key, value))
+            self._record(CallEvent(process, "fail", f, self._clock(), key, value))
         except LiferaftError as error:
-            self._record(Event(process, "info", f, self._clock(), key, value))
+            self._record(CallEvent(process, "info", f, self._clock(), key, value))
             self._process = next(self._processes)
             if isinstance(error, RemoteError):
                 raise  # no injected fault causes this error, so it must appear in the client's log
         else:
-            self._record(Event(process, "ok", f, self._clock(), key, result))
+            self._record(CallEvent(process, "ok", f, self._clock(), key, result))
 
 
 def _text(value: bytes | None) -> str | None:
@@ -152,7 +152,7 @@ def main() -> None:
     print("connected", flush=True)
     recorder = Recorder(Path(options.history))
     try:
-        client = Client(options.number, store, todo, random=random, record=recorder.record)
+        client = ChaosClient(options.number, store, todo, random=random, record=recorder.record)
         while not told_to_stop.wait(random.uniform(0, PAUSE_MAX)):
             client.act()
     finally:

@@ -18,7 +18,7 @@ import msgspec
 Value = str | int | None
 
 
-class Event(msgspec.Struct, frozen=True, omit_defaults=True):
+class CallEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     """One line. An event of the to-do list has no key."""
 
     process: int
@@ -42,7 +42,7 @@ class Call(msgspec.Struct, frozen=True):
 
 
 _encoder: Final = msgspec.json.Encoder()
-_decoder: Final = msgspec.json.Decoder(Event)
+_decoder: Final = msgspec.json.Decoder(CallEvent)
 
 
 class Recorder:
@@ -54,7 +54,7 @@ class Recorder:
     def __init__(self, path: Path) -> None:
         self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
-    def record(self, event: Event) -> None:
+    def record(self, event: CallEvent) -> None:
         """Append a line."""
         os.write(self._descriptor, _encoder.encode(event) + b"\n")
 
@@ -63,19 +63,19 @@ class Recorder:
         os.close(self._descriptor)
 
 
-def read_events(path: Path) -> Iterator[Event]:
+def read_events(path: Path) -> Iterator[CallEvent]:
     """Yield the events of a file, without an incomplete last line."""
     for line in path.read_bytes().split(b"\n")[:-1]:
         yield _decoder.decode(line)
 
 
-def calls_of(events: Iterable[Event]) -> list[Call]:
+def calls_of(events: Iterable[CallEvent]) -> list[Call]:
     """Return the calls in the order of their results, without those that certainly failed.
 
     Raises `ValueError` if a process has a result without a call, or two calls at once.
     """
     calls: list[Call] = []
-    open_events: dict[int, Event] = {}
+    open_events: dict[int, CallEvent] = {}
     for event in events:
         begun = open_events.pop(event.process, None)
         if (begun is None) != (event.type == "invoke"):
@@ -92,16 +92,16 @@ def write_history(path: Path, calls: Iterable[Call]) -> None:
 
     If a call begins at the exact time at which another ends, they are treated as concurrent.
     """
-    moments: list[tuple[float, int, Event]] = []
+    moments: list[tuple[float, int, CallEvent]] = []
     for call in calls:
         if call.key is None:
             continue
-        event = Event(
+        event = CallEvent(
             call.process, "invoke", call.function, call.invoked_at, call.key, call.argument
         )
         moments.append((call.invoked_at, 0, event))
         if call.returned_at is not None:
-            event = Event(
+            event = CallEvent(
                 call.process, "ok", call.function, call.returned_at, call.key, call.result
             )
             moments.append((call.returned_at, 1, event))
@@ -109,7 +109,7 @@ def write_history(path: Path, calls: Iterable[Call]) -> None:
     path.write_bytes(b"".join(_encoder.encode(event) + b"\n" for _, _, event in moments))
 
 
-def _call(begun: Event, answer: Event | None) -> Call:
+def _call(begun: CallEvent, answer: CallEvent | None) -> Call:
     return Call(
         process=begun.process,
         function=begun.f,

@@ -151,12 +151,12 @@ INVOKED_WITHOUT_RETURN: Final = 1
 RETURNED: Final = 2
 
 OPERATION_BYTES: Final = 1200
-"""Estimated bytes for one operation in a `Problem`, including its two `Event`s and its `Level`."""
+"""Estimated bytes for an operation in a `Problem`, with its two `SearchEvent`s and its `Level`."""
 
 ALWAYS_LEGAL: Final = Trait.ALWAYS_LEGAL | Trait.OVERWRITES
 
 
-class Event(NamedTuple):
+class SearchEvent(NamedTuple):
     """An invocation or a return."""
 
     kind: int
@@ -228,7 +228,7 @@ class Problem:
         self.bit_count = self.width + len(self.no_return)
         self.returns_at: dict[int, int] = {}
         """The position of the return event of each operation that returned."""
-        self.events: list[Event] = []
+        self.events: list[SearchEvent] = []
         self.levels: list[Level | None] = []
         """One item for each event: a `Level` for a return, or None for an invocation."""
         self._lay_out(order)
@@ -321,7 +321,7 @@ class Problem:
                     no_return_count += 1
                 if not traits & (Trait.READS_ONLY | Trait.OVERWRITES):
                     others |= bit
-            self.events.append(Event(kind, bit, class_number, number))
+            self.events.append(SearchEvent(kind, bit, class_number, number))
             self.levels.append(level)
 
 

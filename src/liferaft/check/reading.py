@@ -47,7 +47,7 @@ _JEPSEN_FUNCTION: Final = re.compile(
 _JEPSEN_PROCESS: Final = re.compile(r"[0-9]{1,18}")
 
 
-class Event(msgspec.Struct, frozen=True):
+class HistoryEvent(msgspec.Struct, frozen=True):
     """One line of a history: a process invokes a function, or its call ends."""
 
     process: int | str
@@ -90,7 +90,7 @@ def _read_lines(path: Path) -> Iterator[tuple[int, bytes]]:
                 yield number, text
 
 
-def _detect_format(lines: Sequence[tuple[int, bytes]]) -> Callable[[Lines], Iterator[Event]]:
+def _detect_format(lines: Sequence[tuple[int, bytes]]) -> Callable[[Lines], Iterator[HistoryEvent]]:
     """Return the function that parses lines of this format."""
     first_line, first = next(((n, t) for n, t in lines if not t.startswith(b";")), lines[0])
     if first.startswith(b"{") or _EDN_TAG.match(first.decode(errors="replace")):
@@ -115,7 +115,7 @@ def _is_json(text: bytes) -> bool:
 # JSON lines, as `HistoryRecorder` writes them.
 
 
-def json_events(lines: Lines) -> Iterator[Event]:
+def json_events(lines: Lines) -> Iterator[HistoryEvent]:
     """Yield the events of lines in JSON; raises `HistoryError`."""
     for line, text in lines:
         if not text.strip():
@@ -160,7 +160,7 @@ def _is_too_deep(value: object) -> bool:
 # EDN maps, as Jepsen and Porcupine write them.
 
 
-def edn_events(lines: Lines) -> Iterator[Event]:
+def edn_events(lines: Lines) -> Iterator[HistoryEvent]:
     """Parse lines of EDN, Jepsen's format, and yield their events. Raises `HistoryError`."""
     for line, encoded in lines:
         text = decode_line(encoded, line).strip()
@@ -181,7 +181,7 @@ def edn_events(lines: Lines) -> Iterator[Event]:
 #     INFO  jepsen.util - 3   :invoke :cas    [1 2]
 
 
-def jepsen_events(lines: Lines) -> Iterator[Event]:
+def jepsen_events(lines: Lines) -> Iterator[HistoryEvent]:
     """Yield the events of a Jepsen log, and skip all other lines; raises `HistoryError`."""
     for line, text in lines:
         if not _is_jepsen_event(text):
@@ -198,7 +198,7 @@ def _is_jepsen_event(text: bytes) -> bool:
     return _JEPSEN_EVENT.search(text.decode(errors="replace")) is not None
 
 
-def _jepsen_event(process: str, kind: str, rest: str, line: int) -> Event:
+def _jepsen_event(process: str, kind: str, rest: str, line: int) -> HistoryEvent:
     if _JEPSEN_PROCESS.fullmatch(process) is None:
         raise HistoryError(
             f"the process is {process!r}: expected a number, in {JEPSEN_FORM}", line=line
@@ -210,7 +210,7 @@ def _jepsen_event(process: str, kind: str, rest: str, line: int) -> Event:
         )
     # A "fail" or "info" line ends with a reason, which may be any text and is not parsed.
     has_value = kind in ("invoke", "ok") and bool(match["value"].strip())
-    return Event(
+    return HistoryEvent(
         process=int(process),
         type=cast(EventType, kind),
         function=match["function"],
@@ -223,7 +223,7 @@ def _jepsen_event(process: str, kind: str, rest: str, line: int) -> Event:
 # Helpers shared by the formats. They convert parsed fields to events, and events to operations.
 
 
-def event_of(fields: Mapping[str, object], *, line: int) -> Event | None:
+def event_of(fields: Mapping[str, object], *, line: int) -> HistoryEvent | None:
     """Return the event with these fields, or None for an event of the nemesis.
 
     Unknown fields are ignored. Raises `HistoryError`.
@@ -240,7 +240,7 @@ def event_of(fields: Mapping[str, object], *, line: int) -> Event | None:
     time = fields.get("time")
     if isinstance(time, bool) or not isinstance(time, int | float | None):
         raise HistoryError(f"time is {time!r}: expected a number", line=line)
-    return Event(
+    return HistoryEvent(
         process=process,
         type=kind,
         function=function,
@@ -250,7 +250,7 @@ def event_of(fields: Mapping[str, object], *, line: int) -> Event | None:
     )
 
 
-def operations_of(events: Iterable[Event]) -> list[Operation]:
+def operations_of(events: Iterable[HistoryEvent]) -> list[Operation]:
     """Return the operations of the events in the order of their invocations.
 
     Times are line numbers. Failed operations are left out, because they were not executed. An
@@ -260,9 +260,9 @@ def operations_of(events: Iterable[Event]) -> list[Operation]:
     Raises `HistoryError` if an event does not match the last invocation of its process, or if a
     process invokes a function before its last call has ended.
     """
-    ends: dict[int, Event] = {}
-    invocations: list[Event] = []
-    running: dict[int | str, Event] = {}
+    ends: dict[int, HistoryEvent] = {}
+    invocations: list[HistoryEvent] = []
+    running: dict[int | str, HistoryEvent] = {}
     for event in events:
         invocation = running.pop(event.process, None)
         if event.type == "invoke":
@@ -281,7 +281,7 @@ def operations_of(events: Iterable[Event]) -> list[Operation]:
     return [_operation(event, end) for event, end in pairs if end is None or end.type != "fail"]
 
 
-def _matching(invocation: Event | None, end: Event) -> Event:
+def _matching(invocation: HistoryEvent | None, end: HistoryEvent) -> HistoryEvent:
     """Return the invocation of an ended call; raises `HistoryError` if they do not match."""
     text = f"{end.function} of process {end.process} ends with {end.type}"
     if invocation is None:
@@ -300,7 +300,7 @@ def _matching(invocation: Event | None, end: Event) -> Event:
     return invocation
 
 
-def _operation(event: Event, end: Event | None) -> Operation:
+def _operation(event: HistoryEvent, end: HistoryEvent | None) -> Operation:
     has_returned = end is not None and end.type == "ok"
     return Operation(
         process=event.process,

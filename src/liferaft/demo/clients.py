@@ -102,7 +102,7 @@ def decode_report(line: str) -> Report:
 # Code that runs in each client process.
 
 
-class Client:
+class DemoClient:
     """Makes random calls and reports each of them."""
 
     def __init__(
@@ -179,7 +179,7 @@ def main() -> None:
     if todo is None:
         return
     try:
-        client = Client(options.name, todo, random=random, report=_print_report)
+        client = DemoClient(options.name, todo, random=random, report=_print_report)
         while not stopping.wait(random.uniform(0, PAUSE_MAX)):
             client.make_call()
     finally:

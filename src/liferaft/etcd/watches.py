@@ -22,7 +22,7 @@ from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import OUTAGE, RETRIES
 from liferaft.etcd.messages import Message, pb
 from liferaft.recipes import Compacted
-from liferaft.recipes.kv import Event
+from liferaft.recipes.kv import KeyEvent
 
 OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024
 """A stream is full if this much waits for its client."""
@@ -61,13 +61,13 @@ class _Watcher:
 
 async def _complete_revisions(
     backend: Backend, start: bytes, end: bytes | None, revision: int, *, may_wait: bool
-) -> AsyncGenerator[tuple[list[Event], int]]:
+) -> AsyncGenerator[tuple[list[KeyEvent], int]]:
     """Yield the events of a range from `revision` on, each time with the next revision to read.
 
     It continues after an outage. Raises `Compacted`.
     """
     position = 0
-    held: list[Event] = []
+    held: list[KeyEvent] = []
     while True:
         try:
             page = await acall(
@@ -161,8 +161,8 @@ class Feed:
                 for stream in list(self.awaiting_progress):
                     stream.answer_progress()
 
-    def _dispatch(self, revision: int, events: list[Event]) -> None:
-        matches: dict[_Watcher, list[Event]] = {}
+    def _dispatch(self, revision: int, events: list[KeyEvent]) -> None:
+        matches: dict[_Watcher, list[KeyEvent]] = {}
         for event in events:
             key = event.entry.key
             in_range = [each for each in self._of_ranges if each.covers(key)]
@@ -244,7 +244,7 @@ class _Stream:
         self._outbox_bytes += size_bytes
         self._has_news.set()
 
-    def send_events(self, watcher: _Watcher, events: list[Event], revision: int) -> None:
+    def send_events(self, watcher: _Watcher, events: list[KeyEvent], revision: int) -> None:
         size_bytes = 0
         messages: list[Message] = []
         for event in events:

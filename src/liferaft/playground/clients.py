@@ -150,7 +150,7 @@ class Progress:
     outcome: str = ""
 
 
-class Client:
+class PlaygroundClient:
     """A client that makes one call at a time. `items` is its last view of the to-do list."""
 
     def __init__(

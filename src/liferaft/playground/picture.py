@@ -8,7 +8,7 @@ from typing import Final, Literal
 import msgspec
 
 from liferaft.playground.actions import Block, SetLeak
-from liferaft.playground.clients import Client, Counts, Progress
+from liferaft.playground.clients import Counts, PlaygroundClient, Progress
 from liferaft.playground.logs import Cell
 from liferaft.playground.simulation import SLOW_DISK_LATENCY, Simulation
 from liferaft.playground.story import Line
@@ -172,7 +172,7 @@ def _items(items: Sequence[Item]) -> list[Row]:
     return [Row(item.id, item.text, bool(item.done_by)) for item in items[-ROWS_MAX:]]
 
 
-def _client(client: Client) -> ClientPicture:
+def _client(client: PlaygroundClient) -> ClientPicture:
     call = copy.copy(client.progress)
     return ClientPicture(
         client.name, call, len(client.queue), client.is_automatic, _items(client.items)

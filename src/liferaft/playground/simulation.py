@@ -10,7 +10,7 @@ from liferaft.cluster.engine.snapshots import SnapshotPolicy
 from liferaft.errors import ChangeRefused, ConfigurationError, LiferaftError
 from liferaft.playground import actions
 from liferaft.playground.actions import CLIENTS, Action, Rule, Run
-from liferaft.playground.clients import Client, Writes
+from liferaft.playground.clients import PlaygroundClient, Writes
 from liferaft.playground.logs import Logs
 from liferaft.playground.story import Story
 from liferaft.playground.traffic import DELAY_MAX, DELAY_MIN, Flight, Traffic
@@ -83,8 +83,8 @@ class Simulation:
         self.story: Final = Story(self.logs)
         self.writes: Final = Writes(world)
         self.traffic: Final = Traffic(world, self._note_sent)
-        self.clients: Final[dict[str, Client]] = {
-            name: Client(name, cls, world, self.traffic, self.story, self.writes)
+        self.clients: Final[dict[str, PlaygroundClient]] = {
+            name: PlaygroundClient(name, cls, world, self.traffic, self.story, self.writes)
             for name in CLIENTS
         }
         self.performed: Final[list[tuple[float, Action]]] = []

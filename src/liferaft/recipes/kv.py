@@ -94,7 +94,7 @@ class Entry(Struct, frozen=True, gc=False):
     lease: int
 
 
-class Event(Struct, frozen=True):
+class KeyEvent(Struct, frozen=True):
     """A change of a key. `previous` is None if the key did not exist, or if not requested."""
 
     entry: Entry
@@ -112,7 +112,7 @@ class Changes(Struct, frozen=True):
     If `position` is 0, the page ends with a complete revision.
     """
 
-    events: list[Event]
+    events: list[KeyEvent]
     revision: int
     position: int
 
@@ -360,14 +360,14 @@ class KeyValue:
         depends_on(_ANY_KEY)
         log, limit = self._changes, _end_key(start, end)
         first = place = bisect_left(log, revision, key=_revision_of) + position
-        events: list[Event] = []
+        events: list[KeyEvent] = []
         size_bytes = 0
         for entry in log[first : first + _DROPPED_MAX]:
             if size_bytes > PAGE_BYTES_MAX:
                 break
             if start <= entry.key and (limit is None or entry.key < limit):
                 previous = self._replaced[place] if with_previous else _MISSING
-                events.append(Event(entry, previous if previous.version else None))
+                events.append(KeyEvent(entry, previous if previous.version else None))
                 size_bytes += 2 * len(entry.key) + len(entry.value) + len(previous.value)
             place += 1
         if may_wait and not events and place - first < _PROGRESS_CHANGES:

@@ -28,7 +28,7 @@ from liferaft.sim.checks.violation import PropertyViolated
 from liferaft.sim.client import SimulatedClient
 from liferaft.sim.environment.loop import running_loop
 from liferaft.sim.options import Recipe
-from liferaft.sim.workloads import Client
+from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import World
 
 ItemT = TypeVar("ItemT")
@@ -225,7 +225,7 @@ class Queue(Scenario):
 
     @override
     async def run(self, client: SimulatedClient) -> None:
-        jobs = recipes.AsyncJobs(client, "jobs", visibility=LEASE)
+        jobs = recipes.AsyncJobs("jobs", cluster=client, visibility=LEASE)
         await self._stack.enter_async_context(jobs)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(jobs.work(self._handle, concurrency=2))
@@ -259,7 +259,7 @@ class Queue(Scenario):
 
     @override
     async def check_end(self, judge: SimulatedClient) -> None:
-        async with recipes.AsyncJobs(judge, "jobs") as jobs:
+        async with recipes.AsyncJobs("jobs", cluster=judge) as jobs:
             while (left := await persist(jobs.counts)).ready + left.delayed + left.running:
                 with suppress(NotGranted, Lost, *TEMPORARY):
                     async with jobs.take(timeout=0.5) as task:
@@ -387,7 +387,7 @@ class RecipeWorkload:
         """Return the objects that a node serves."""
         return {kind.hosted.__name__: kind.hosted() for kind in self._kinds}
 
-    async def step(self, client: Client) -> None:
+    async def step(self, client: WorkloadClient) -> None:
         """Start the machines at the first step. Then sometimes pause one, or set its clock."""
         if not self._machines:
             self._start(client.world)
@@ -402,7 +402,7 @@ class RecipeWorkload:
     def check_now(self, world: World) -> None:
         """Do nothing: the scenarios check each result when it arrives."""
 
-    async def check_end(self, judge: Client, world: World) -> None:
+    async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Stop the machines, and let each scenario check its results."""
         del judge  # each scenario gets its own client
         for each in self._machines:

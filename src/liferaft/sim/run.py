@@ -38,7 +38,13 @@ from liferaft.sim.faults.upgrades import draw_upgrades
 from liferaft.sim.options import FaultStep, SimulationOptions, checked
 from liferaft.sim.recipes import RecipeWorkload
 from liferaft.sim.report.events import TurnObserver
-from liferaft.sim.workloads import BuiltinWorkload, Client, Workload, add_to_tally, user_workload
+from liferaft.sim.workloads import (
+    BuiltinWorkload,
+    Workload,
+    WorkloadClient,
+    add_to_tally,
+    user_workload,
+)
 from liferaft.sim.world import World
 
 
@@ -257,7 +263,9 @@ class Simulation:
         world.marks = self._marks
         for node_id in world.node_ids:
             await world.start(node_id)
-        clients = [Client(world, f"client-{number + 1}") for number in range(options.clients)]
+        clients = [
+            WorkloadClient(world, f"client-{number + 1}") for number in range(options.clients)
+        ]
         client_tasks = [asyncio.create_task(self._run_client(world, client)) for client in clients]
         watcher = asyncio.create_task(self._watch(world))
         await FaultInjector(world, self.schedule).run(options.seconds)
@@ -266,7 +274,7 @@ class Simulation:
         if world.releases is not None:
             await finish_deployment(world)
         _raise_first(world)
-        judge = Client(world, "judge", timeout=PROGRESS_SECONDS)
+        judge = WorkloadClient(world, "judge", timeout=PROGRESS_SECONDS)
         await self._check_end(world, judge)
         for client in (*clients, judge):
             await client.leave()
@@ -278,7 +286,7 @@ class Simulation:
     def _objects(self) -> Mapping[str, object]:
         return {**self._workload.objects(), **({COSTLY: Costly()} if self._has_costly else {})}
 
-    async def _run_client(self, world: World, client: Client) -> None:
+    async def _run_client(self, world: World, client: WorkloadClient) -> None:
         workload, burst = self._workload, self._burst
         pause_max = 2 * burst * self._options.clients / self._options.commands_per_second
         while not self._is_over and not world.violations:
@@ -308,7 +316,7 @@ class Simulation:
                 world.violate(violation)
             await asyncio.sleep(WATCH_INTERVAL)
 
-    async def _check_end(self, world: World, judge: Client) -> None:
+    async def _check_end(self, world: World, judge: WorkloadClient) -> None:
         """Check that the cluster answers, the clients' results are right, and replicas agree."""
         try:
             async with asyncio.timeout(PROGRESS_SECONDS):

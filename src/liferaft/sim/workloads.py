@@ -62,7 +62,7 @@ CALL_TIMEOUT: Final = 3.0
 """Default timeout of a call, in seconds. If a command times out, its outcome is unknown."""
 
 
-class Client:
+class WorkloadClient:
     """A simulated client: its name, random source and connections."""
 
     def __init__(self, world: World, name: str, *, timeout: float = CALL_TIMEOUT) -> None:
@@ -139,7 +139,7 @@ class Workload(Protocol):
     def objects(self) -> Mapping[str, object]:
         """Return the objects that a node serves, in their initial state."""
 
-    async def step(self, client: Client) -> None:
+    async def step(self, client: WorkloadClient) -> None:
         """Execute one step of a client, and record its outcome.
 
         Raises `InvariantViolated` if a result cannot be correct.
@@ -148,7 +148,7 @@ class Workload(Protocol):
     def check_now(self, world: World) -> None:
         """Check the replicas during the run; raise `InvariantViolated` if one is wrong."""
 
-    async def check_end(self, judge: Client, world: World) -> None:
+    async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Check the results of all clients, after all faults have ended and while every node runs.
 
         Raises `InvariantViolated` if a client has received a wrong result.
@@ -217,7 +217,7 @@ class BuiltinWorkload:
         """Return the objects that a node serves."""
         return {TODO: TodoList(), DICTIONARY: Dictionary()}
 
-    async def step(self, client: Client) -> None:
+    async def step(self, client: WorkloadClient) -> None:
         """Make one call to one of the objects."""
         draw = client.random.random()
         if draw < 0.25:
@@ -234,7 +234,7 @@ class BuiltinWorkload:
     def check_now(self, world: World) -> None:
         """Do nothing: the results are checked when they arrive, and at the end."""
 
-    async def check_end(self, judge: Client, world: World) -> None:
+    async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Check that every item exists once, and that the history is linearizable."""
         todo: Any = judge.stub(TODO, Todo)
         await todo.add("the last word", by="judge")
@@ -269,7 +269,7 @@ class BuiltinWorkload:
 
     # The to-do list.
 
-    async def _add(self, client: Client) -> None:
+    async def _add(self, client: WorkloadClient) -> None:
         self._count += 1
         text = f"{client.name}/{self._count}"
         todo: Any = client.stub(TODO, Todo)
@@ -284,7 +284,7 @@ class BuiltinWorkload:
                 raise PropertyViolated("exactly once", f"{text!r} was answered with {item!r}")
             self.ledger.acknowledged.append(text)
 
-    async def _read(self, client: Client) -> None:
+    async def _read(self, client: WorkloadClient) -> None:
         """Read the list, and check that it has every item that was acknowledged before the call."""
         acknowledged = len(self.ledger.acknowledged)
         todo: Any = client.stub(TODO, Todo)
@@ -301,7 +301,7 @@ class BuiltinWorkload:
                 "linearizability", f"a read began after {missing[0]!r} was added, but lacks it"
             )
 
-    async def _complete(self, client: Client) -> None:
+    async def _complete(self, client: WorkloadClient) -> None:
         todo: Any = client.stub(TODO, Todo)
         item_id = client.random.randint(1, ITEMS_MAX)
         try:
@@ -317,7 +317,7 @@ class BuiltinWorkload:
 
     # The key-value store.
 
-    async def _put(self, client: Client) -> None:
+    async def _put(self, client: WorkloadClient) -> None:
         self._count += 1
         size = client.random.randint(*LARGE_SIZES) if client.random.random() < 0.01 else 0
         value = b"%s/%d" % (client.name.encode(), self._count) + b"." * size
@@ -334,21 +334,21 @@ class BuiltinWorkload:
                 return  # the put was not executed, so leave it out of the history
         self._note(client, key, ("put", value, None), invoked_at, returned_at)
 
-    async def _get(self, client: Client) -> None:
+    async def _get(self, client: WorkloadClient) -> None:
         store: Any = client.stub(DICTIONARY, Dictionary)
         try:
             await self._call_get(client, store, _key(client.random.randrange(KEYS)))
         except LiferaftError as error:
             client.failed(error)  # a failed read has no effect, so the history omits it
 
-    async def _call_get(self, client: Client, store: Any, key: bytes) -> None:
+    async def _call_get(self, client: WorkloadClient, store: Any, key: bytes) -> None:
         invoked_at = client.now
         value = await store.get(key)
         self._note(client, key, ("get", None, value), invoked_at, client.now)
 
     def _note(
         self,
-        client: Client,
+        client: WorkloadClient,
         key: bytes,
         call: tuple[str, bytes | None, bytes | None],
         invoked_at: float,
@@ -368,7 +368,7 @@ class BuiltinWorkload:
         )
 
 
-async def add_to_tally(client: Client, releases: Releases) -> None:
+async def add_to_tally(client: WorkloadClient, releases: Releases) -> None:
     """Call the `Tally`, and record the result for `Releases.check_final`."""
     key = f"{client.name} at {client.now}"
     try:
@@ -416,11 +416,11 @@ class UserWorkload:
         """Return the object that a node serves."""
         return {self._target.__name__: self._make()}
 
-    async def step(self, client: Client) -> None:
+    async def step(self, client: WorkloadClient) -> None:
         """Call the user's function once."""
         await self._try_step(client)
 
-    async def _try_step(self, client: Client) -> bool:
+    async def _try_step(self, client: WorkloadClient) -> bool:
         """Call the user's function once, and return whether the cluster answered."""
         stub = client.stub(self._target.__name__, self._target)
         connection, loop = client.connections[self._target.__name__], running_loop()
@@ -446,7 +446,7 @@ class UserWorkload:
         finally:
             timer.cancel()
 
-    async def _run_step(self, stub: Any, client: Client) -> bool:
+    async def _run_step(self, stub: Any, client: WorkloadClient) -> bool:
         try:
             await self._step(stub, client.random)
         except RemoteError:
@@ -471,7 +471,7 @@ class UserWorkload:
             if node.is_running:
                 self._check(node_id, world.instances[node_id][self._target.__name__])
 
-    async def check_end(self, judge: Client, world: World) -> None:
+    async def check_end(self, judge: WorkloadClient, world: World) -> None:
         """Repeat a step until the cluster answers it, then check every invariant again."""
         # In virtual time, polling costs nothing.
         while not await self._try_step(judge):  # noqa: ASYNC110

@@ -42,7 +42,7 @@ from liferaft.sim.checks.safety import SafetyChecker
 from liferaft.sim.environment.disk import Mount
 from liferaft.sim.environment.faulty_disk import FaultyDisk
 from liferaft.sim.environment.loop import running_loop
-from liferaft.sim.workloads import BuiltinWorkload, Client
+from liferaft.sim.workloads import BuiltinWorkload, WorkloadClient
 from liferaft.sim.world import DATA, Settings, World
 from tests.replicated.schedules.harness import settings_of, until
 
@@ -149,7 +149,7 @@ class StatefulSet(World):
 
     async def check_data(self) -> None:
         """Write, and check that no acknowledged write is lost and the history is linearizable."""
-        judge = Client(self, f"judge {len(self.client_hosts)}", timeout=RECOVERY_SECONDS)
+        judge = WorkloadClient(self, f"judge {len(self.client_hosts)}", timeout=RECOVERY_SECONDS)
         await self.workload.check_end(judge, self)
         await judge.leave()
 
@@ -327,7 +327,7 @@ async def stateful_set(seed: int = 0, *, is_founded: bool = True) -> AsyncIterat
     try:
         if is_founded:
             await pods.wait_voters()
-            client = Client(pods, "first client")
+            client = WorkloadClient(pods, "first client")
             for _ in range(20):
                 await pods.workload.step(client)
             await client.leave()

@@ -18,7 +18,7 @@ from liferaft.raft.configuration import members
 from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.faults import network, process
 from liferaft.sim.triggers import CHANGE_MOMENTS, Trigger, turns_after
-from liferaft.sim.workloads import Client
+from liferaft.sim.workloads import WorkloadClient
 from tests.cluster.members.stateful_set import FIRST_PODS, StatefulSet, stateful_set
 from tests.replicated.schedules.harness import FIRST_SEED, SEEDS
 
@@ -48,7 +48,7 @@ class Schedule:
         end = asyncio.get_running_loop().time() + FAULT_SECONDS
         async with asyncio.TaskGroup() as group:
             for number in range(2):
-                group.create_task(self._run_client(Client(pods, f"client {number}")))
+                group.create_task(self._run_client(WorkloadClient(pods, f"client {number}")))
             while asyncio.get_running_loop().time() < end and not pods.violations:
                 await asyncio.sleep(draw.expovariate(1 / interval))
                 pods.is_joining = self._forbids_founding and bool(pods.committed.voters)
@@ -61,7 +61,7 @@ class Schedule:
         assert 1 == len(pods.histories), "a second cluster was founded"
         await pods.check_data()
 
-    async def _run_client(self, client: Client) -> None:
+    async def _run_client(self, client: WorkloadClient) -> None:
         while not self._is_over:
             await asyncio.sleep(client.random.uniform(0.0, 0.4))
             await self._pods.workload.step(client)

@@ -7,7 +7,7 @@ from liferaft.sim.environment.fault_log import Cut, FaultLog, note
 from liferaft.sim.faults.schedule import draw_schedule
 from liferaft.sim.options import FaultStep, SimulationOptions
 from liferaft.sim.run import SimulationFailed, simulate
-from liferaft.sim.workloads import BuiltinWorkload, Client
+from liferaft.sim.workloads import BuiltinWorkload, WorkloadClient
 from liferaft.sim.world import World
 
 
@@ -70,7 +70,7 @@ class AlwaysFails(BuiltinWorkload):
 class FailsAtEnd(BuiltinWorkload):
     """A workload whose final check always fails."""
 
-    async def check_end(self, judge: Client, world: World) -> None:
+    async def check_end(self, judge: WorkloadClient, world: World) -> None:
         raise InvariantViolated("pessimism: nothing is ever right")
 
 

@@ -13,7 +13,7 @@ from liferaft.sim.environment.loop import run_simulated
 from liferaft.sim.faults.membership import ACTIONS, KINDS, Operator, draw_changes
 from liferaft.sim.options import SimulationOptions
 from liferaft.sim.run import behind, simulate
-from liferaft.sim.workloads import Client
+from liferaft.sim.workloads import WorkloadClient
 from liferaft.sim.world import Settings, World
 
 
@@ -150,7 +150,7 @@ def test_a_node_removed_while_down_learns_of_its_removal_from_an_unknown_leader(
 
 def test_a_connected_client_follows_the_replacement_of_all_members() -> None:
     async def story(told: Scenario) -> None:
-        client = Client(told.world, "client")
+        client = WorkloadClient(told.world, "client")
         # The leader is removed last. Otherwise the client could be redirected to a new node.
         await told.lead("n3")
         todo = client.stub("TodoList", Todo)

@@ -16,8 +16,8 @@ from liferaft.errors import (
 )
 from liferaft.recipes.kv import KeyValue
 from liferaft.recipes.todo import TodoList
-from tools.chaos.client import KEYS_LAST, PROCESSES_PER_CLIENT, Client
-from tools.chaos.history import Event, calls_of
+from tools.chaos.client import KEYS_LAST, PROCESSES_PER_CLIENT, ChaosClient
+from tools.chaos.history import CallEvent, calls_of
 
 
 class Broken(KeyValue):
@@ -38,8 +38,8 @@ def name_of(error: LiferaftError) -> str:
     return type(error).__name__
 
 
-def client_of(store: KeyValue, events: list[Event], now: Iterator[float]) -> Client:
-    return Client(
+def client_of(store: KeyValue, events: list[CallEvent], now: Iterator[float]) -> ChaosClient:
+    return ChaosClient(
         3,
         store,
         TodoList(),
@@ -56,7 +56,7 @@ def ticking(start: float = 100.0) -> Iterator[float]:
 
 
 def test_written_values_are_unique_and_reads_are_consistent() -> None:
-    events: list[Event] = []
+    events: list[CallEvent] = []
     client = client_of(KeyValue(), events, ticking())
     for _ in range(200):
         client.act()
@@ -76,7 +76,7 @@ def test_written_values_are_unique_and_reads_are_consistent() -> None:
 
 
 def test_clients_go_on_to_new_keys_together() -> None:
-    events: list[Event] = []
+    events: list[CallEvent] = []
     early = client_of(KeyValue(), events, ticking(10 * KEYS_LAST))
     late = client_of(KeyValue(), events, ticking(11 * KEYS_LAST))
     for client in (early, late):
@@ -92,7 +92,7 @@ def test_clients_go_on_to_new_keys_together() -> None:
     ids=name_of,
 )
 def test_a_call_that_was_certainly_not_executed_is_recorded_as_failed(error: LiferaftError) -> None:
-    events: list[Event] = []
+    events: list[CallEvent] = []
     client = client_of(Broken(error), events, ticking())
     for _ in range(20):
         client.act()
@@ -108,7 +108,7 @@ def test_a_call_that_was_certainly_not_executed_is_recorded_as_failed(error: Lif
     ids=name_of,
 )
 def test_after_an_unknown_outcome_a_client_uses_a_new_process_number(error: LiferaftError) -> None:
-    events: list[Event] = []
+    events: list[CallEvent] = []
     client = client_of(Broken(error), events, ticking())
     for _ in range(20):
         client.act()
@@ -120,7 +120,7 @@ def test_after_an_unknown_outcome_a_client_uses_a_new_process_number(error: Life
 
 
 def test_an_error_that_no_fault_explains_ends_the_client() -> None:
-    events: list[Event] = []
+    events: list[CallEvent] = []
     client = client_of(Broken(RemoteError("KeyError", "k")), events, ticking())
 
     with pytest.raises(RemoteError, match="KeyError"):
@@ -128,6 +128,6 @@ def test_an_error_that_no_fault_explains_ends_the_client() -> None:
     assert "info" == events[-1].type
 
 
-def act_often(client: Client) -> None:
+def act_often(client: ChaosClient) -> None:
     for _ in range(20):
         client.act()

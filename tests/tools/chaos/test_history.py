@@ -5,10 +5,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tools.chaos.history import Call, Event, Recorder, calls_of, read_events
+from tools.chaos.history import Call, CallEvent, Recorder, calls_of, read_events
 
-ASKED = Event(1, "invoke", "put", 1.25, "k", "v")
-DONE = Event(1, "ok", "put", 1.5, "k", "v")
+ASKED = CallEvent(1, "invoke", "put", 1.25, "k", "v")
+DONE = CallEvent(1, "ok", "put", 1.5, "k", "v")
 CALL = Call(1, "put", "k", "v", "v", 1.25, 1.5)
 
 
@@ -46,20 +46,22 @@ def test_an_answered_call_has_both_times() -> None:
 
 @pytest.mark.parametrize(
     "events",
-    [[ASKED], [ASKED, Event(1, "info", "put", 9.0, "k", "v")]],
+    [[ASKED], [ASKED, CallEvent(1, "info", "put", 9.0, "k", "v")]],
     ids=["killed", "no answer"],
 )
-def test_a_call_without_an_answer_may_have_happened_at_any_time_since(events: list[Event]) -> None:
+def test_a_call_without_an_answer_may_have_happened_at_any_time_since(
+    events: list[CallEvent],
+) -> None:
     (call,) = calls_of(events)
 
     assert (1.25, None, None) == (call.invoked_at, call.returned_at, call.result)
 
 
 def test_a_call_that_failed_for_certain_is_left_out() -> None:
-    assert [] == calls_of([ASKED, Event(1, "fail", "put", 2.0, "k", "v")])
+    assert [] == calls_of([ASKED, CallEvent(1, "fail", "put", 2.0, "k", "v")])
 
 
 @pytest.mark.parametrize("events", [[DONE], [ASKED, ASKED]], ids=["answer only", "two at once"])
-def test_impossible_event_sequences_are_refused(events: list[Event]) -> None:
+def test_impossible_event_sequences_are_refused(events: list[CallEvent]) -> None:
     with pytest.raises(ValueError, match="process 1 cannot have"):
         calls_of(events)
