@@ -204,7 +204,7 @@ def test_a_stopped_worker_gives_its_job_back(up: Up) -> None:
 
 def test_a_worker_that_finishes_its_job_after_a_signal_completes_it(up: Up) -> None:
     script = "trap 'exit 0' TERM; cat; sleep 600 & wait"
-    with Jobs(up.address, "finish") as jobs:
+    with Jobs("finish", cluster=up.address) as jobs:
         jobs.put("job")
         with up.start(*LIFERAFT, "queue", "work", "finish", "--", "sh", "-c", script) as worker:
             assert "job" == line_of(worker)

@@ -68,7 +68,7 @@ async def test_without_show_data_no_value_leaves_and_a_token_without_the_role_ch
         app = Dashboard(user, allow_changes=True)
         async with (
             AsyncStore(user) as store,
-            AsyncJobs(user, "mail") as jobs,
+            AsyncJobs("mail", cluster=user) as jobs,
             AsyncSession(user, ttl=600) as session,
             session.lock("deploy", value="secret"),
             client_of(app) as client,

@@ -80,7 +80,7 @@ def test_data_stays_text_and_each_change_asks_first(page: Page, tmp_path: Path) 
         stack.callback(process.terminate)
         page.goto(json.loads(line_of(process))["dashboard"])
         stack.enter_context(Store(up.address)).put(MARKUP, MARKUP)
-        jobs = stack.enter_context(Jobs(up.address, MARKUP))
+        jobs = stack.enter_context(Jobs(MARKUP, cluster=up.address))
         jobs.put(MARKUP, attempts=1)
         with suppress(OSError), jobs.take():
             raise OSError(MARKUP)

@@ -71,7 +71,7 @@ def test_the_jobs_of_a_killed_worker_are_done_by_another(up: Up) -> None:
         text = line_of(first)
         first.kill()
         text += output_of(first).read()
-    with up.start(*pool) as second, Jobs(up.address, "images") as jobs:
+    with up.start(*pool) as second, Jobs("images", cluster=up.address) as jobs:
         assert wait_until(lambda: jobs.counts() == Counts("images", 0, 0, 0, 0, idle_workers=2))
         second.kill()
         text += output_of(second).read()

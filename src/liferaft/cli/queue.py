@@ -55,7 +55,7 @@ def put(
         job: object = msgspec.json.decode(text, type=msgspec.Raw)
     except ValueError:
         job = text
-    with Jobs(connection.client(), name) as jobs:
+    with Jobs(name, cluster=connection.client()) as jobs:
         job_id = jobs.put(
             job, priority=priority, delay=delay, key=key, attempts=attempts, backoff=backoff
         )
@@ -83,7 +83,7 @@ def take(
     wait
         Seconds to wait for a job; with 0, do not wait. By default there is no limit.
     """
-    with Jobs(connection.client(), name) as jobs, jobs.take(timeout=wait) as task:
+    with Jobs(name, cluster=connection.client()) as jobs, jobs.take(timeout=wait) as task:
         report(json, {"id": task.id, "attempt": task.attempt, "value": task.value}, _text(task))
     return ExitStatus.OK
 
@@ -113,7 +113,7 @@ def work(
         await runner.run_step(task.token, task, variables, f"{_text(task)}\n".encode())
 
     async def serve() -> int:
-        async with AsyncJobs(connection.client(), name, visibility=visibility) as jobs:
+        async with AsyncJobs(name, cluster=connection.client(), visibility=visibility) as jobs:
             await jobs.work(handle)
         return ExitStatus.OK
 
@@ -145,7 +145,7 @@ def show(
         report(json, queues, table([head, *rows]) if rows else "no queue has jobs")
         return ExitStatus.OK
     states: tuple[State, ...] = (state,) if state else ("running", "ready", "delayed", "dead")
-    with Jobs(connection.client(), name) as jobs:
+    with Jobs(name, cluster=connection.client()) as jobs:
         found = [job for each in states for job in jobs.jobs(each)]
     rows = [(j.id, j.state, j.priority, j.attempt, j.body[:60], j.error[:80]) for j in found]
     report(json, found, table([("ID", "STATE", "PRIORITY", "ATTEMPTS", "VALUE", "ERROR"), *rows]))
@@ -165,7 +165,7 @@ def retry(
     job
         Id of the job.
     """
-    with Jobs(connection.client(), name) as jobs:
+    with Jobs(name, cluster=connection.client()) as jobs:
         is_done = jobs.retry(job)
     report(json, is_done, f"job {job} is {'ready' if is_done else f'not a dead letter of {name}'}")
     return ExitStatus.OK if is_done else ExitStatus.NEGATIVE
@@ -184,7 +184,7 @@ def delete(
     job
         Id of the job.
     """
-    with Jobs(connection.client(), name) as jobs:
+    with Jobs(name, cluster=connection.client()) as jobs:
         is_done = jobs.delete(job)
     report(json, is_done, f"job {job} {'was deleted' if is_done else f'is not in {name}'}")
     return ExitStatus.OK if is_done else ExitStatus.NEGATIVE

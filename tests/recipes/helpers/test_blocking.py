@@ -99,7 +99,7 @@ def test_workers_run_on_threads_until_one_exits(address: str) -> None:
             sys.exit(7)
         task.wait_lost(DEADLINE)
 
-    with Jobs(address, "threads") as jobs:
+    with Jobs("threads", cluster=address) as jobs:
         for number in range(3):
             jobs.put(number)
         with pytest.raises(SystemExit, match="7"):
@@ -109,7 +109,7 @@ def test_workers_run_on_threads_until_one_exits(address: str) -> None:
 
 
 def test_a_signal_handler_can_stop_a_worker_after_its_job(address: str) -> None:
-    with Jobs(address, "signal") as jobs:
+    with Jobs("signal", cluster=address) as jobs:
         jobs.put("first")
         jobs.put("second")
         previous = signal.signal(signal.SIGUSR1, lambda *_: jobs.stop())

@@ -20,7 +20,7 @@ async def work_on_one(jobs: AsyncJobs, seconds: float) -> int:
 
 @job_queue
 async def test_a_long_job_stays_with_its_worker(cluster: SimulatedCluster) -> None:
-    async with AsyncJobs(cluster.client(), "q", visibility=2) as jobs:
+    async with AsyncJobs("q", cluster=cluster.client(), visibility=2) as jobs:
         await jobs.put({"to": "ann"})
         async with jobs.take() as task:
             with pytest.raises(NotGranted, match="no job within 20 s"):
@@ -34,8 +34,8 @@ async def test_a_worker_that_is_cut_off_stops_before_the_job_runs_again(
     cluster: SimulatedCluster,
 ) -> None:
     async with (
-        AsyncJobs(cluster.client(), "q", visibility=5) as first,
-        AsyncJobs(cluster.client(), "q") as second,
+        AsyncJobs("q", cluster=cluster.client(), visibility=5) as first,
+        AsyncJobs("q", cluster=cluster.client()) as second,
     ):
         await first.put("job", backoff=0)
         working = asyncio.create_task(work_on_one(first, 100))
@@ -50,7 +50,7 @@ async def test_a_worker_that_is_cut_off_stops_before_the_job_runs_again(
 
 @job_queue
 async def test_a_cancelled_worker_gives_its_job_back_at_once(cluster: SimulatedCluster) -> None:
-    async with AsyncJobs(cluster.client(), "q") as jobs:
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
         await jobs.put("job")
         with suppress(TimeoutError):
             await asyncio.wait_for(work_on_one(jobs, 100), 1)
@@ -67,7 +67,7 @@ async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
         if task.value == "bad":
             raise OSError("no such mailbox")
 
-    async with AsyncJobs(cluster.client(), "q") as jobs:
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
         pool = asyncio.create_task(jobs.work(handle, concurrency=20))
         await jobs.put("bad", attempts=2)
         await asyncio.sleep(3)
@@ -88,7 +88,7 @@ async def test_a_pool_continues_after_failures_and_a_job_wakes_one_worker(
 async def test_a_worker_that_is_cancelled_at_any_moment_uses_no_attempt(
     cluster: SimulatedCluster,
 ) -> None:
-    async with AsyncJobs(cluster.client(), "q") as jobs:
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
         await jobs.put("job")
         for step in range(20):
             with suppress(TimeoutError):
@@ -102,7 +102,7 @@ async def test_a_worker_that_is_cancelled_at_any_moment_uses_no_attempt(
 async def test_a_job_that_arrives_after_its_timeout_uses_no_attempt(
     cluster: SimulatedCluster,
 ) -> None:
-    async with AsyncJobs(cluster.client(), "q", visibility=3) as jobs:
+    async with AsyncJobs("q", cluster=cluster.client(), visibility=3) as jobs:
         await jobs.put("job", attempts=1)
         for node in cluster.nodes:
             cluster.pause(node)
@@ -120,7 +120,7 @@ async def test_stop_lets_running_jobs_finish_and_a_leaked_cancellation_is_a_fail
             raise asyncio.CancelledError
         await asyncio.sleep(5)
 
-    async with AsyncJobs(cluster.client(), "q") as jobs:
+    async with AsyncJobs("q", cluster=cluster.client()) as jobs:
         pool = asyncio.create_task(jobs.work(handle, concurrency=3))
         for value in ("leak", "long"):
             await jobs.put(value, attempts=1)

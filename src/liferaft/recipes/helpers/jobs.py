@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -58,28 +57,13 @@ class Task(Grant):
 class AsyncJobs(AsyncHelper[JobQueue]):
     """One queue of jobs for asyncio: `AsyncJobs("mail")`.
 
-    `cluster` is the addresses of the nodes or a `liferaft.Client`, and may also come first:
-    `AsyncJobs(cluster, "mail")`.
+    `cluster` is the addresses of the nodes or a `liferaft.Client`.
 
     A job is executed at least once: if a worker dies or is paused, another one gets its job after
     `visibility` seconds. While the worker runs, the helper keeps extending that time.
     """
 
-    def __init__(
-        self,
-        first: Cluster,
-        queue: str | None = None,
-        /,
-        *,
-        cluster: Cluster = "",
-        visibility: float = 30.0,
-    ) -> None:
-        if queue is not None:
-            cluster = first
-        elif isinstance(first, str) and not re.search(r":\d+$", first):
-            queue = first
-        else:
-            raise BadInput('the name of the queue is missing: use Jobs("mail", cluster=...)')
+    def __init__(self, queue: str, *, cluster: Cluster = "", visibility: float = 30.0) -> None:
         check_name("the queue's name", queue)
         check_seconds("visibility", visibility, VISIBILITY_MIN)
         super().__init__(JobQueue, cluster)
@@ -273,16 +257,8 @@ class Jobs(Blocking[AsyncJobs]):
     Blocking code cannot be cancelled, so a long job must call `task.check()` between its steps.
     """
 
-    def __init__(
-        self,
-        first: Cluster,
-        queue: str | None = None,
-        /,
-        *,
-        cluster: Cluster = "",
-        visibility: float = 30.0,
-    ) -> None:
-        super().__init__(partial(AsyncJobs, first, queue, cluster=cluster, visibility=visibility))
+    def __init__(self, queue: str, *, cluster: Cluster = "", visibility: float = 30.0) -> None:
+        super().__init__(partial(AsyncJobs, queue, cluster=cluster, visibility=visibility))
 
     def work(self, handler: Callable[[Task], object], *, concurrency: int = 1) -> None:
         """Call `handler(task)` for each job, until `stop`, Ctrl-C or `sys.exit`.
