@@ -22,6 +22,7 @@ from tests.cluster.upgrades.test_edited_nodes import cluster_status
 from tests.docs.pages import wait_until
 from tests.node.embedded.hosted import Alarm
 from tests.replicated.tills import Till
+from tests.stubs import stub_of
 
 
 @pytest.mark.slow
@@ -82,7 +83,7 @@ def test_the_text_explains_the_versions(versions: VersionStatus, line: str) -> N
 
 def test_a_failed_snapshot_makes_the_cluster_degraded() -> None:
     with SimulatedCluster(Till) as cluster:
-        cluster.run(cluster.stub(Till).sell(1))
+        cluster.run(stub_of(cluster, Till).sell(1))
         cluster.run(cluster.wait_equal)
         cluster.replica("n2").extra = object()
         with pytest.raises(ConfigurationError):

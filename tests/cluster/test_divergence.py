@@ -36,6 +36,7 @@ from liferaft.storage.disk import SystemDisk
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_edited_nodes import cluster_status
 from tests.replicated.schedules.harness import machine_of, until
+from tests.stubs import stub_of
 
 INTERVAL = 2.0
 HEALED_WITHIN = 15.0
@@ -64,7 +65,7 @@ def running(interval: float = INTERVAL, size: int = 3) -> Iterator[SimulatedClus
     settings = Settings(compare_interval=interval)
     with SimulatedCluster(Register, size=size, settings=settings, checks_class=False) as cluster:
         cluster.world.may_differ = True
-        cluster.run(cluster.stub(Register).add(7))
+        cluster.run(stub_of(cluster, Register).add(7))
         lead(cluster, "n1")
         cluster.run(cluster.wait_equal)
         yield cluster
@@ -88,7 +89,7 @@ def corrupt(cluster: SimulatedCluster, **numbers: int) -> None:
     """Replace the first number on these nodes, and make one call, after which all are idle."""
     for node_id, number in numbers.items():
         cluster.replica(node_id).numbers[0] = number
-    cluster.run(cluster.stub(Register).add(0))
+    cluster.run(stub_of(cluster, Register).add(0))
 
 
 def firsts(cluster: SimulatedCluster) -> list[int]:
@@ -154,7 +155,7 @@ def test_a_leader_waits_for_the_digest_of_a_slow_member(cluster: SimulatedCluste
 def test_without_a_majority_the_state_that_clients_have_seen_wins(
     cluster: SimulatedCluster,
 ) -> None:
-    seen = cluster.run(cluster.stub(Register).add_address())
+    seen = cluster.run(stub_of(cluster, Register).add_address())
     cluster.sleep(HEALED_WITHIN)
     cluster.kill(*cluster.nodes)
     for node_id in cluster.nodes:
@@ -177,15 +178,15 @@ def test_a_node_that_differs_answers_no_read_and_stores_nothing_even_after_a_res
         wait_halted(cluster, "n3")
         for _ in range(2):
             with pytest.raises(Refused, match="differs"):
-                cluster.run(cluster.stub(Register, reads="stale", nodes=["n3"]).first())
+                cluster.run(stub_of(cluster, Register, reads="stale", nodes=["n3"]).first())
             with pytest.raises(ChangeRefused):
                 cluster.run(node().driver.take_snapshot())
             cluster.run(cluster.restart("n3"))
             wait_halted(cluster, "n3")
         assert "Register.numbers" in node().status().problem
-        assert 7 == cluster.run(cluster.stub(Register, reads="follower", nodes=["n3"]).first())
+        assert 7 == cluster.run(stub_of(cluster, Register, reads="follower", nodes=["n3"]).first())
         cluster.kill("n2")
-        cluster.run(cluster.stub(Register).add(1))  # n3 still stores entries and votes.
+        cluster.run(stub_of(cluster, Register).add(1))  # n3 still stores entries and votes.
 
     cluster.sleep(HEALED_WITHIN)
     assert [7, 7] == firsts(cluster)
@@ -193,7 +194,7 @@ def test_a_node_that_differs_answers_no_read_and_stores_nothing_even_after_a_res
 
 def test_a_node_that_missed_the_comparison_copies_the_state_too(cluster: SimulatedCluster) -> None:
     cluster.kill("n3")
-    seen = cluster.run(cluster.stub(Register).add_address())
+    seen = cluster.run(stub_of(cluster, Register).add_address())
     cluster.sleep(HEALED_WITHIN)
     cluster.run(cluster.restart("n3"))
     cluster.sleep(3.0)
@@ -212,7 +213,7 @@ def test_without_the_node_that_has_the_state_an_operator_decides(
         assert "keep n1 running" in describe(cluster_status(cluster))
         cluster.kill("n1")
     with pytest.raises(LiferaftError):
-        cluster.run(cluster.stub(Register).first())
+        cluster.run(stub_of(cluster, Register).first())
     assert "Start n1. If that is impossible" in caplog.text
 
     machine_of(cluster, "n2").accepts_changed_code = True
@@ -253,7 +254,7 @@ def test_the_pause_between_two_copies_doubles_up_to_a_limit(
             propose(verdict, proposal)
 
         machine.propose_verdict = noting
-        stub = cluster.stub(Register)
+        stub = stub_of(cluster, Register)
         while len(times) < 6:
             cluster.run(stub.add_address())
             cluster.sleep(0.1)
@@ -263,7 +264,7 @@ def test_the_pause_between_two_copies_doubles_up_to_a_limit(
 
 def test_new_code_is_compared_within_seconds_although_the_cluster_is_idle() -> None:
     with running(60.0) as cluster:
-        cluster.run(cluster.stub(Register).add_address())
+        cluster.run(stub_of(cluster, Register).add_address())
         cluster.sleep(4.0)
 
         assert "Register.numbers" in cluster.world.nodes["n1"].comparison.difference
@@ -272,7 +273,7 @@ def test_new_code_is_compared_within_seconds_although_the_cluster_is_idle() -> N
 def test_equal_replicas_continue_and_report_the_compared_index(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    stub = cluster.stub(Register)
+    stub = stub_of(cluster, Register)
     cluster.kill("n1")
     for number in range(100):
         if number == 50:
@@ -286,7 +287,7 @@ def test_equal_replicas_continue_and_report_the_compared_index(
 
 def test_a_node_that_gives_no_digest_is_left_out(cluster: SimulatedCluster) -> None:
     del cluster.world.nodes["n3"].server.dispatchers[COMPARISON_OBJECT]
-    cluster.run(cluster.stub(Register).add(1))
+    cluster.run(stub_of(cluster, Register).add(1))
     cluster.sleep(HEALED_WITHIN)
 
     assert cluster.world.nodes["n1"].comparison.compared_index
@@ -303,7 +304,7 @@ def test_with_an_interval_of_zero_nothing_is_compared() -> None:
 
 def test_a_node_keeps_few_digests_and_gives_them_only_to_its_own_cluster() -> None:
     with running(0.2, size=1) as cluster:
-        node, stub = cluster.world.nodes["n1"], cluster.stub(Register)
+        node, stub = cluster.world.nodes["n1"], stub_of(cluster, Register)
         for number in range(2 * KEPT):
             cluster.run(stub.add(number))
             cluster.sleep(0.25)

@@ -7,6 +7,7 @@ import pytest
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.harness import NodeCluster
+from tests.stubs import stub_of
 
 
 def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_later() -> None:
@@ -25,7 +26,7 @@ def test_a_node_that_was_stopped_before_its_cluster_was_founded_can_found_it_lat
                 await world.start(node_id)
 
         cluster.run(start_over)
-        cluster.run(cluster.stub(KeyValue).put(b"k", b"v"))
+        cluster.run(stub_of(cluster, KeyValue).put(b"k", b"v"))
 
 
 @pytest.mark.looptime

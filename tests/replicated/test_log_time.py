@@ -14,6 +14,7 @@ from liferaft.testing.simulated import SimulatedCluster
 from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.lease_lock import Held, LeaseLock, LockTaken
 from tests.replicated.schedules.harness import until
+from tests.stubs import stub_of
 
 YEAR = 365 * 86_400.0
 
@@ -70,16 +71,16 @@ def test_a_pause_counts_for_an_election_timeout_at_most() -> None:
 
 def test_a_leader_whose_wall_clock_is_a_year_ahead_ends_no_lease_and_no_session() -> None:
     with SimulatedCluster({"lock": LeaseLock, "clocks": Clocks}, seed=1) as cluster:
-        lock, idle = cluster.stub(LeaseLock, "lock"), cluster.stub(Clocks, "clocks")
+        lock, idle = stub_of(cluster, LeaseLock, "lock"), stub_of(cluster, Clocks, "clocks")
         _, before = cluster.run(idle.read())
         held = cluster.run(lock.acquire("ann", 30.0))
         leader = cluster.run(cluster.wait_leader)
         clock = cluster.world.machines[leader].clock
         clock.wall_error = YEAR
-        other = cluster.stub(LeaseLock, "lock")
+        other = stub_of(cluster, LeaseLock, "lock")
         with pytest.raises(LockTaken):
             cluster.run(other.acquire("bob", 2.0))
-        _, ahead = cluster.run(cluster.stub(Clocks, "clocks").read())
+        _, ahead = cluster.run(stub_of(cluster, Clocks, "clocks").read())
         clock.wall_error = 0.0
         cluster.run(lock.renew(held.token, 2.0))
         _, after = cluster.run(idle.read())
@@ -95,7 +96,7 @@ def test_a_leader_whose_wall_clock_is_a_year_ahead_ends_no_lease_and_no_session(
 def test_after_a_pause_of_all_nodes_a_lease_can_still_be_renewed(size: int) -> None:
     """etcd issue 15247: the renewal waits in the socket, and arrives right after the pause."""
     with SimulatedCluster({"lock": LeaseLock}, size=size, seed=2) as cluster:
-        lock = cluster.stub(LeaseLock, "lock", timeout=100.0)
+        lock = stub_of(cluster, LeaseLock, "lock", timeout=100.0)
         held = cluster.run(lock.acquire("ann", 10.0))
 
         async def renew_during_a_pause() -> Held:
@@ -114,12 +115,12 @@ def test_after_a_pause_of_all_nodes_a_lease_can_still_be_renewed(size: int) -> N
 @pytest.mark.slow
 def test_after_a_pause_of_all_nodes_every_client_session_is_known() -> None:
     with SimulatedCluster(Dictionary, size=1, seed=4) as cluster:
-        store = cluster.stub(Dictionary)
+        store = stub_of(cluster, Dictionary)
         cluster.run(store.put(b"k", b"1"))
         cluster.pause("n1")
         cluster.sleep(2 * SESSION_IDLE_MAX)
         cluster.resume("n1")
-        cluster.run(cluster.stub(Dictionary).put(b"k", b"2"))
+        cluster.run(stub_of(cluster, Dictionary).put(b"k", b"2"))
 
         machine = cluster.world.nodes["n1"].machine
         assert isinstance(machine, ReplicatedMachine)
@@ -130,11 +131,11 @@ def test_after_a_pause_of_all_nodes_every_client_session_is_known() -> None:
 def test_idle_time_counts_although_the_leader_dies() -> None:
     """Without time entries the lease of 120 s would last for 180 s."""
     with SimulatedCluster({"lock": LeaseLock}, seed=3) as cluster:
-        held = cluster.run(cluster.stub(LeaseLock, "lock").acquire("ann", 120.0))
+        held = cluster.run(stub_of(cluster, LeaseLock, "lock").acquire("ann", 120.0))
         taken_at = cluster.now
         cluster.sleep(60.0)
         cluster.kill(cluster.run(cluster.wait_leader))
-        other = cluster.stub(LeaseLock, "lock")
+        other = stub_of(cluster, LeaseLock, "lock")
         with pytest.raises(LockTaken):
             cluster.run(other.acquire("bob", 10.0))
         cluster.sleep(taken_at + 120.0 + 5.0 + 2.0 - cluster.now)
@@ -144,10 +145,10 @@ def test_idle_time_counts_although_the_leader_dies() -> None:
 
 def test_idle_time_counts_for_a_class_that_reads_log_time_without_timers() -> None:
     with SimulatedCluster(Clocks, seed=3) as cluster:
-        before, _ = cluster.run(cluster.stub(Clocks).read())
+        before, _ = cluster.run(stub_of(cluster, Clocks).read())
         cluster.sleep(12.0)
         cluster.kill(cluster.run(cluster.wait_leader))
-        after, _ = cluster.run(cluster.stub(Clocks).read())
+        after, _ = cluster.run(stub_of(cluster, Clocks).read())
 
         assert after - before >= 12.0 - 5.0
 
@@ -164,7 +165,7 @@ def test_an_orderly_change_of_the_leader_loses_at_most_an_election_timeout(chang
             await cluster.world.shut_down(leader)
 
     with SimulatedCluster(Clocks, settings=Settings()) as cluster:
-        clocks, leader = cluster.stub(Clocks), cluster.run(cluster.wait_leader)
+        clocks, leader = stub_of(cluster, Clocks), cluster.run(cluster.wait_leader)
         other, last = sorted(set(cluster.nodes) - {leader})
         cluster.run(clocks.read())
         if change == "priority":
@@ -188,20 +189,20 @@ def test_an_orderly_change_of_the_leader_loses_at_most_an_election_timeout(chang
 
 def test_a_short_lease_ends_although_each_leader_crashes_after_two_seconds() -> None:
     with SimulatedCluster({"lock": LeaseLock}, settings=Settings()) as cluster:
-        cluster.run(cluster.stub(LeaseLock, "lock").acquire("ann", 8.0))
+        cluster.run(stub_of(cluster, LeaseLock, "lock").acquire("ann", 8.0))
         for _ in range(8):
             leader = cluster.run(cluster.wait_leader)
             cluster.sleep(2.0)
             cluster.kill(leader)
             cluster.run(cluster.restart(leader))
 
-        assert cluster.run(cluster.stub(LeaseLock, "lock").held()) is None
+        assert cluster.run(stub_of(cluster, LeaseLock, "lock").held()) is None
 
 
 @pytest.mark.slow
 def test_a_cluster_that_needs_no_log_time_writes_no_time_entries() -> None:
     with SimulatedCluster(Dictionary, seed=3) as cluster:
-        cluster.run(cluster.stub(Dictionary).put(b"k", b"v"))
+        cluster.run(stub_of(cluster, Dictionary).put(b"k", b"v"))
         cluster.sleep(10.0)  # the nodes write their identities to the log
         cores = cluster.world.cores()
         before = max(core.last_index for core in cores.values())

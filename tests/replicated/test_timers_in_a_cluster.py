@@ -17,6 +17,7 @@ from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import charge_timers, machine_of, until
 from tests.replicated.test_timers import Alarms
+from tests.stubs import stub_of
 
 NAMES = [str(number) for number in range(50)]
 
@@ -41,14 +42,14 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 def run_into_an_entry(cluster: SimulatedCluster, names: list[str]) -> None:
     charge_timers(cluster, "n1", 0.01)
-    cluster.run(cluster.stub(ManyAlarms).arm_all(names, 0.0))
+    cluster.run(stub_of(cluster, ManyAlarms).arm_all(names, 0.0))
     cluster.run(until(lambda: cluster.replica("n1").rung, within=1.0))
     assert len(cluster.replica("n1").rung) < len(names)
 
 
 @pytest.mark.parametrize("seconds", [0.03, 0.08, 1.0, 7.0])
 def test_an_idle_leader_runs_a_timer_on_time(cluster: SimulatedCluster, seconds: float) -> None:
-    cluster.run(cluster.stub(ManyAlarms).arm("a", seconds))
+    cluster.run(stub_of(cluster, ManyAlarms).arm("a", seconds))
     cluster.sleep(seconds - 0.02)
     assert [] == cluster.replica("n1").rung
     cluster.sleep(0.04)
@@ -58,7 +59,7 @@ def test_an_idle_leader_runs_a_timer_on_time(cluster: SimulatedCluster, seconds:
 def test_timers_in_quick_succession_share_entries_and_then_entries_end(
     cluster: SimulatedCluster,
 ) -> None:
-    cluster.run(cluster.stub(ManyAlarms).arm_all(NAMES, 0.002))
+    cluster.run(stub_of(cluster, ManyAlarms).arm_all(NAMES, 0.002))
     core = cluster.world.cores()["n1"]
     before = core.last_index
     cluster.sleep(0.22)
@@ -71,7 +72,7 @@ def test_timers_in_quick_succession_share_entries_and_then_entries_end(
 def test_a_query_reads_the_clock_of_its_node_and_cannot_arm_a_timer(
     cluster: SimulatedCluster,
 ) -> None:
-    stub = cluster.stub(ManyAlarms)
+    stub = stub_of(cluster, ManyAlarms)
 
     assert cluster.run(stub.wall()) == pytest.approx(WALL_START + cluster.now, abs=0.1)
     with pytest.raises(RemoteError, match=r"UsageError: liferaft.after\(\) was called in a query"):
@@ -79,7 +80,7 @@ def test_a_query_reads_the_clock_of_its_node_and_cannot_arm_a_timer(
 
 
 def test_the_status_has_log_time_and_the_number_of_timers(cluster: SimulatedCluster) -> None:
-    cluster.run(cluster.stub(ManyAlarms).arm_all(["a", "b", "c"], 2.0))
+    cluster.run(stub_of(cluster, ManyAlarms).arm_all(["a", "b", "c"], 2.0))
     cluster.sleep(3.0)
     status = cluster.world.nodes["n1"].status()
 
@@ -99,14 +100,14 @@ def test_a_snapshot_waits_for_the_end_of_the_entry(cluster: SimulatedCluster) ->
 
 def test_timers_wake_a_waiting_query(cluster: SimulatedCluster) -> None:
     charge_timers(cluster, "n1", 0.01)
-    stub = cluster.stub(ManyAlarms)
+    stub = stub_of(cluster, ManyAlarms)
     cluster.run(stub.arm_all(NAMES, 0.0))
 
     assert 20 == cluster.run(asyncio.wait_for(stub.when_rung("20"), 1.0))
 
 
 def test_a_digest_waits_for_the_end_of_the_entry(cluster: SimulatedCluster) -> None:
-    admin = cluster.stub(NodeAdmin, NODE_OBJECT)
+    admin = stub_of(cluster, NodeAdmin, NODE_OBJECT)
     run_into_an_entry(cluster, NAMES)
     digest = cluster.run(admin.digest()).digest
     cluster.sleep(1.0)

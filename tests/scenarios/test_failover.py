@@ -6,6 +6,7 @@ import pytest
 
 from liferaft.recipes.todo import TodoList
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 SEEDS = 31
 
@@ -20,7 +21,7 @@ def gap(seed: int, *, is_reset: bool) -> float:
 
         async def scene() -> float:
             leader = await cluster.wait_leader()
-            todo = cluster.stub(TodoList)
+            todo = stub_of(cluster, TodoList)
             await todo.add("before")
             await asyncio.sleep(1)
             if is_reset:
@@ -54,7 +55,7 @@ def test_failover_stays_fast_after_many_leader_changes() -> None:
     with SimulatedCluster(TodoList, seed=3) as cluster:
 
         async def scene() -> list[float]:
-            todo = cluster.stub(TodoList)
+            todo = stub_of(cluster, TodoList)
             gaps = []
             for _ in range(8):
                 leader = await cluster.wait_leader()
@@ -83,7 +84,7 @@ def after_outage(seed: int) -> float:
 
         async def scene() -> float:
             leader = await cluster.wait_leader()
-            todo = cluster.stub(TodoList, timeout=60.0)
+            todo = stub_of(cluster, TodoList, timeout=60.0)
             await todo.add("before")
             others = [node for node in cluster.nodes if node != leader]
             cluster.kill(leader, *others[:2])

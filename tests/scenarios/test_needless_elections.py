@@ -16,6 +16,7 @@ from liferaft.recipes.todo import TodoList
 from liferaft.sim.environment.network import Conditions
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 LOSS = 0.05
 SECONDS = 120.0
@@ -28,7 +29,7 @@ def terms_of(profile: str, seconds: float, *, loss: float = LOSS, seed: int = 1)
 
         async def scene() -> tuple[int, int]:
             await cluster.wait_leader()
-            todo = cluster.stub(TodoList)
+            todo = stub_of(cluster, TodoList)
             await todo.add("the first")
             cluster.world.network.set_conditions(Conditions(loss=loss))
             before = max(core.current_term for core in cluster.world.cores().values())

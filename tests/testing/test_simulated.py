@@ -12,6 +12,7 @@ from liferaft.recipes.todo import Todo, TodoList
 from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
 from tests.sim.banks import NondeterministicBank
+from tests.stubs import stub_of
 
 
 class AsyncBank(Protocol):
@@ -29,7 +30,7 @@ def test_a_scenario_with_a_crash_of_the_leader(simulated_cluster: SimulatedClust
     cluster = simulated_cluster(Bank, size=5, seed=7)
 
     async def story() -> dict[str, int]:
-        bank: AsyncBank = cluster.stub(AsyncBank)
+        bank: AsyncBank = stub_of(cluster, AsyncBank)
         await bank.deposit("alice", 100)
         leader = await cluster.wait_leader()
         cluster.crash(leader)
@@ -45,7 +46,7 @@ def test_a_scenario_with_a_crash_of_the_leader(simulated_cluster: SimulatedClust
 
 def test_a_scenario_can_run_step_by_step(simulated_cluster: SimulatedClusterFactory) -> None:
     cluster = simulated_cluster(Bank)
-    bank = cluster.stub(Bank)
+    bank = stub_of(cluster, Bank)
 
     assert 5 == cluster.run(bank.deposit("alice", 5))
     with pytest.raises(InsufficientFunds):
@@ -98,7 +99,7 @@ def test_time_passes_only_inside_of_run(simulated_cluster: SimulatedClusterFacto
 def test_the_same_seed_reproduces_the_run() -> None:
     def story(seed: int) -> tuple[str, float]:
         with SimulatedCluster(Bank, seed=seed) as cluster:
-            bank = cluster.stub(Bank)
+            bank = stub_of(cluster, Bank)
             cluster.run(bank.deposit("alice", 1))
             return cluster.run(cluster.wait_leader), cluster.now
 
@@ -130,7 +131,7 @@ def test_there_is_no_leader_without_a_majority(simulated_cluster: SimulatedClust
         cluster.run(cluster.wait_leader(timeout=2.0))
     with pytest.raises(NoLeader):
         # A node delays the refusal for a second, because a leader may be elected meanwhile.
-        cluster.run(cluster.stub(Bank, timeout=3.0).balances())
+        cluster.run(stub_of(cluster, Bank, timeout=3.0).balances())
 
 
 def test_a_paused_leader_is_replaced(simulated_cluster: SimulatedClusterFactory) -> None:
@@ -149,20 +150,20 @@ def test_a_cluster_can_serve_several_objects(
     simulated_cluster: SimulatedClusterFactory,
 ) -> None:
     cluster = simulated_cluster({"Bank": Bank, "one": Dictionary, "two": Dictionary})
-    one, two = cluster.stub(Dictionary, "one"), cluster.stub(Dictionary, "two")
+    one, two = stub_of(cluster, Dictionary, "one"), stub_of(cluster, Dictionary, "two")
     cluster.run(one.put(b"k", b"v"))
 
     assert (b"v", None) == (cluster.run(one.get(b"k")), cluster.run(two.get(b"k")))
-    assert {} == cluster.run(cluster.stub(Bank).balances())
+    assert {} == cluster.run(stub_of(cluster, Bank).balances())
     with pytest.raises(ConfigurationError, match="pass the name of the object"):
-        cluster.stub(Dictionary)
+        stub_of(cluster, Dictionary)
 
 
 def test_different_replicas_are_reported(simulated_cluster: SimulatedClusterFactory) -> None:
     cluster = simulated_cluster(NondeterministicBank)
 
     async def deposit() -> None:
-        await cluster.stub(NondeterministicBank).deposit("alice", 1)
+        await stub_of(cluster, NondeterministicBank).deposit("alice", 1)
         await cluster.wait_equal()
 
     with pytest.raises(InvariantViolated, match=r"equal replicas: .* after the command"):
@@ -261,7 +262,7 @@ async def test_an_async_test_is_refused_with_advice() -> None:
 @pytest.mark.slow
 def test_a_leader_that_loses_its_disk_does_not_come_back_under_its_name() -> None:
     with SimulatedCluster(TodoList, seed=3) as cluster:
-        todo = cluster.stub(Todo)
+        todo = stub_of(cluster, Todo)
         cluster.run(todo.add("buy milk", by="me"))
         cluster.sleep(5.0)
         leader = cluster.run(cluster.wait_leader)

@@ -26,6 +26,7 @@ from liferaft.sim.environment.loop import VirtualLoop
 from liferaft.sim.run import behind
 from liferaft.sim.world import Settings, World
 
+InterfaceT = TypeVar("InterfaceT")
 ResultT = TypeVar("ResultT")
 
 Objects = type | Mapping[str, Callable[[], object]]
@@ -158,14 +159,17 @@ class SimulatedCluster:
 
     def stub(
         self,
-        interface: TypeForm[object],
+        interface: TypeForm[InterfaceT],
         name: str = "",
         *,
         timeout: float = 10.0,
         reads: Reads = "linearizable",
         nodes: Sequence[NodeId] = (),
-    ) -> Any:
+    ) -> InterfaceT:
         """Return a stub for a new client; all of its methods must be awaited.
+
+        Like a stub from `liferaft.aconnect`, it has the type of `interface`, so typed code calls a
+        `def` method with `liferaft.acall`.
 
         `interface` may be the hosted class itself: a simulation has no threads, so methods that
         usually block are awaited too. `name` is needed if the cluster hosts several objects and
@@ -176,7 +180,10 @@ class SimulatedCluster:
         reflected = Interface.of(interface)
         for node_id in nodes:
             self._check_exists(node_id)
-        return self._on_loop(lambda: self._connect(reflected, name, timeout, reads, nodes))
+        stub: InterfaceT = self._on_loop(
+            lambda: self._connect(reflected, name, timeout, reads, nodes)
+        )
+        return stub
 
     def client(self, *, timeout: float = 10.0) -> SimulatedClient:
         """Return a new client for the async helpers of the recipes, such as `AsyncSession`."""

@@ -16,6 +16,7 @@ from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import Edited, Hasty, Second, Third, Till, Undeclared, deploy
+from tests.stubs import stub_of
 
 
 @pytest.fixture
@@ -27,7 +28,7 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 
 def sell(cluster: SimulatedCluster) -> object:
-    return cluster.run(cluster.stub(Till, timeout=30.0).sell(100))
+    return cluster.run(stub_of(cluster, Till, timeout=30.0).sell(100))
 
 
 def roll(cluster: SimulatedCluster, cls: type, *node_ids: str) -> None:
@@ -88,12 +89,12 @@ def test_the_first_client_of_a_single_restarted_node_gets_the_new_version(seed: 
         sell(single)
         single.run(deploy(single, Second, "n1"))
 
-        assert 99 == single.run(single.stub(Second).refund(1))
+        assert 99 == single.run(stub_of(single, Second).refund(1))
 
 
 def test_an_edit_and_a_new_version_of_another_class_can_be_deployed_together() -> None:
     with SimulatedCluster({"Till": Till, "Other": Till}, size=1) as single:
-        single.run(single.stub(Till).sell_later(1.0, 1))
+        single.run(stub_of(single, Till).sell_later(1.0, 1))
         single.run(single.world.shut_down("n1"))
         single.world._objects = lambda: {"Till": Edited(), "Other": Second()}
         single.run(single.restart("n1"))
@@ -108,13 +109,13 @@ def test_a_hold_survives_restarts_and_lets_a_node_go_back(cluster: SimulatedClus
     roll(cluster, Second)
     assert 200 == sell(cluster)
     with pytest.raises(NoSuchObject, match=r"Till\.refund is new .* still runs version 1"):
-        cluster.run(cluster.stub(Second).refund(1))
+        cluster.run(stub_of(cluster, Second).refund(1))
     roll(cluster, Till, "n2")
     hold(cluster, is_held=False)
     assert 300 == sell(cluster)
 
     roll(cluster, Second, "n2")
-    assert 299 == cluster.run(cluster.stub(Second).refund(1))
+    assert 299 == cluster.run(stub_of(cluster, Second).refund(1))
     with pytest.raises(ChangeRefused, match="does not lead"):
         hold(cluster, min(set(cluster.nodes) - {cluster.leader or ""}), is_held=False)
 
@@ -177,7 +178,7 @@ def test_a_declaration_that_names_another_version_counts_for_nothing(
 def test_a_class_that_is_not_active_stores_no_snapshot(cluster: SimulatedCluster) -> None:
     """The old class might not be able to read it after the rollback."""
     roll(cluster, Undeclared, "n1")
-    cluster.run(cluster.stub(Till).version())  # n1 applies the entry that opens the session.
+    cluster.run(stub_of(cluster, Till).version())  # n1 applies the entry that opens the session.
     cluster.sleep(0.5)
     assert not cluster.world.nodes["n1"].machine.can_snapshot
     roll(cluster, Till, "n1")
@@ -218,7 +219,7 @@ def test_states_are_compared_more_often_while_the_environments_differ(
     cluster: SimulatedCluster,
 ) -> None:
     def comparisons() -> int:
-        till, seen = cluster.stub(Till), set[int]()
+        till, seen = stub_of(cluster, Till), set[int]()
         for _ in range(5):
             cluster.run(till.sell(1))
             cluster.sleep(1.0)
@@ -286,18 +287,18 @@ def host(cluster: SimulatedCluster, former_names: dict[str, str], **classes: typ
 def test_an_object_is_renamed_with_its_state_its_timers_and_its_version(
     cluster: SimulatedCluster,
 ) -> None:
-    cluster.run(cluster.stub(Till).sell_later(20.0, 1))
+    cluster.run(stub_of(cluster, Till).sell_later(20.0, 1))
     host(cluster, {"Till": "Register"}, Register=Undeclared)
     host(cluster, {}, Register=Undeclared)
     cluster.sleep(20.0)
 
-    assert 111 == cluster.run(cluster.stub(Till, "Register").sell(-10))
+    assert 111 == cluster.run(stub_of(cluster, Till, "Register").sell(-10))
     assert [(2, 100)] == cluster.replica("n1", "Register").upgrades
 
 
 def test_an_object_is_removed_only_on_request(cluster: SimulatedCluster) -> None:
     host(cluster, {}, Till=Till, Other=Till)
-    cluster.run(cluster.stub(Till, "Other").sell_later(20.0, 1))
+    cluster.run(stub_of(cluster, Till, "Other").sell_later(20.0, 1))
     with pytest.raises(ConfigurationError, match="--remove-object Other"):
         host(cluster, {}, Till=Till)
     host(cluster, {"Other": ""}, Till=Till)

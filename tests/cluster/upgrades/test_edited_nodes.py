@@ -15,6 +15,7 @@ from tests.client.reports import report_of
 from tests.cluster.upgrades.test_coordinator import administer, roll
 from tests.replicated.board import start, waiting_on
 from tests.replicated.tills import Edited, Till
+from tests.stubs import stub_of
 
 
 class Priced(Till):
@@ -47,7 +48,7 @@ class Dearest(Priced):
 @pytest.fixture
 def cluster() -> Iterator[SimulatedCluster]:
     with SimulatedCluster({"Till": Priced}) as simulated:
-        simulated.run(simulated.stub(Till).sell(100))
+        simulated.run(stub_of(simulated, Till).sell(100))
         simulated.run(simulated.wait_equal)
         yield simulated
 
@@ -58,13 +59,13 @@ def test_an_edited_follower_sends_queries_to_another_node(
 ) -> None:
     roll(cluster, Dearer, "n1")
 
-    assert 100 == cluster.run(cluster.stub(Priced, reads=reads).quote(0))
+    assert 100 == cluster.run(stub_of(cluster, Priced, reads=reads).quote(0))
 
 
 def test_a_leader_answers_no_query_with_a_class_that_is_not_active(
     cluster: SimulatedCluster,
 ) -> None:
-    till = cluster.stub(Priced, timeout=60.0)
+    till = stub_of(cluster, Priced, timeout=60.0)
     assert 100 == cluster.run(till.quote(0))
     roll(cluster, Dearer, "n1")
     cluster.kill("n3")
@@ -83,7 +84,7 @@ def test_a_waiting_query_leaves_a_node_whose_class_was_replaced(cluster: Simulat
     roll(cluster, Dearest, "n3")
     if cluster.run(cluster.wait_leader) != "n2":
         administer(cluster, lambda admin: admin.transfer("n2"))
-    [quote] = start(cluster, cluster.stub(Priced, reads="follower", timeout=60.0).quote(110))
+    [quote] = start(cluster, stub_of(cluster, Priced, reads="follower", timeout=60.0).quote(110))
     assert {"n1": 1} == waiting_on(cluster)
     roll(cluster, Dearer, "n3")
 
@@ -91,7 +92,7 @@ def test_a_waiting_query_leaves_a_node_whose_class_was_replaced(cluster: Simulat
 
 
 def test_a_repeating_timer_and_a_waiting_query_survive_an_edit(cluster: SimulatedCluster) -> None:
-    till = cluster.stub(Priced, timeout=60.0)
+    till = stub_of(cluster, Priced, timeout=60.0)
     cluster.run(till.tick())
     [quote] = start(cluster, till.quote(110))
     roll(cluster, Dearer)
@@ -162,22 +163,24 @@ def test_an_edited_class_is_not_compared_before_it_is_active(
 ) -> None:
     """A pending timer causes time entries, so an edited node reaches checkpoints."""
     with SimulatedCluster({"Till": Stored}, settings=Settings(compare_interval=2.0)) as cluster:
-        cluster.run(cluster.stub(Till).sell_later(3600.0, 1))
+        cluster.run(stub_of(cluster, Till).sell_later(3600.0, 1))
         cluster.run(cluster.wait_equal)
         for node_id in cluster.nodes:
             roll(cluster, StoredWithMore, node_id)
             cluster.sleep(6.0)
 
-        assert 1 == cluster.run(cluster.stub(Till).sell(1))
+        assert 1 == cluster.run(stub_of(cluster, Till).sell(1))
     assert "the replicas differ" not in caplog.text
 
 
 def test_a_node_can_go_back_from_an_edit_of_the_snapshot_format() -> None:
     with SimulatedCluster({"Till": Stored}) as cluster:
-        cluster.run(cluster.stub(Till).sell(7))
+        cluster.run(stub_of(cluster, Till).sell(7))
         cluster.run(cluster.wait_equal)
         roll(cluster, StoredWithMore, "n1")
-        cluster.run(cluster.stub(Till).version())  # n1 applies the entry that opens the session.
+        cluster.run(
+            stub_of(cluster, Till).version()
+        )  # n1 applies the entry that opens the session.
         cluster.sleep(0.5)
         roll(cluster, Stored, "n1")
 

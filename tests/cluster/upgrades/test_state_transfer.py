@@ -14,6 +14,7 @@ from liferaft.raft.types import NodeId
 from liferaft.replicated.machine import ReplicatedMachine
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 
 class Till(Protocol):
@@ -45,7 +46,7 @@ def cluster() -> Iterator[SimulatedCluster]:
     """Yield a cluster in which three things were sold for 100 each, with the old code."""
     # Without snapshots, a start after a crash applies the whole log again.
     with SimulatedCluster({"Till": OldTill}, seed=1, settings=Settings()) as simulated:
-        till = simulated.stub(Till, "Till")
+        till = stub_of(simulated, Till, "Till")
         for _ in range(3):
             simulated.run(till.sell(100))
         yield simulated
@@ -73,7 +74,7 @@ def test_a_rolling_change_of_the_code_changes_no_earlier_result(cluster: Simulat
         cluster.run(cluster.restart(node_id))
         cluster.run(cluster.wait_leader)
         cluster.sleep(5.0)
-    till = cluster.stub(Till, "Till")
+    till = stub_of(cluster, Till, "Till")
 
     assert 300 == cluster.run(till.total())
     assert 410 == cluster.run(till.sell(100))
@@ -89,7 +90,7 @@ def test_nodes_that_stop_one_after_the_other_under_load_leave_nothing_to_apply(
     sold: list[int] = []
 
     async def sell_until_stopped() -> None:
-        till = cluster.stub(Till, "Till", timeout=60.0)
+        till = stub_of(cluster, Till, "Till", timeout=60.0)
         while True:
             try:
                 sold.append(await till.sell(1))
@@ -113,7 +114,7 @@ def test_nodes_that_stop_one_after_the_other_under_load_leave_nothing_to_apply(
             await cluster.restart(node_id)
 
     cluster.run(start_all)
-    till = cluster.stub(Till, "Till", timeout=30.0)
+    till = stub_of(cluster, Till, "Till", timeout=30.0)
     total = cluster.run(till.total())
 
     assert max(sold) <= total <= max(sold) + 5  # one sale of each client may be unanswered
@@ -133,7 +134,7 @@ def test_after_a_crash_of_all_nodes_changed_code_executes_nothing_without_a_deci
 
     cluster.run(start_all)
     with pytest.raises(LiferaftError):
-        cluster.run(cluster.stub(Till, "Till", timeout=10.0).sell(100))
+        cluster.run(stub_of(cluster, Till, "Till", timeout=10.0).sell(100))
     assert [0, 0, 0] == [cluster.replica(node_id).sum for node_id in cluster.nodes]
     assert "--accept-changed-code" in caplog.text
 
@@ -144,7 +145,7 @@ def test_after_a_crash_of_all_nodes_changed_code_executes_nothing_without_a_deci
 
     assert 300 == cluster.replica("n2").sum
     deploy(cluster, NewTill)
-    till = cluster.stub(Till, "Till", timeout=30.0)
+    till = stub_of(cluster, Till, "Till", timeout=30.0)
     assert 410 == cluster.run(till.sell(100))
     cluster.sleep(5.0)
     assert [410, 410] == [cluster.replica(node_id).sum for node_id in ("n1", "n3")]
@@ -160,7 +161,7 @@ def test_an_operator_can_accept_changed_code(cluster: SimulatedCluster) -> None:
         machine(cluster, "n3").accepts_changed_code = True
 
     cluster.run(start_all)
-    till = cluster.stub(Till, "Till", timeout=30.0)
+    till = stub_of(cluster, Till, "Till", timeout=30.0)
 
     assert 330 == cluster.run(till.total())
     cluster.run(cluster.wait_equal)
@@ -172,7 +173,7 @@ def test_a_node_with_the_old_code_neither_executes_nor_leads(cluster: SimulatedC
         cluster.run(stop_in_order(cluster, node_id))
         cluster.run(cluster.restart(node_id))
         cluster.sleep(5.0)
-    till = cluster.stub(Till, "Till", timeout=30.0)
+    till = stub_of(cluster, Till, "Till", timeout=30.0)
 
     assert 410 == cluster.run(till.sell(100))
     cluster.sleep(1.0)
@@ -200,11 +201,11 @@ def test_the_last_node_with_the_old_code_leaves_its_state_to_the_others(
         cluster.run(cluster.restart(node_id))
         if node_id == new[0]:
             cluster.sleep(3.0)
-            assert 400 == cluster.run(cluster.stub(Till, "Till", timeout=30.0).sell(100))
+            assert 400 == cluster.run(stub_of(cluster, Till, "Till", timeout=30.0).sell(100))
     cluster.sleep(pause)
     cluster.run(stop_in_order(cluster, old))
 
-    assert 510 == cluster.run(cluster.stub(Till, "Till", timeout=30.0).sell(100))
+    assert 510 == cluster.run(stub_of(cluster, Till, "Till", timeout=30.0).sell(100))
 
 
 def test_a_source_that_has_ended_meanwhile_is_given_up_within_seconds(
@@ -235,7 +236,7 @@ def test_without_a_majority_that_runs_the_same_code_no_commands_are_taken(
         cluster.run(cluster.restart(node_id))
     cluster.sleep(5.0)
     with pytest.raises(LiferaftError):
-        cluster.run(cluster.stub(Till, "Till", timeout=5.0).sell(100))
+        cluster.run(stub_of(cluster, Till, "Till", timeout=5.0).sell(100))
 
     assert "no majority of its voters runs the same code" in caplog.text
     assert "this ends when a majority has been restarted" in caplog.text
@@ -280,7 +281,7 @@ def test_a_node_without_memory_for_a_command_takes_the_state_of_another(
     monkeypatch: pytest.MonkeyPatch, is_leader: bool
 ) -> None:
     with SimulatedCluster(Greedy, seed=3) as cluster:
-        lines = cluster.stub(Lines, "Greedy", timeout=30.0)
+        lines = stub_of(cluster, Lines, "Greedy", timeout=30.0)
         assert 1 == cluster.run(lines.add("small"))
         leader = cluster.run(cluster.wait_leader)
         others = [node_id for node_id in cluster.nodes if node_id != leader]
@@ -296,7 +297,7 @@ def test_a_dead_member_does_not_delay_the_transfer_of_a_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with SimulatedCluster(Greedy, seed=3) as cluster:
-        lines = cluster.stub(Lines, "Greedy", timeout=60.0)
+        lines = stub_of(cluster, Lines, "Greedy", timeout=60.0)
         cluster.run(lines.add("small"))
         cluster.kill("n1")
         cluster.sleep(5.0)
@@ -311,13 +312,13 @@ def test_an_operator_can_skip_a_command_that_needs_too_much_memory(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with SimulatedCluster(Greedy, seed=3) as cluster:
-        lines = cluster.stub(Lines, "Greedy", timeout=60.0)
+        lines = stub_of(cluster, Lines, "Greedy", timeout=60.0)
         assert 1 == cluster.run(lines.add("small"))
         make_poor(cluster, monkeypatch, *cluster.nodes)
 
         async def add_large() -> None:
             with pytest.raises(LiferaftError):
-                await cluster.stub(Lines, "Greedy", timeout=20.0).add("large")
+                await stub_of(cluster, Lines, "Greedy", timeout=20.0).add("large")
 
         cluster.run(add_large)
         assert cluster.nodes == tuple(sorted(cluster.world.nodes)), "all nodes keep running"
@@ -340,7 +341,7 @@ def test_an_operator_can_skip_a_command_that_needs_too_much_memory(
 
 def test_an_exit_in_a_command_is_a_result() -> None:
     with SimulatedCluster(Greedy, seed=3) as cluster:
-        lines = cluster.stub(Lines, "Greedy")
+        lines = stub_of(cluster, Lines, "Greedy")
         with pytest.raises(RemoteError, match="SystemExit"):
             cluster.run(lines.leave())
 
@@ -355,10 +356,10 @@ def test_no_stale_read_or_snapshot_sees_a_part_of_a_command(
     with SimulatedCluster(Greedy, size=1) as cluster:
         make_poor(cluster, monkeypatch, "n1")
         with pytest.raises(LiferaftError):
-            cluster.run(cluster.stub(Greedy).add("large"))
+            cluster.run(stub_of(cluster, Greedy).add("large"))
 
         with pytest.raises(Refused, match="incomplete"):
-            cluster.run(cluster.stub(Greedy, reads="stale").count())
+            cluster.run(stub_of(cluster, Greedy, reads="stale").count())
         with pytest.raises(Refused, match="incomplete"):
             list(machine(cluster, "n1").snapshot())
 
@@ -370,18 +371,18 @@ def single() -> Iterator[SimulatedCluster]:
 
 
 def test_a_stop_right_after_a_start_leaves_nothing_to_apply(single: SimulatedCluster) -> None:
-    single.run(single.stub(Till).sell(100))
+    single.run(stub_of(single, Till).sell(100))
     single.kill("n1")
     single.run(single.restart("n1"))
     single.run(stop_in_order(single, "n1"))
     deploy(single, NewTill)
     single.run(single.restart("n1"))
 
-    assert 100 == single.run(single.stub(Till).total())
+    assert 100 == single.run(stub_of(single, Till).total())
 
 
 def test_the_decision_of_an_operator_survives_a_crash(single: SimulatedCluster) -> None:
-    single.run(single.stub(Till).sell(100))
+    single.run(stub_of(single, Till).sell(100))
     single.kill("n1")
     deploy(single, NewTill)
     single.run(single.restart("n1"))
@@ -390,7 +391,7 @@ def test_the_decision_of_an_operator_survives_a_crash(single: SimulatedCluster) 
     single.kill("n1")
     single.run(single.restart("n1"))
 
-    assert 110 == single.run(single.stub(Till).total())
+    assert 110 == single.run(stub_of(single, Till).total())
 
 
 def test_a_constructor_that_changes_before_the_first_command_counts_on_all_nodes() -> None:
@@ -399,14 +400,14 @@ def test_a_constructor_that_changes_before_the_first_command_counts_on_all_nodes
             self.sum = 50
 
     with SimulatedCluster({"Till": OldTill}, settings=Settings()) as cluster:
-        cluster.run(cluster.stub(Till).total())
+        cluster.run(stub_of(cluster, Till).total())
         cluster.run(stop_in_order(cluster, "n1"))
         cluster.kill("n2", "n3")
         deploy(cluster, FilledTill)
         for node_id in cluster.nodes:
             cluster.run(cluster.restart(node_id))
 
-        assert 51 == cluster.run(cluster.stub(Till).sell(1))
+        assert 51 == cluster.run(stub_of(cluster, Till).sell(1))
         cluster.run(cluster.wait_equal)
 
 
@@ -424,7 +425,7 @@ def test_a_node_that_ran_the_old_code_briefly_stops_only_after_its_state_was_cop
     cluster.run(driver.wait_applied(driver.core.last_index))
     cluster.run(stop_in_order(cluster, "n2"))
 
-    assert 300 == cluster.run(cluster.stub(Till, "Till", timeout=30.0).total())
+    assert 300 == cluster.run(stub_of(cluster, Till, "Till", timeout=30.0).total())
 
 
 def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
@@ -434,7 +435,7 @@ def test_a_command_is_not_skipped_while_no_majority_can_be_asked(
     with SimulatedCluster(Greedy, settings=Settings()) as cluster:
         make_poor(cluster, monkeypatch, *cluster.nodes)
         with pytest.raises(LiferaftError):
-            cluster.run(cluster.stub(Greedy).add("large"))
+            cluster.run(stub_of(cluster, Greedy).add("large"))
         halt = cluster.world.nodes["n1"].driver.halt
         assert halt is not None
         cluster.run(cluster.restart("n1"))

@@ -11,6 +11,7 @@ from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import seeds, until
 from tests.replicated.tills import Edited, Second, Till, deploy
+from tests.stubs import stub_of
 
 
 @contextlib.asynccontextmanager
@@ -20,7 +21,7 @@ async def load(cluster: SimulatedCluster) -> AsyncIterator[list[int]]:
     draw, done = cluster.world.random("load"), asyncio.Event()
 
     async def sell() -> None:
-        till = cluster.stub(Till, timeout=120.0)
+        till = stub_of(cluster, Till, timeout=120.0)
         while not done.is_set():
             sums.append(await till.sell(1))
             await asyncio.sleep(draw.choice((0.0, 0.0, 0.1)))

@@ -16,6 +16,7 @@ from tests.replicated.schedules.harness import (
     settings_of,
     until,
 )
+from tests.stubs import stub_of
 
 YEAR = 365 * 86_400.0
 
@@ -33,7 +34,7 @@ def test_an_idle_hour_counts_although_the_leader_dies(
     with SimulatedCluster(Leases, seed=seed, settings=settings) as cluster:
         leader = cluster.run(cluster.wait_leader(timeout=300.0))
         called_at = cluster.now
-        cluster.run(cluster.stub(Leases).acquire("a", 2 * idle))
+        cluster.run(stub_of(cluster, Leases).acquire("a", 2 * idle))
         granted_at = cluster.now
         cluster.sleep(idle + cluster.world.random("schedule").uniform(0.0, 5.0))
         cluster.crash(leader)
@@ -55,7 +56,7 @@ def test_no_renewed_lease_ends_after_all_nodes_were_paused_for_a_minute(seed: in
     size = 3 if seed % 4 else 1
     with SimulatedCluster(Leases, size=size, seed=seed, settings=settings_of(seed)) as cluster:
         draw = cluster.world.random("schedule")
-        stubs = {name: cluster.stub(Leases, timeout=100.0) for name in "abc"}
+        stubs = {name: stub_of(cluster, Leases, timeout=100.0) for name in "abc"}
         tokens = {name: cluster.run(stub.acquire(name, 10.0)) for name, stub in stubs.items()}
 
         async def renew(name: str) -> object:
@@ -82,7 +83,7 @@ def test_a_holder_stops_before_the_next_token_exists_on_a_fast_leader(seed: int)
     with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
         draw = cluster.world.random("schedule")
         seconds, renewals = draw.uniform(2.0, 4.0), draw.randrange(3)
-        holder, rival = cluster.stub(Leases), cluster.stub(Leases)
+        holder, rival = stub_of(cluster, Leases), stub_of(cluster, Leases)
         cluster.run(holder.holder("a"))
         leader = cluster.run(cluster.wait_leader)
         cluster.world.machines[leader].clock.run_at(1.05, true=cluster.now)
@@ -120,7 +121,7 @@ def test_a_holder_stops_before_the_next_token_exists_on_a_fast_leader(seed: int)
 @seeds
 def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: int) -> None:
     with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
-        draw, stub = cluster.world.random("schedule"), cluster.stub(Leases)
+        draw, stub = cluster.world.random("schedule"), stub_of(cluster, Leases)
         cluster.run(stub.holder("a"))
         leader = cluster.run(cluster.wait_leader)
         cluster.run(stub.acquire_many(30, 1.0))
@@ -154,7 +155,7 @@ def test_a_renewal_around_the_due_time_either_moves_the_end_or_is_refused(seed: 
 def test_20000_leases_end_in_one_entry_without_an_election(seed: int) -> None:
     count = 20_000 if is_full_size(seed) else 500
     with SimulatedCluster(Leases, seed=seed, settings=settings_of(seed)) as cluster:
-        stub = cluster.stub(Leases)
+        stub = stub_of(cluster, Leases)
         cluster.run(stub.acquire_many(count, 1.0))
         leader = cluster.run(cluster.wait_leader)
         term = cluster.world.cores()[leader].current_term
@@ -178,13 +179,13 @@ def test_20000_leases_end_in_one_entry_without_an_election(seed: int) -> None:
 def test_a_wall_clock_a_year_ahead_affects_no_lease_session_or_comparison(seed: int) -> None:
     settings = replace(settings_of(seed, election_timeout=0.5), compare_interval=1.0)
     with SimulatedCluster(Leases, seed=seed, settings=settings) as cluster:
-        holder = cluster.stub(Leases)
+        holder = stub_of(cluster, Leases)
         token = cluster.run(holder.acquire("a", 30.0))
         wrong = cluster.run(cluster.wait_leader)
         cluster.world.machines[wrong].clock.wall_error = YEAR
         cluster.sleep(cluster.world.random("schedule").uniform(0.0, 2.0))
         # Opening a session removes the sessions that seem to be idle.
-        assert 0 == cluster.run(cluster.stub(Leases).acquire("a", 30.0))
+        assert 0 == cluster.run(stub_of(cluster, Leases).acquire("a", 30.0))
         assert 2 == len(machine_of(cluster, wrong).sessions)
         assert cluster.run(holder.renew("a", token, 3.0))
 

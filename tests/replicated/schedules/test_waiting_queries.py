@@ -14,6 +14,7 @@ from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
 from tests.replicated.schedules.harness import is_full_size, machine_of, seeds, settings_of, until
+from tests.stubs import stub_of
 
 
 @seeds
@@ -28,8 +29,8 @@ def test_a_follower_answers_from_a_snapshot_that_it_installs(
         leader = cluster.run(cluster.wait_leader(timeout=120.0))
         follower = draw.choice([node for node in cluster.nodes if node != leader])
         modes: list[Reads] = ["follower", "stale", liferaft.Within(1.0)]
-        reader = cluster.stub(Board, reads=draw.choice(modes), nodes=[follower])
-        board = cluster.stub(Board, nodes=[leader])
+        reader = stub_of(cluster, Board, reads=draw.choice(modes), nodes=[follower])
+        board = stub_of(cluster, Board, nodes=[leader])
         cluster.run(board.touch("b"))
         (call,) = start(cluster, reader.text("a"))
         cluster.run(until(lambda: waiting_on(cluster), within=5.0))
@@ -61,13 +62,13 @@ def test_a_node_that_is_cut_off_redirects_its_waiting_queries(seed: int) -> None
         follower, *others = draw.sample([node for node in cluster.nodes if node != leader], 4)
         modes: list[Reads] = ["linearizable", "follower", "stale"]
         stubs = [
-            cluster.stub(Board, reads=reads, nodes=[first, *others])
+            stub_of(cluster, Board, reads=reads, nodes=[first, *others])
             for reads, first in itertools.product(modes, (leader, follower))
         ]
         calls = start(cluster, *(stub.text("a") for stub in stubs))
         cluster.run(until(lambda: sum(waiting_on(cluster).values()) == len(calls), within=5.0))
         cluster.partition([leader, follower])
-        cluster.run(cluster.stub(Board, nodes=others).put("a", "x"))
+        cluster.run(stub_of(cluster, Board, nodes=others).put("a", "x"))
 
         assert ["x"] * len(calls) == cluster.run(asyncio.gather(*calls))
 
@@ -76,7 +77,7 @@ def test_a_node_that_is_cut_off_redirects_its_waiting_queries(seed: int) -> None
 def test_a_stub_that_waits_makes_many_commands(seed: int) -> None:
     count = 10_000 if is_full_size(seed) else 300
     with SimulatedCluster(Board, seed=seed, settings=Settings()) as cluster:
-        board = cluster.stub(Board, timeout=1000.0)
+        board = stub_of(cluster, Board, timeout=1000.0)
         (call,) = start(cluster, board.text("a"))
         crash_at = cluster.world.random("schedule").randrange(0, count - 50, 50)
 
@@ -138,11 +139,11 @@ async def hold_briefly(
 def test_a_lock_is_free_after_acquire_was_cancelled_at_any_await(seed: int) -> None:
     with SimulatedCluster(Lock, seed=seed) as cluster:
         draw = cluster.world.random("schedule")
-        holder = cluster.stub(Lock)
+        holder = stub_of(cluster, Lock)
         # The first session brings the active code. Two such entries overload the smallest queue.
         cluster.run(holder.claim("holder"))
         cluster.run(holder.release("holder"))
-        lock = cluster.stub(Lock)
+        lock = stub_of(cluster, Lock)
 
         async def cancel_at(step: str, delay: float, *, is_released: bool) -> None:
             steps: list[str] = []

@@ -8,6 +8,7 @@ import pytest
 from liferaft.errors import Overloaded, SessionExpired
 from liferaft.replicated import sessions
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 IDLE = 100.0
 """An hour without the fixture `brief_sessions`."""
@@ -30,13 +31,13 @@ def brief_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 def forget_idle_sessions(cluster: SimulatedCluster) -> None:
     """Open a session, which removes the idle ones."""
     cluster.sleep(IDLE + 10.0)
-    cluster.run(cluster.stub(Tally).add())
+    cluster.run(stub_of(cluster, Tally).add())
 
 
 @pytest.mark.slow
 def test_idle_stubs_work_after_their_session_was_removed() -> None:
     with SimulatedCluster(Tally, seed=1) as cluster:
-        stubs = [cluster.stub(Tally) for _ in range(3)]
+        stubs = [stub_of(cluster, Tally) for _ in range(3)]
 
         async def add_at_once() -> list[int]:
             return sorted(await asyncio.gather(*(stub.add() for stub in stubs for _ in range(4))))
@@ -52,7 +53,7 @@ def test_idle_stubs_work_after_their_session_was_removed() -> None:
 @pytest.mark.slow
 def test_an_idle_stub_works_after_a_lost_connection() -> None:
     with SimulatedCluster(Tally, seed=2) as cluster:
-        stub = cluster.stub(Tally)
+        stub = stub_of(cluster, Tally)
         cluster.run(stub.add())
         [host] = cluster.world.client_hosts
         cluster.cut(*((host, node) for node in cluster.nodes), *((n, host) for n in cluster.nodes))
@@ -66,7 +67,7 @@ def test_an_idle_stub_works_after_a_lost_connection() -> None:
 def test_a_call_whose_outcome_is_unknown_fails_once() -> None:
     """The call was executed, its reply was lost, and the session was removed."""
     with SimulatedCluster(Tally, seed=3) as cluster:
-        stub = cluster.stub(Tally, timeout=1000.0)
+        stub = stub_of(cluster, Tally, timeout=1000.0)
         cluster.run(stub.add())
         [host] = cluster.world.client_hosts
 
@@ -92,8 +93,8 @@ def test_a_cluster_full_of_busy_clients_refuses_new_ones(monkeypatch: pytest.Mon
     monkeypatch.setattr(sessions, "SESSIONS_MAX", 2)
     with SimulatedCluster(Tally, seed=4) as cluster:
         for _ in range(2):
-            cluster.run(cluster.stub(Tally).add())
-        late = cluster.stub(Tally, timeout=5.0)
+            cluster.run(stub_of(cluster, Tally).add())
+        late = stub_of(cluster, Tally, timeout=5.0)
         with pytest.raises(Overloaded, match="made a call within the last minute"):
             cluster.run(late.add())
         cluster.sleep(60.0)

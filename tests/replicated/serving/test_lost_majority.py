@@ -5,12 +5,13 @@ import pytest
 from liferaft.errors import DeadlineExceeded, NoLeader
 from liferaft.recipes.kv import KeyValue
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) -> None:
     async def scenario() -> None:
-        store = cluster.stub(KeyValue)
+        store = stub_of(cluster, KeyValue)
         await store.put(b"a", b"1")
         leader = await cluster.wait_leader()
         first, second = (each for each in cluster.nodes if each != leader)
@@ -24,7 +25,7 @@ def test_a_lost_majority_is_reported_with_the_reason_for_each_node(seed: int) ->
             await store.put(b"a", b"3")
         assert 3 == len(str(raised.value).partition("This client tried: ")[2].split("; "))
         with pytest.raises(NoLeader, match=summary):
-            await cluster.stub(KeyValue, nodes=[leader]).get(b"a")
+            await stub_of(cluster, KeyValue, nodes=[leader]).get(b"a")
 
     with SimulatedCluster(KeyValue, seed=seed) as cluster:
         cluster.run(scenario())
@@ -37,6 +38,6 @@ def test_paused_nodes_do_not_hide_the_one_that_answers() -> None:
         cluster.pause("n2")
         cluster.sleep(20)
         with pytest.raises(NoLeader, match="1 of 3 nodes answers, no majority"):
-            cluster.run(cluster.stub(KeyValue, timeout=4).get(b"a"))
+            cluster.run(stub_of(cluster, KeyValue, timeout=4).get(b"a"))
         cluster.resume("n1")
         cluster.resume("n2")

@@ -30,6 +30,7 @@ from liferaft.rpc.wire.buffers import CallFrame
 from liferaft.rpc.wire.codec import decode_frame
 from liferaft.sim.dictionary import Dictionary
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 READ_ONLY: tuple[Reads, ...] = ("follower", Within(0.5), "stale")
 LINEARIZABLE: tuple[Reads, ...] = ("linearizable", "lease", "follower")
@@ -40,7 +41,7 @@ def settled(cluster: SimulatedCluster) -> tuple[str, str, str]:
     """Store b"k" = b"old" on every node, and return the leader and the other nodes."""
 
     async def settle() -> str:
-        await cluster.stub(Dictionary).put(b"k", b"old")
+        await stub_of(cluster, Dictionary).put(b"k", b"old")
         await cluster.wait_equal()
         return await cluster.wait_leader()
 
@@ -60,25 +61,25 @@ def test_every_read_consistency_returns_a_fully_replicated_value(reads: Reads) -
     with SimulatedCluster(Dictionary, lease_clock_error=0.1) as cluster:
         settled(cluster)
 
-        assert b"old" == cluster.run(cluster.stub(Dictionary, reads=reads).get(b"k"))
+        assert b"old" == cluster.run(stub_of(cluster, Dictionary, reads=reads).get(b"k"))
 
 
 @pytest.mark.parametrize("reads", READ_ONLY, ids=str)
 def test_a_read_only_stub_refuses_a_command_with_advice(reads: Reads) -> None:
     with SimulatedCluster(Dictionary) as cluster:
         settled(cluster)
-        store = cluster.stub(Dictionary, reads=reads)
+        store = stub_of(cluster, Dictionary, reads=reads)
         with pytest.raises(ReadOnly, match=r'put is a command .* reads="linearizable" or "lease"'):
             cluster.run(store.put(b"k", b"new"))
 
-        assert b"old" == cluster.run(cluster.stub(Dictionary).get(b"k"))
+        assert b"old" == cluster.run(stub_of(cluster, Dictionary).get(b"k"))
 
 
 def test_commands_through_the_lease_view_are_executed_once() -> None:
     """The reply is lost with the leader. The log does not depend on the view."""
     with SimulatedCluster(Dictionary, lease_clock_error=0.1) as cluster:
         leader, _, _ = settled(cluster)
-        store = cluster.stub(Dictionary, reads="lease")
+        store = stub_of(cluster, Dictionary, reads="lease")
 
         async def story() -> tuple[bool, bytes | None]:
             await store.get(b"k")
@@ -95,7 +96,7 @@ def test_a_follower_answers_clients_that_reach_no_one_else() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
         cluster.cut(*((node, "client-2") for node in (leader, second)))
-        store = cluster.stub(Dictionary, reads="follower", nodes=[first])
+        store = stub_of(cluster, Dictionary, reads="follower", nodes=[first])
 
         assert b"old" == cluster.run(store.get(b"k"))
 
@@ -106,8 +107,8 @@ def test_a_follower_read_includes_every_acknowledged_write(seed: int) -> None:
     with SimulatedCluster(Dictionary, seed=seed) as cluster:
         leader, first, _ = settled(cluster)
         writer, reader = (
-            cluster.stub(Dictionary),
-            cluster.stub(Dictionary, reads="follower", nodes=[first]),
+            stub_of(cluster, Dictionary),
+            stub_of(cluster, Dictionary, reads="follower", nodes=[first]),
         )
 
         async def story() -> list[tuple[bytes, bytes | None]]:
@@ -130,9 +131,9 @@ def test_a_follower_that_is_cut_off_does_not_answer_and_another_one_does() -> No
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
         cluster.partition([first])
-        cluster.run(cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new"))
-        alone = cluster.stub(Dictionary, reads="follower", nodes=[first], timeout=3.0)
-        store = cluster.stub(Dictionary, reads="follower", nodes=[first, second])
+        cluster.run(stub_of(cluster, Dictionary, nodes=[leader, second]).put(b"k", b"new"))
+        alone = stub_of(cluster, Dictionary, reads="follower", nodes=[first], timeout=3.0)
+        store = stub_of(cluster, Dictionary, reads="follower", nodes=[first, second])
         with pytest.raises((NoLeader, DeadlineExceeded)):
             cluster.run(alone.get(b"k"))
 
@@ -142,13 +143,13 @@ def test_a_follower_that_is_cut_off_does_not_answer_and_another_one_does() -> No
 def test_follower_reads_continue_under_the_next_leader() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(Dictionary, reads="follower", nodes=[first])
+        store = stub_of(cluster, Dictionary, reads="follower", nodes=[first])
 
         async def story() -> bytes | None:
             await store.get(b"k")
             cluster.partition([leader])
             reading = asyncio.ensure_future(store.get(b"k"))  # the leader is disconnected
-            await cluster.stub(Dictionary, nodes=[second, first]).put(b"k", b"new")
+            await stub_of(cluster, Dictionary, nodes=[second, first]).put(b"k", b"new")
             await reading
             got: bytes | None = await store.get(b"k")
             return got
@@ -161,8 +162,8 @@ def test_a_disconnected_node_answers_stale_reads() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
         cluster.partition([first])
-        cluster.run(cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new"))
-        store = cluster.stub(Dictionary, reads="stale", nodes=[first])
+        cluster.run(stub_of(cluster, Dictionary, nodes=[leader, second]).put(b"k", b"new"))
+        store = stub_of(cluster, Dictionary, reads="stale", nodes=[first])
 
         assert b"old" == cluster.run(store.get(b"k"))
 
@@ -173,10 +174,10 @@ def test_a_disconnected_node_answers_stale_reads() -> None:
 def test_a_recently_confirmed_node_answers_without_asking_the_leader() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(Dictionary, reads=Within(1.0), nodes=[first])
+        store = stub_of(cluster, Dictionary, reads=Within(1.0), nodes=[first])
         cluster.run(store.get(b"k"))
         cluster.partition([first])
-        cluster.run(cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new"))
+        cluster.run(stub_of(cluster, Dictionary, nodes=[leader, second]).put(b"k", b"new"))
         assert age(cluster, first) < 1.0
 
         assert b"old" == cluster.run(store.get(b"k"))
@@ -185,7 +186,7 @@ def test_a_recently_confirmed_node_answers_without_asking_the_leader() -> None:
 def test_beyond_the_maximum_age_the_leader_is_asked() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         _, first, _ = settled(cluster)
-        store = cluster.stub(Dictionary, reads=TIGHT, nodes=[first])
+        store = stub_of(cluster, Dictionary, reads=TIGHT, nodes=[first])
         cluster.run(store.get(b"k"))
         cluster.partition([first])
         cluster.sleep(0.2)
@@ -196,14 +197,14 @@ def test_beyond_the_maximum_age_the_leader_is_asked() -> None:
 def test_a_leader_that_is_cut_off_is_no_fresher_than_its_last_read() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(Dictionary, reads=TIGHT, nodes=[leader])
+        store = stub_of(cluster, Dictionary, reads=TIGHT, nodes=[leader])
         cluster.run(store.get(b"k"))
         cluster.partition([leader])
         cluster.sleep(0.15)
 
         async def story() -> Any:
             reading = asyncio.ensure_future(store.get(b"k"))
-            await cluster.stub(Dictionary, nodes=[first, second]).put(b"k", b"new")
+            await stub_of(cluster, Dictionary, nodes=[first, second]).put(b"k", b"new")
             cluster.heal()
             return await reading
 
@@ -213,7 +214,7 @@ def test_a_leader_that_is_cut_off_is_no_fresher_than_its_last_read() -> None:
 def test_the_age_is_unknown_after_a_start_with_data() -> None:
     with SimulatedCluster(Dictionary) as cluster:
         _, first, _ = settled(cluster)
-        store = cluster.stub(Dictionary, reads=Within(1e6), nodes=[first])
+        store = stub_of(cluster, Dictionary, reads=Within(1e6), nodes=[first])
         cluster.run(store.get(b"k"))
         cluster.kill(first)
         cluster.partition([first])
@@ -226,14 +227,14 @@ def test_a_paused_node_checks_the_age_when_it_answers() -> None:
     """The age when the call arrived, or when the client sent it, would be wrong."""
     with SimulatedCluster(Dictionary) as cluster:
         leader, first, second = settled(cluster)
-        store = cluster.stub(Dictionary, reads=TIGHT, nodes=[first])
+        store = stub_of(cluster, Dictionary, reads=TIGHT, nodes=[first])
 
         async def story() -> Any:
             await store.get(b"k")
             cluster.pause(first)
             reading = asyncio.ensure_future(store.get(b"k"))
             await asyncio.sleep(0.05)  # the call is there, and would be answered at once
-            await cluster.stub(Dictionary, nodes=[leader, second]).put(b"k", b"new")
+            await stub_of(cluster, Dictionary, nodes=[leader, second]).put(b"k", b"new")
             await asyncio.sleep(1.0)
             cluster.resume(first)
             return await reading
@@ -419,7 +420,7 @@ def test_a_node_counts_its_reads_by_kind() -> None:
 
         async def read() -> None:
             for count, reads in enumerate(kinds, 1):
-                store = cluster.stub(Dictionary, reads=reads, nodes=[other])
+                store = stub_of(cluster, Dictionary, reads=reads, nodes=[other])
                 for _ in range(count):
                     await store.get(b"k")
 

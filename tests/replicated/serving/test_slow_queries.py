@@ -22,6 +22,7 @@ from liferaft.sim.environment.loop import current_machine
 from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.schedules.harness import until
+from tests.stubs import stub_of
 
 
 class Parcel:
@@ -82,7 +83,7 @@ class Post:
 def send_parcel(cluster: SimulatedCluster, method: str, seconds: float) -> None:
     argument = Parcel(decoding=seconds) if method == "argument" else seconds
     with contextlib.suppress(Undeliverable):
-        cluster.run(getattr(cluster.stub(Post), method)(argument))
+        cluster.run(getattr(stub_of(cluster, Post), method)(argument))
 
 
 class Tasks:
@@ -143,7 +144,7 @@ def waiting_on_leader(cluster: SimulatedCluster) -> int:
 def test_a_slow_query_is_executed_once_and_its_client_gets_the_result(
     cluster: SimulatedCluster, reads: Reads, seconds: float
 ) -> None:
-    costly = cluster.stub(Costly, reads=reads, nodes=[str(cluster.leader)])
+    costly = stub_of(cluster, Costly, reads=reads, nodes=[str(cluster.leader)])
     cluster.run(costly.report(0.0))  # After a quick call, the stub resends its calls early.
 
     assert seconds == cluster.run(costly.report(seconds))
@@ -179,7 +180,7 @@ def test_a_slow_codec_is_interrupted_and_works_afterwards(
 
 
 def test_other_clients_leave_a_node_that_executes_a_slow_query(cluster: SimulatedCluster) -> None:
-    costly, other = cluster.stub(Costly), cluster.stub(Costly)
+    costly, other = stub_of(cluster, Costly), stub_of(cluster, Costly)
 
     async def read_meanwhile() -> None:
         await asyncio.gather(costly.report(0.0), other.report(0.0))
@@ -196,7 +197,7 @@ def test_other_clients_leave_a_node_that_executes_a_slow_query(cluster: Simulate
 def test_a_query_that_holds_the_gil_blocks_at_most_two_leaders(
     cluster: SimulatedCluster, seconds: float
 ) -> None:
-    assert seconds == cluster.run(cluster.stub(Costly).report(seconds, holds_gil=True))
+    assert seconds == cluster.run(stub_of(cluster, Costly).report(seconds, holds_gil=True))
     assert 2 >= further_elections(cluster)
 
 
@@ -217,7 +218,7 @@ async def pause_leader(cluster: SimulatedCluster, stub: Any) -> str:
 
 def test_a_command_leaves_two_paused_leaders_in_a_row() -> None:
     with SimulatedCluster(Costly, size=5, settings=Settings(), checks_class=False) as cluster:
-        costly = cluster.stub(Costly)
+        costly = stub_of(cluster, Costly)
 
         async def meet_two_pauses() -> None:
             await costly.touch()
@@ -233,7 +234,7 @@ def test_a_command_leaves_two_paused_leaders_in_a_row() -> None:
 @pytest.mark.slow
 def test_a_query_that_has_waited_since_its_last_paused_leader_leaves_the_next_one() -> None:
     with SimulatedCluster(Costly, size=5, settings=Settings(), checks_class=False) as cluster:
-        costly = cluster.stub(Costly, timeout=60.0)
+        costly = stub_of(cluster, Costly, timeout=60.0)
 
         async def meet_three_pauses() -> None:
             await costly.touch()
@@ -255,7 +256,7 @@ def test_a_node_that_has_failed_executes_no_queued_query(
 ) -> None:
     """The node may have failed in the middle of a command."""
     leader = str(cluster.leader)
-    costly = cluster.stub(Costly, reads=reads, nodes=[leader], timeout=1.0)
+    costly = stub_of(cluster, Costly, reads=reads, nodes=[leader], timeout=1.0)
     driver, machine = cluster.world.nodes[leader].driver, cluster.world.machines[leader]
     monkeypatch.setattr(driver, "_on_failure", lambda _: None)  # The node ends only slowly.
 
@@ -273,7 +274,7 @@ def test_a_node_that_has_failed_executes_no_queued_query(
 
 def test_an_endless_query_ends_with_an_error_on_its_first_node(cluster: SimulatedCluster) -> None:
     with pytest.raises(liferaft.RemoteError, match="QueryInterrupted: the query ran for 8 s"):
-        cluster.run(cluster.stub(Costly).endless())
+        cluster.run(stub_of(cluster, Costly).endless())
 
     assert 1 == further_elections(cluster)
     assert pytest.approx(8.0, abs=0.2) == work_of(cluster)
@@ -281,7 +282,7 @@ def test_an_endless_query_ends_with_an_error_on_its_first_node(cluster: Simulate
 
 def test_a_query_is_interrupted_soon_after_its_deadline(cluster: SimulatedCluster) -> None:
     with pytest.raises(liferaft.DeadlineExceeded):
-        cluster.run(cluster.stub(Costly, timeout=0.5).endless())
+        cluster.run(stub_of(cluster, Costly, timeout=0.5).endless())
 
     assert pytest.approx(1.5, abs=0.2) == work_of(cluster)
 
@@ -289,16 +290,16 @@ def test_a_query_is_interrupted_soon_after_its_deadline(cluster: SimulatedCluste
 @pytest.mark.parametrize("reads", ["linearizable", "follower"])
 def test_a_slow_query_cannot_wait(cluster: SimulatedCluster, reads: Reads) -> None:
     with pytest.raises(liferaft.RemoteError, match=r"Costly\.wait cannot wait .* takes 0\.70 s"):
-        cluster.run(cluster.stub(Costly, reads=reads).wait(0.7))
+        cluster.run(stub_of(cluster, Costly, reads=reads).wait(0.7))
 
     assert 1 >= further_elections(cluster)
 
 
 def test_a_waiting_query_ends_when_it_becomes_slow(cluster: SimulatedCluster) -> None:
     async def slow_down() -> None:
-        waiting = asyncio.ensure_future(cluster.stub(Tasks).growing())
+        waiting = asyncio.ensure_future(stub_of(cluster, Tasks).growing())
         await until(lambda: waiting_on_leader(cluster), within=1.0)
-        await cluster.stub(Tasks).set_seconds(3.0)
+        await stub_of(cluster, Tasks).set_seconds(3.0)
         await waiting
 
     with pytest.raises(liferaft.RemoteError, match=r"Tasks\.growing cannot wait"):
@@ -315,13 +316,13 @@ def test_a_query_that_was_slow_only_once_may_wait(
     monkeypatch.setattr(machine, "compute", lambda _: machine.work(pauses.pop() if pauses else 0))
 
     with pytest.raises(liferaft.DeadlineExceeded, match="the query waited"):
-        cluster.run(cluster.stub(Costly, timeout=3.0).wait(0.0))
+        cluster.run(stub_of(cluster, Costly, timeout=3.0).wait(0.0))
 
 
 def test_queries_just_below_the_election_timeout_cause_no_election(
     cluster: SimulatedCluster,
 ) -> None:
-    costly = cluster.stub(Costly)
+    costly = stub_of(cluster, Costly)
 
     cluster.run(lambda: asyncio.gather(*(costly.report(0.2) for _ in range(20))))
 
@@ -329,7 +330,7 @@ def test_queries_just_below_the_election_timeout_cause_no_election(
 
 
 def test_clients_take_turns(cluster: SimulatedCluster) -> None:
-    greedy, modest = cluster.stub(Costly), cluster.stub(Costly)
+    greedy, modest = stub_of(cluster, Costly), stub_of(cluster, Costly)
 
     async def read_during_a_burst() -> None:
         await asyncio.gather(greedy.report(0.0), modest.report(0.0))
@@ -346,7 +347,7 @@ def test_clients_take_turns(cluster: SimulatedCluster) -> None:
 def test_the_queued_queries_of_a_client_that_has_given_up_are_not_executed(
     cluster: SimulatedCluster, how: str
 ) -> None:
-    costly = cluster.stub(Costly, timeout=0.5 if how == "deadline" else 60.0)
+    costly = stub_of(cluster, Costly, timeout=0.5 if how == "deadline" else 60.0)
 
     async def give_up() -> None:
         calls = asyncio.gather(*(costly.report(0.04) for _ in range(100)), return_exceptions=True)
@@ -365,7 +366,7 @@ def test_the_queued_queries_of_a_client_that_has_given_up_are_not_executed(
 def test_waiting_queries_return_to_a_new_leader_after_the_commands(
     cluster: SimulatedCluster, connections: int
 ) -> None:
-    stubs: list[Any] = [cluster.stub(Costly, timeout=60.0) for _ in range(connections)]
+    stubs: list[Any] = [stub_of(cluster, Costly, timeout=60.0) for _ in range(connections)]
 
     async def replace_the_leader() -> None:
         calls = [asyncio.ensure_future(each.wait(0.004)) for each in stubs * (300 // connections)]
@@ -393,7 +394,7 @@ def test_waiting_queries_return_to_a_new_leader_after_the_commands(
 def test_the_log_names_a_method_that_blocks_for_longer_than_an_election_timeout(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture, method: str, named: str
 ) -> None:
-    tasks = cluster.stub(Tasks)
+    tasks = stub_of(cluster, Tasks)
     for seconds in (0.25, 0.35):
         cluster.run(getattr(tasks, method)(seconds))
         cluster.sleep(2.0)
@@ -405,7 +406,7 @@ def test_the_log_names_a_method_that_blocks_for_longer_than_an_election_timeout(
 def test_the_queries_of_a_closed_connection_are_removed_in_slices(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    costly, remove = cluster.stub(Costly, timeout=60.0), WaitingQueries._remove
+    costly, remove = stub_of(cluster, Costly, timeout=60.0), WaitingQueries._remove
 
     def remove_slowly(*arguments: Any) -> None:
         current_machine().work(0.01)

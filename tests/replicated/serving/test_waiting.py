@@ -21,6 +21,7 @@ from liferaft.sim.world import Settings
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
 from tests.replicated.tills import Till
+from tests.stubs import stub_of
 
 
 @pytest.fixture
@@ -32,7 +33,7 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 @pytest.fixture
 def board(cluster: SimulatedCluster) -> Any:
-    return cluster.stub(Board, timeout=100.0)
+    return stub_of(cluster, Board, timeout=100.0)
 
 
 @pytest.fixture
@@ -86,7 +87,7 @@ def test_a_query_waits_in_each_read_mode(
     cluster: SimulatedCluster, board: Any, reads: Reads
 ) -> None:
     follower = next(node for node in cluster.nodes if node != cluster.leader)
-    (call,) = start(cluster, cluster.stub(Board, reads=reads, nodes=[follower]).text("a"))
+    (call,) = start(cluster, stub_of(cluster, Board, reads=reads, nodes=[follower]).text("a"))
     node = cluster.leader if reads in ("linearizable", "lease") else follower
     assert {node: 1} == waiting_on(cluster)
 
@@ -106,7 +107,7 @@ def test_a_timer_wakes_a_query(cluster: SimulatedCluster, board: Any) -> None:
 def test_only_a_changed_key_causes_an_evaluation_and_equal_calls_share_it(
     cluster: SimulatedCluster, board: Any, evaluated: list[str]
 ) -> None:
-    stubs = [board, cluster.stub(Board, reads="lease")]
+    stubs = [board, stub_of(cluster, Board, reads="lease")]
     calls = start(cluster, *(stub.text("a") for stub in stubs * 150))
     evaluated.clear()
     cluster.run(board.put("b", "y"))
@@ -270,7 +271,7 @@ def test_a_query_does_not_begin_to_wait_on_a_closed_connection(
 
 def test_both_ends_keep_the_deadline(cluster: SimulatedCluster) -> None:
     began = cluster.now
-    (call,) = start(cluster, cluster.stub(Board, timeout=2.0).text("a"))
+    (call,) = start(cluster, stub_of(cluster, Board, timeout=2.0).text("a"))
     cluster.cut(*(("client-1", node) for node in cluster.nodes))
 
     with pytest.raises(liferaft.DeadlineExceeded, match="the query waited"):
@@ -332,9 +333,9 @@ def test_a_node_that_starts_no_election_redirects_when_its_leader_is_silent(
 ) -> None:
     monkeypatch.setattr(election, "start_prevote", lambda state, _: state.restart_election_timer())
     followers = [node for node in cluster.nodes if node != cluster.leader]
-    (call,) = start(cluster, cluster.stub(Board, reads="stale", nodes=followers).text("a"))
+    (call,) = start(cluster, stub_of(cluster, Board, reads="stale", nodes=followers).text("a"))
     cluster.partition(followers[:1])
-    cluster.run(cluster.stub(Board).put("a", "x"))
+    cluster.run(stub_of(cluster, Board).put("a", "x"))
 
     assert "x" == cluster.run(call)
 
@@ -366,7 +367,7 @@ def test_a_query_beyond_a_limit_is_refused(
     value: int,
 ) -> None:
     monkeypatch.setattr(module, limit, value)
-    board = cluster.stub(Board)
+    board = stub_of(cluster, Board)
     calls = start(cluster, board.text("a"), board.text("b"))
 
     for refused in (board.text("c"), anext(liferaft.watch(board.text, "c"))):
@@ -411,7 +412,7 @@ def test_queries_leave_a_follower_whose_disk_is_full(
     """The follower still receives heartbeats, but the leader soon stops sending entries to it."""
     cluster.run(board.touch("a"))
     followers = [node_id for node_id in cluster.nodes if node_id != cluster.leader]
-    reader = cluster.stub(Board, reads="follower", nodes=followers)
+    reader = stub_of(cluster, Board, reads="follower", nodes=followers)
     calls = start(cluster, reader.text("a")) if is_waiting else []
     cluster.world.disks[followers[0]].fail("write", errno.ENOSPC, count=1_000_000)
     for _ in range(100):
@@ -423,7 +424,7 @@ def test_queries_leave_a_follower_whose_disk_is_full(
 
 def test_a_watch_that_reaches_no_node_logs_it(caplog: pytest.LogCaptureFixture) -> None:
     with SimulatedCluster(Till, size=1) as cluster:
-        versions = liferaft.watch(cluster.stub(Till).version)
+        versions = liferaft.watch(stub_of(cluster, Till).version)
         cluster.run(anext(versions))
         cluster.kill("n1")
         with pytest.raises(TimeoutError):

@@ -24,6 +24,7 @@ from tests.cluster.upgrades.test_coordinator import administer
 from tests.replicated.schedules.harness import machine_of
 from tests.replicated.tills import deploy
 from tests.rpc.modules import module_of
+from tests.stubs import stub_of
 
 
 class Till:
@@ -77,7 +78,7 @@ class Edited(Newer):
 @pytest.fixture
 def cluster() -> Iterator[SimulatedCluster]:
     with SimulatedCluster(Till) as simulated:
-        simulated.run(simulated.stub(Till).sell(100, 2))
+        simulated.run(stub_of(simulated, Till).sell(100, 2))
         yield simulated
 
 
@@ -91,7 +92,7 @@ def by_name(stub: Any, **arguments: int) -> Any:
 def states(cluster: SimulatedCluster) -> list[Any]:
     cluster.sleep(2.0)
     return [
-        cluster.run(cluster.stub(Till, reads="stale", nodes=[each]).sold())
+        cluster.run(stub_of(cluster, Till, reads="stale", nodes=[each]).sold())
         for each in cluster.nodes
     ]
 
@@ -111,7 +112,7 @@ def test_old_and_new_clients_are_served_during_an_upgrade(
     cluster: SimulatedCluster, *, is_leader_new: bool
 ) -> None:
     last = upgrade_two(cluster, is_leader_new=is_leader_new)
-    old, new = cluster.stub(Till, timeout=30), cluster.stub(Newer, timeout=30)
+    old, new = stub_of(cluster, Till, timeout=30), stub_of(cluster, Newer, timeout=30)
     cluster.run(old.sell(200))
     cluster.run(new.sell(price=300, count=3))
     cluster.run(by_name(new if is_leader_new else old, price=400))
@@ -132,7 +133,7 @@ def test_old_and_new_clients_are_served_during_an_upgrade(
 
 def test_a_call_that_needs_an_edited_class_waits_until_that_is_active() -> None:
     with SimulatedCluster(Till) as cluster:
-        cluster.run(cluster.stub(Till).sell(100))
+        cluster.run(stub_of(cluster, Till).sell(100))
         cluster.sleep(1.0)  # The members report the active code.
         leader = cluster.run(cluster.wait_leader)
         gate = machine_of(cluster, leader).versions
@@ -145,26 +146,26 @@ def test_a_call_that_needs_an_edited_class_waits_until_that_is_active() -> None:
             ),
             pytest.raises((NoLeader, DeadlineExceeded)),
         ):
-            cluster.run(cluster.stub(Till, timeout=1.0).sell(200))
+            cluster.run(stub_of(cluster, Till, timeout=1.0).sell(200))
 
 
 def test_an_edit_without_a_new_version_can_change_signatures(cluster: SimulatedCluster) -> None:
     cluster.run(deploy(cluster, Edited, *cluster.nodes))
-    cluster.run(cluster.stub(Edited, timeout=30).sell(rebate=1))
-    cluster.run(cluster.stub(Till).sell(200))
+    cluster.run(stub_of(cluster, Edited, timeout=30).sell(rebate=1))
+    cluster.run(stub_of(cluster, Till).sell(200))
 
     assert 3 * [[(100, 2, 0), (0, 5, 1), (200, 1, 0)]] == states(cluster)
 
 
 def test_the_new_class_replays_the_entries_of_the_old_one(cluster: SimulatedCluster) -> None:
-    cluster.run(by_name(cluster.stub(Till), price=200))
+    cluster.run(by_name(stub_of(cluster, Till), price=200))
     cluster.run(cluster.wait_equal)
     cluster.world._objects = lambda: {"Till": Newer()}
     for node_id in cluster.nodes:
         cluster.crash(node_id)  # without a snapshot
     for node_id in cluster.nodes:
         cluster.run(cluster.restart(node_id))
-    cluster.run(cluster.stub(Till, timeout=30).sell(300))
+    cluster.run(stub_of(cluster, Till, timeout=30).sell(300))
 
     assert 3 * [[(100, 2, 0), (200, 1, 0), (300, 1, 0)]] == states(cluster)
 
@@ -172,7 +173,7 @@ def test_the_new_class_replays_the_entries_of_the_old_one(cluster: SimulatedClus
 def test_a_batch_of_calls_by_name_is_checked_before_it_enters_the_log(
     cluster: SimulatedCluster,
 ) -> None:
-    till = cluster.stub(Till)
+    till = stub_of(cluster, Till)
     cluster.run(till.sold())
     leader = cluster.world.nodes[cluster.run(cluster.wait_leader)]
     before = leader.driver.applied_index
@@ -199,9 +200,9 @@ def test_a_field_that_a_client_left_out_has_the_default_of_the_active_class() ->
     """
     old, new = module_of(source.format(1)), module_of(source.format(2))
     with SimulatedCluster(old.Till) as cluster:
-        cluster.run(cluster.stub(old.Till).sell(old.Sale()))
+        cluster.run(stub_of(cluster, old.Till).sell(old.Sale()))
         cluster.run(deploy(cluster, new.Till, "n1", "n2"))
-        cluster.run(cluster.stub(old.Till, timeout=30).sell(old.Sale()))
+        cluster.run(stub_of(cluster, old.Till, timeout=30).sell(old.Sale()))
         cluster.sleep(2.0)
 
         hosted = [machine_of(cluster, each).objects["Till"] for each in cluster.nodes]
@@ -220,7 +221,7 @@ def test_a_node_does_not_execute_an_entry_that_its_class_would_refuse(
 
 def test_a_watch_of_an_old_client_gets_its_arguments_by_name() -> None:
     with SimulatedCluster({"Till": Newer}) as cluster:
-        till = cluster.stub(Till)
+        till = stub_of(cluster, Till)
         for price in (1, 2):
             cluster.run(till.sell(price))
 

@@ -20,6 +20,7 @@ from liferaft.rpc.wire.codec import encode
 from liferaft.sim.environment.network import Conditions
 from liferaft.testing.simulated import SimulatedCluster
 from tests.replicated.board import Board, start, waiting_on
+from tests.stubs import stub_of
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ def cluster() -> Iterator[SimulatedCluster]:
 
 @pytest.fixture
 def board(cluster: SimulatedCluster) -> Any:
-    stub = cluster.stub(Board)
+    stub = stub_of(cluster, Board)
     cluster.run(stub.put("a", "xy"))
     return stub
 
@@ -99,7 +100,7 @@ def test_a_watch_outlasts_a_node_that_violates_the_protocol(
 
     ask = Watch._ask
     with SimulatedCluster(KeyValue, size=1) as cluster:
-        store, stub = AsyncStore(cluster.client()), cluster.stub(KeyValue)
+        store, stub = AsyncStore(cluster.client()), stub_of(cluster, KeyValue)
         changes: Any = store.watch(b"a") if has_helper else liferaft.watch(stub.get, b"a")
         cluster.run(stub.put(b"a", b"old"))
         cluster.run(anext(changes))
@@ -131,7 +132,7 @@ def test_a_watch_with_several_connections_outlasts_invalid_frames(
         finally:
             await router.aclose()
 
-    cluster.run(cluster.stub(Board).put("a", "x"))
+    cluster.run(stub_of(cluster, Board).put("a", "x"))
     with monkeypatch.context() as broken:
         broken.setattr(ServedConnection, "frames_received", lambda self, _: self.send(b"\xc1"))
         (step,) = start(cluster, watch_through_router())
@@ -183,7 +184,7 @@ def test_a_watched_command_is_not_executed(cluster: SimulatedCluster, board: Any
 @pytest.mark.parametrize("reads", ["stale", liferaft.Within(1.0)])
 def test_a_stub_that_reads_stale_data_is_refused(cluster: SimulatedCluster, reads: Reads) -> None:
     with pytest.raises(liferaft.UsageError, match="stale data"):
-        cluster.run(anext(liferaft.watch(cluster.stub(Board, reads=reads).count, 0)))
+        cluster.run(anext(liferaft.watch(stub_of(cluster, Board, reads=reads).count, 0)))
 
 
 def test_a_method_of_a_local_object_is_refused() -> None:
@@ -207,12 +208,12 @@ def test_an_object_that_is_not_replicated_is_refused() -> None:
 @pytest.mark.parametrize("seed", range(4))
 def test_no_result_is_older_than_the_previous_one_under_faults(seed: int) -> None:
     with SimulatedCluster(Board, seed=seed, lease_clock_error=0.1) as cluster:
-        draw, board = cluster.world.random("test"), cluster.stub(Board, timeout=100.0)
+        draw, board = cluster.world.random("test"), stub_of(cluster, Board, timeout=100.0)
         cluster.world.network.set_conditions(Conditions(loss=0.03, duplicate=0.1, reorder=0.1))
 
         async def follow(reads: Reads) -> list[int]:
             seen = []
-            async for text in liferaft.watch(cluster.stub(Board, reads=reads).text, "a"):
+            async for text in liferaft.watch(stub_of(cluster, Board, reads=reads).text, "a"):
                 seen.append(int(text))
                 if text == "29":
                     break

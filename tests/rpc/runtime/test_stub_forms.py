@@ -12,6 +12,7 @@ from liferaft import acall
 from liferaft.errors import UsageError
 from liferaft.testing.simulated import SimulatedCluster
 from tests.rpc.modules import module_of
+from tests.stubs import stub_of
 
 
 class Valve:
@@ -135,10 +136,10 @@ def test_a_property_is_read_and_set_on_the_server(plant: Any, served: Plant) -> 
 
 def test_a_replicated_property_is_a_query_and_its_setter_a_command() -> None:
     with SimulatedCluster(Heater) as cluster:
-        cluster.run(acall(setattr, cluster.stub(Heater), "target", 5.0))
+        cluster.run(acall(setattr, stub_of(cluster, Heater), "target", 5.0))
         cluster.run(cluster.wait_equal)
 
-        assert 5.0 == cluster.run(cluster.stub(Heater, reads="stale").target)
+        assert 5.0 == cluster.run(stub_of(cluster, Heater, reads="stale").target)
 
 
 def test_a_description_has_the_properties_and_marks_the_queries(address: str) -> None:
