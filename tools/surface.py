@@ -1,22 +1,19 @@
 """Writes tests/architecture/surface.txt, the list of what users depend on.
 
-The list has the public names with their parameters, the fields of results, and the commands with
-their options. It has no annotations, because each version of Python prints them differently.
+The list has the public names with their parameters or fields, and the commands with their options.
+It has no annotations, because each version of Python prints them differently.
 docs/reference/stability.md says which changes a release may make.
 """
 
-import dataclasses
 import dis
 import enum
 import importlib
 import inspect
 import re
-import typing
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
 from cyclopts import App, Argument
 
 from liferaft.cli.exits import ExitStatus
@@ -26,6 +23,7 @@ from tools.cli_reference import arguments_of, is_shared, subcommands
 FILE: Final = Path(__file__).parents[1] / "tests" / "architecture" / "surface.txt"
 MODULES: Final = (
     "liferaft",
+    "liferaft.types",
     "liferaft.recipes",
     "liferaft.testing",
     "liferaft.interceptors",
@@ -76,11 +74,6 @@ def listing() -> str:
     lines = ["# Written by `python -m tools.surface`.", "", "# Python", ""]
     for name, value in public.items():
         lines += _definition(name, value)
-    lines += ["", "# Results whose classes are not exported", ""]
-    lines += sorted(
-        f"{record.__name__}: {', '.join(_fields(record))}"
-        for record in _other_records(list(public.values()))
-    )
     lines += ["", "# Commands", "", "connection options"]
     lines += [_option(each) for each in arguments_of(create_app("call")["call"]) if is_shared(each)]
     for name in sorted(COMMANDS):
@@ -115,33 +108,6 @@ def _function(name: str, function: Callable[..., object]) -> str:
     return (
         f"{'async ' * inspect.iscoroutinefunction(function)}{name}{inspect.Signature(parameters)}"
     )
-
-
-def _fields(cls: type) -> dict[str, Any]:
-    """Return the types of the fields of a record by name; other classes have none."""
-    if issubclass(cls, msgspec.Struct):
-        return {each.name: each.type for each in msgspec.structs.fields(cls)}
-    if dataclasses.is_dataclass(cls):
-        return {each.name: each.type for each in dataclasses.fields(cls)}
-    return {}
-
-
-def _other_records(public: list[Any]) -> set[type]:
-    """Return the record classes that the public objects return or contain, and are not exported."""
-    methods = [each for cls in filter(inspect.isclass, public) for each in members(cls).values()]
-    pending, records = public + methods, set[type]()
-    while pending:
-        value = pending.pop()
-        if isinstance(value, property):
-            pending += [value.fget]
-        elif inspect.isroutine(value):
-            pending += [inspect.signature(value).return_annotation]
-        elif arguments := typing.get_args(value):
-            pending += arguments
-        elif inspect.isclass(value) and value not in records and (fields := _fields(value)):
-            records.add(value)
-            pending += fields.values()
-    return {record for record in records if record not in public}
 
 
 def _command(words: str, app: App) -> Iterator[str]:

@@ -17,7 +17,7 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Run the node as long as the application. The start does not wait for a leader."""
     async with liferaft.Node({"Tickets": Tickets}, config="node.toml") as node:
         app.state.node = node
-        app.state.tickets = node.stub(Tickets, is_async=True)
+        app.state.tickets = await node.astub(Tickets)
         yield
 
 

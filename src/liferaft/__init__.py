@@ -1,7 +1,7 @@
 """Remote objects for Python, and Raft consensus that keeps them available.
 
-This module exports all public names. Each name is imported on first use, so that `import liferaft`
-is fast.
+Each name of this module is imported on first use, so that `import liferaft` is fast. The types that
+a program receives but seldom names, such as `Membership`, are in `liferaft.types`.
 
 `serve` and `connect` (in `liferaft.api`) are the place to start. A replicated object is an ordinary
 class whose nodes are started with `liferaft node` or `Node`; clients use the same `connect`.
@@ -14,6 +14,7 @@ The packages, from the highest layer to the lowest:
     testing                    clusters and a clock for your tests
     sim, etcd, dashboard       the cluster simulator; etcd's API; the operator's web page
     recipes                    locks, a key-value store, queues and schedules that are ready to use
+    types                      the public names of the types in results and parameters
     node, client               the process of a node; status and administration of a cluster
     http, interceptors         HTTP access; retries, tracing
     api, settings              serve and connect; the configuration file and the variables
@@ -29,234 +30,149 @@ import importlib
 import threading  # noqa: F401 - it must be loaded before the exit, to detect a `connect` in atexit
 from typing import TYPE_CHECKING, Any, Final
 
+# Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
+# table takes their place. A test compares the two.
 if TYPE_CHECKING:
-    from liferaft.api import (
-        BackgroundLoop,
-        aclose,
-        aconnect,
-        adescribe,
-        aserve,
-        close,
-        connect,
-        describe,
-        serve,
-    )
-    from liferaft.client.admin import AsyncAdmin
-    from liferaft.client.client import Client
-    from liferaft.client.health import ClusterStatus
-    from liferaft.client.monitor import AsyncMonitor, astatus, status
-    from liferaft.cluster.status.report import NodeFigures
-    from liferaft.errors import (
-        AddressError,
-        ChangeRefused,
-        ClusterReplaced,
-        ConfigurationError,
-        ConnectionLost,
-        DamagedLog,
-        DamagedSnapshot,
-        DataDirectoryError,
-        DeadlineExceeded,
-        DiskFailed,
-        DiskFull,
-        InterfaceError,
-        InterfaceMismatch,
-        InvalidArgument,
-        InvariantViolated,
-        LiferaftError,
-        NodeExited,
-        NoLeader,
-        NoSuchObject,
-        NotYet,
-        OutcomeUnknown,
-        OutdatedDirectory,
-        Overloaded,
-        PermissionDenied,
-        ProtocolError,
-        ReadOnly,
-        Refused,
-        RemoteError,
-        Removed,
-        SessionExpired,
-        StorageError,
-        StubClosed,
-        Unauthenticated,
-        Unreachable,
-        UsageError,
-    )
-    from liferaft.node.embedded.handle import Node
-    from liferaft.replicated.object_api import (
-        after,
-        cancel_timer,
-        changed,
-        depends_on,
-        generation,
-        monotonic,
-        now,
-        query,
-        random,
-        uuid4,
-    )
-    from liferaft.replicated.versions.declared import version
-    from liferaft.rpc.client.retry_policy import RetryPolicy
-    from liferaft.rpc.client.stub_creator import CallerStubCreator
-    from liferaft.rpc.client.watch import Watch, watch
-    from liferaft.rpc.context.cancellation import cancelled
-    from liferaft.rpc.context.deadline import deadline, time_left
-    from liferaft.rpc.context.reads import Within
-    from liferaft.rpc.protocol.incoming import MemoryLimits
-    from liferaft.rpc.runtime.typed_calls import acall
-    from liferaft.rpc.schema.description import Description
-    from liferaft.rpc.schema.generation import interface_class, python_source
-    from liferaft.rpc.schema.interface import idempotent, oneway, raises, role
-    from liferaft.rpc.server.access import Tokens, new_token
-    from liferaft.rpc.server.callee_stub import CalleeStub
-    from liferaft.rpc.server.server import Limits
-    from liferaft.rpc.wire.custom import codec
-    from liferaft.transport.leaky import Leak, LeakyNetwork, LeakySocket
-    from liferaft.transport.system import SystemNetwork
-    from liferaft.transport.tls import Tls
+    from liferaft.api import BackgroundLoop as BackgroundLoop
+    from liferaft.api import aclose as aclose
+    from liferaft.api import aconnect as aconnect
+    from liferaft.api import adescribe as adescribe
+    from liferaft.api import aserve as aserve
+    from liferaft.api import close as close
+    from liferaft.api import connect as connect
+    from liferaft.api import describe as describe
+    from liferaft.api import serve as serve
+    from liferaft.client.admin import Admin as Admin
+    from liferaft.client.admin import AsyncAdmin as AsyncAdmin
+    from liferaft.client.client import Client as Client
+    from liferaft.client.health import ClusterStatus as ClusterStatus
+    from liferaft.client.monitor import AsyncMonitor as AsyncMonitor
+    from liferaft.client.monitor import astatus as astatus
+    from liferaft.client.monitor import status as status
+    from liferaft.cluster.status.report import NodeFigures as NodeFigures
+    from liferaft.errors import AddressError as AddressError
+    from liferaft.errors import ChangeRefused as ChangeRefused
+    from liferaft.errors import ClusterReplaced as ClusterReplaced
+    from liferaft.errors import ConfigurationError as ConfigurationError
+    from liferaft.errors import ConnectionLost as ConnectionLost
+    from liferaft.errors import DamagedLog as DamagedLog
+    from liferaft.errors import DamagedSnapshot as DamagedSnapshot
+    from liferaft.errors import DataDirectoryError as DataDirectoryError
+    from liferaft.errors import DeadlineExceeded as DeadlineExceeded
+    from liferaft.errors import DiskFailed as DiskFailed
+    from liferaft.errors import DiskFull as DiskFull
+    from liferaft.errors import InterfaceError as InterfaceError
+    from liferaft.errors import InterfaceMismatch as InterfaceMismatch
+    from liferaft.errors import InvalidArgument as InvalidArgument
+    from liferaft.errors import InvariantViolated as InvariantViolated
+    from liferaft.errors import LiferaftError as LiferaftError
+    from liferaft.errors import NodeExited as NodeExited
+    from liferaft.errors import NoLeader as NoLeader
+    from liferaft.errors import NoSuchObject as NoSuchObject
+    from liferaft.errors import NotYet as NotYet
+    from liferaft.errors import OutcomeUnknown as OutcomeUnknown
+    from liferaft.errors import OutdatedDirectory as OutdatedDirectory
+    from liferaft.errors import Overloaded as Overloaded
+    from liferaft.errors import PermissionDenied as PermissionDenied
+    from liferaft.errors import ProtocolError as ProtocolError
+    from liferaft.errors import ReadOnly as ReadOnly
+    from liferaft.errors import Refused as Refused
+    from liferaft.errors import RemoteError as RemoteError
+    from liferaft.errors import Removed as Removed
+    from liferaft.errors import SessionExpired as SessionExpired
+    from liferaft.errors import StorageError as StorageError
+    from liferaft.errors import StubClosed as StubClosed
+    from liferaft.errors import Unauthenticated as Unauthenticated
+    from liferaft.errors import Unreachable as Unreachable
+    from liferaft.errors import UsageError as UsageError
+    from liferaft.node.embedded.handle import Node as Node
+    from liferaft.replicated.object_api import after as after
+    from liferaft.replicated.object_api import cancel_timer as cancel_timer
+    from liferaft.replicated.object_api import changed as changed
+    from liferaft.replicated.object_api import depends_on as depends_on
+    from liferaft.replicated.object_api import generation as generation
+    from liferaft.replicated.object_api import monotonic as monotonic
+    from liferaft.replicated.object_api import now as now
+    from liferaft.replicated.object_api import query as query
+    from liferaft.replicated.object_api import random as random
+    from liferaft.replicated.object_api import uuid4 as uuid4
+    from liferaft.replicated.versions.declared import version as version
+    from liferaft.rpc.client.retry_policy import RetryPolicy as RetryPolicy
+    from liferaft.rpc.client.stub_creator import CallerStubCreator as CallerStubCreator
+    from liferaft.rpc.client.watch import Watch as Watch
+    from liferaft.rpc.client.watch import watch as watch
+    from liferaft.rpc.context.cancellation import cancelled as cancelled
+    from liferaft.rpc.context.deadline import deadline as deadline
+    from liferaft.rpc.context.deadline import time_left as time_left
+    from liferaft.rpc.context.reads import Within as Within
+    from liferaft.rpc.protocol.incoming import MemoryLimits as MemoryLimits
+    from liferaft.rpc.runtime.typed_calls import acall as acall
+    from liferaft.rpc.schema.description import Description as Description
+    from liferaft.rpc.schema.generation import interface_class as interface_class
+    from liferaft.rpc.schema.generation import python_source as python_source
+    from liferaft.rpc.schema.interface import idempotent as idempotent
+    from liferaft.rpc.schema.interface import oneway as oneway
+    from liferaft.rpc.schema.interface import raises as raises
+    from liferaft.rpc.schema.interface import role as role
+    from liferaft.rpc.server.access import Tokens as Tokens
+    from liferaft.rpc.server.access import new_token as new_token
+    from liferaft.rpc.server.callee_stub import CalleeStub as CalleeStub
+    from liferaft.rpc.server.server import Limits as Limits
+    from liferaft.rpc.wire.custom import codec as codec
+    from liferaft.transport.leaky import Leak as Leak
+    from liferaft.transport.leaky import LeakyNetwork as LeakyNetwork
+    from liferaft.transport.leaky import LeakySocket as LeakySocket
+    from liferaft.transport.system import SystemNetwork as SystemNetwork
+    from liferaft.transport.tls import Tls as Tls
+else:
+    _NAMES: Final = {
+        "api": "BackgroundLoop aclose aconnect adescribe aserve close connect describe serve",
+        "client.admin": "Admin AsyncAdmin",
+        "client.client": "Client",
+        "client.health": "ClusterStatus",
+        "client.monitor": "AsyncMonitor astatus status",
+        "cluster.status.report": "NodeFigures",
+        "errors": """
+            AddressError ChangeRefused ClusterReplaced ConfigurationError ConnectionLost DamagedLog
+            DamagedSnapshot DataDirectoryError DeadlineExceeded DiskFailed DiskFull InterfaceError
+            InterfaceMismatch InvalidArgument InvariantViolated LiferaftError NoLeader NoSuchObject
+            NodeExited NotYet OutcomeUnknown OutdatedDirectory Overloaded PermissionDenied
+            ProtocolError ReadOnly Refused RemoteError Removed SessionExpired StorageError
+            StubClosed Unauthenticated Unreachable UsageError
+        """,
+        "node.embedded.handle": "Node",
+        "replicated.object_api": """
+            after cancel_timer changed depends_on generation monotonic now query random uuid4
+        """,
+        "replicated.versions.declared": "version",
+        "rpc.client.retry_policy": "RetryPolicy",
+        "rpc.client.stub_creator": "CallerStubCreator",
+        "rpc.client.watch": "Watch watch",
+        "rpc.context.cancellation": "cancelled",
+        "rpc.context.deadline": "deadline time_left",
+        "rpc.context.reads": "Within",
+        "rpc.protocol.incoming": "MemoryLimits",
+        "rpc.runtime.typed_calls": "acall",
+        "rpc.schema.description": "Description",
+        "rpc.schema.generation": "interface_class python_source",
+        "rpc.schema.interface": "idempotent oneway raises role",
+        "rpc.server.access": "Tokens new_token",
+        "rpc.server.callee_stub": "CalleeStub",
+        "rpc.server.server": "Limits",
+        "rpc.wire.custom": "codec",
+        "transport.leaky": "Leak LeakyNetwork LeakySocket",
+        "transport.system": "SystemNetwork",
+        "transport.tls": "Tls",
+    }
+    _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
+    __all__ = sorted(_MODULES)  # noqa: PLE0605 - it is a list
 
-__all__ = [
-    "AddressError",
-    "AsyncAdmin",
-    "AsyncMonitor",
-    "BackgroundLoop",
-    "CalleeStub",
-    "CallerStubCreator",
-    "ChangeRefused",
-    "Client",
-    "ClusterReplaced",
-    "ClusterStatus",
-    "ConfigurationError",
-    "ConnectionLost",
-    "DamagedLog",
-    "DamagedSnapshot",
-    "DataDirectoryError",
-    "DeadlineExceeded",
-    "Description",
-    "DiskFailed",
-    "DiskFull",
-    "InterfaceError",
-    "InterfaceMismatch",
-    "InvalidArgument",
-    "InvariantViolated",
-    "Leak",
-    "LeakyNetwork",
-    "LeakySocket",
-    "LiferaftError",
-    "Limits",
-    "MemoryLimits",
-    "NoLeader",
-    "NoSuchObject",
-    "Node",
-    "NodeExited",
-    "NodeFigures",
-    "NotYet",
-    "OutcomeUnknown",
-    "OutdatedDirectory",
-    "Overloaded",
-    "PermissionDenied",
-    "ProtocolError",
-    "ReadOnly",
-    "Refused",
-    "RemoteError",
-    "Removed",
-    "RetryPolicy",
-    "SessionExpired",
-    "StorageError",
-    "StubClosed",
-    "SystemNetwork",
-    "Tls",
-    "Tokens",
-    "Unauthenticated",
-    "Unreachable",
-    "UsageError",
-    "Watch",
-    "Within",
-    "acall",
-    "aclose",
-    "aconnect",
-    "adescribe",
-    "after",
-    "aserve",
-    "astatus",
-    "cancel_timer",
-    "cancelled",
-    "changed",
-    "close",
-    "codec",
-    "connect",
-    "deadline",
-    "depends_on",
-    "describe",
-    "generation",
-    "idempotent",
-    "interface_class",
-    "monotonic",
-    "new_token",
-    "now",
-    "oneway",
-    "python_source",
-    "query",
-    "raises",
-    "random",
-    "role",
-    "serve",
-    "status",
-    "time_left",
-    "uuid4",
-    "version",
-    "watch",
-]
+    def __getattr__(name: str) -> Any:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        value = getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+        globals()[name] = value
+        return value
 
-_MODULES: Final = {
-    **dict.fromkeys(
-        ("aclose", "aconnect", "adescribe", "aserve", "close", "connect", "describe", "serve"),
-        "liferaft.api",
-    ),
-    **dict.fromkeys(("idempotent", "oneway", "raises", "role"), "liferaft.rpc.schema.interface"),
-    **dict.fromkeys(
-        ("after", "cancel_timer", "generation", "monotonic", "now", "random", "uuid4"),
-        "liferaft.replicated.object_api",
-    ),
-    **dict.fromkeys(("changed", "depends_on", "query"), "liferaft.replicated.object_api"),
-    "acall": "liferaft.rpc.runtime.typed_calls",
-    **dict.fromkeys(("Watch", "watch"), "liferaft.rpc.client.watch"),
-    "version": "liferaft.replicated.versions.declared",
-    "CalleeStub": "liferaft.rpc.server.callee_stub",
-    "CallerStubCreator": "liferaft.rpc.client.stub_creator",
-    "RetryPolicy": "liferaft.rpc.client.retry_policy",
-    "codec": "liferaft.rpc.wire.custom",
-    "Limits": "liferaft.rpc.server.server",
-    "MemoryLimits": "liferaft.rpc.protocol.incoming",
-    "Node": "liferaft.node.embedded.handle",
-    **dict.fromkeys(("Leak", "LeakyNetwork", "LeakySocket"), "liferaft.transport.leaky"),
-    "SystemNetwork": "liferaft.transport.system",
-    "Tls": "liferaft.transport.tls",
-    "Tokens": "liferaft.rpc.server.access",
-    "new_token": "liferaft.rpc.server.access",
-    "cancelled": "liferaft.rpc.context.cancellation",
-    **dict.fromkeys(("deadline", "time_left"), "liferaft.rpc.context.deadline"),
-    "BackgroundLoop": "liferaft.api",
-    "Client": "liferaft.client.client",
-    "AsyncAdmin": "liferaft.client.admin",
-    "ClusterStatus": "liferaft.client.health",
-    "NodeFigures": "liferaft.cluster.status.report",
-    **dict.fromkeys(("AsyncMonitor", "astatus", "status"), "liferaft.client.monitor"),
-    "Description": "liferaft.rpc.schema.description",
-    "interface_class": "liferaft.rpc.schema.generation",
-    "Within": "liferaft.rpc.context.reads",
-    "python_source": "liferaft.rpc.schema.generation",
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in __all__:
-        raise AttributeError(f"module 'liferaft' has no attribute {name!r}")
-    value = getattr(importlib.import_module(_MODULES.get(name, "liferaft.errors")), name)
-    globals()[name] = value
-    return value
-
-
-def __dir__() -> list[str]:
-    return list(__all__)
+    def __dir__() -> list[str]:
+        return list(__all__)

@@ -22,7 +22,7 @@ CHANGES = ("changes/transfer", "changes/release", "call/KeyValue/put")
 async def dashboard() -> AsyncIterator[Dashboard]:
     app = Dashboard("127.0.0.1:1")
     yield app
-    await app.close()
+    await app.aclose()
 
 
 async def test_each_path_with_data_needs_the_token_and_the_own_site(dashboard: Dashboard) -> None:
@@ -86,7 +86,7 @@ async def test_without_show_data_no_value_leaves_and_a_token_without_the_role_ch
             invalid = await client.get("/api/recipes/keys?after=x")
             change = await client.post("/api/changes/snapshot")
             internal = await client.post("/api/call/_node/state", json={"name": "KeyValue"})
-        await app.close()
+        await app.aclose()
 
     assert [50, 1, 1, 1, 10] == [len(each.json()["rows"]) for each in (*pages, second)]
     assert not any("secret" in each.text for each in pages)

@@ -1,6 +1,5 @@
 """The files in deploy/. No container runs: `StatefulSet` starts the pods as processes."""
 
-import asyncio
 import os
 import re
 import shutil
@@ -204,7 +203,7 @@ def test_a_pod_without_its_disk_returns_as_a_new_member_and_a_further_pod_adds_i
     pods.wait_members(r"liferaft-0 liferaft-1\.\w{4} liferaft-2 liferaft-3")
 
     # A pod that was removed by scaling down returns with its name and the same certificate.
-    asyncio.run(liferaft.AsyncAdmin(pods.admin).remove("liferaft-3"))
+    liferaft.Admin(pods.admin).remove("liferaft-3")
     assert 1 == pods.pods[3].wait(DEADLINE)
     pods.lose_disk(3)
     pods.start(3)

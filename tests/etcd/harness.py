@@ -16,7 +16,7 @@ from typing_extensions import override
 
 from liferaft.client.client import local_client
 from liferaft.cluster.tasks import cancel_and_wait
-from liferaft.etcd import serve
+from liferaft.etcd import aserve
 from liferaft.etcd.messages import Message, pb
 from liferaft.testing.processes import LocalCluster, free_addresses
 from tests.cli.harness import DEADLINE
@@ -133,7 +133,7 @@ async def front_of(cluster: LocalCluster, **options: Any) -> AsyncIterator[Clien
     with socket.create_server(("127.0.0.1", 0)) as listener:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         nodes = local_client(cluster.address, DEADLINE)
-        serving = asyncio.create_task(serve(listener, nodes, cluster="test", node="n1", **options))
+        serving = asyncio.create_task(aserve(listener, nodes, cluster="test", node="n1", **options))
         try:
             async with connected(address) as client:
                 yield client

@@ -27,9 +27,8 @@ async def test_a_refused_read_is_repeated_after_retry_after(
         times.append(asyncio.get_running_loop().time())
         raise Overloaded("busy", retry_after=7)
 
-    client = Mock()
-    client.stub_creator().connect_in_background.return_value = Mock(status=refuse, changes=refuse)
+    store = Mock(status=refuse, changes=refuse)
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(use(Backend(client, "cluster", "n1", 1000)), 10)
+        await asyncio.wait_for(use(Backend(store, store, "cluster", "n1", 1000)), 10)
 
     assert pytest.approx([0, 7]) == [each - times[0] for each in times]

@@ -1,6 +1,5 @@
 """What real nodes report while an operator's usual faults happen."""
 
-import asyncio
 import json
 import shutil
 import signal
@@ -42,7 +41,7 @@ def test_the_status_the_logs_and_the_probes_explain_each_fault(cluster: Provisio
     )
     assert {""} == {each.reach for each in healthy.nodes.values() if each.leader}
     with pytest.raises(liferaft.PermissionDenied):
-        asyncio.run(liferaft.AsyncAdmin(cluster.client()).state("KeyValue"))
+        liferaft.Admin(cluster.client()).state("KeyValue")
 
     cluster.processes["n3"].send_signal(signal.SIGSTOP)
     cluster.wait_for(lambda s: [e.section for e in s.advice] == ["a-node-is-paused-or-stuck"])
@@ -88,7 +87,7 @@ def test_a_leader_whose_certificate_has_ended_hands_over_to_the_voter_with_a_val
         assert wait_until(lambda: "has ended, so new connections fail" in cluster.log(node))
 
     cluster.start_all()
-    asyncio.run(liferaft.AsyncAdmin(cluster.client("admin")).prioritize("n1", 5))
+    liferaft.Admin(cluster.client("admin")).prioritize("n1", 5)
     cluster.wait_for(lambda s: s.leader == "n1" and s.health == "healthy")
 
     end_certificate("n2")

@@ -17,9 +17,10 @@ the last two steps. `MODELS` has its built-in models by name.
     page              the result as an HTML page
 """
 
+from liferaft.check.explanation import Violation
 from liferaft.check.history import UNKNOWN, HistoryError, Operation
 from liferaft.check.linearizability import Outcome, Verdict, check
-from liferaft.check.model import Model, ModelError
+from liferaft.check.model import Model, ModelError, Trait
 from liferaft.check.models import MODELS
 from liferaft.check.reading import read_history
 from liferaft.check.recorder import HistoryRecorder
@@ -33,7 +34,9 @@ __all__ = [
     "ModelError",
     "Operation",
     "Outcome",
+    "Trait",
     "Verdict",
+    "Violation",
     "check",
     "read_history",
 ]

@@ -100,4 +100,4 @@ async def _serving(
         try:
             yield f"{url}#token={app.token}"
         finally:
-            await app.close()  # This ends the streams, for which the server would wait.
+            await app.aclose()  # This ends the streams, for which the server would wait.

@@ -13,7 +13,7 @@ from dataclasses import asdict
 import msgspec
 
 from liferaft.client.client import Client
-from liferaft.etcd import Refusals, serve
+from liferaft.etcd import Refusals, aserve
 from liferaft.node.etcd_process import FrontSettings
 from liferaft.node.log_format import log_to_stderr
 from liferaft.operating_system import new_event_loop
@@ -42,7 +42,7 @@ async def _run(settings: FrontSettings, lines: Iterable[bytes]) -> None:
 
     revoke(settings.revoked)
     threading.Thread(target=follow_node, daemon=True).start()
-    await serve(
+    await aserve(
         socket.socket(fileno=settings.listener),
         Client(config=os.devnull, **asdict(settings.client)),
         cluster=settings.cluster,

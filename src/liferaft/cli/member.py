@@ -3,7 +3,6 @@
 Each command asks the given nodes for the leader's address, and sends its request to the leader.
 """
 
-import asyncio
 import time
 
 from cyclopts import App
@@ -11,7 +10,7 @@ from cyclopts import App
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report, table
-from liferaft.client.admin import AsyncAdmin
+from liferaft.client.admin import Admin
 from liferaft.cluster.status.report import Member, Membership
 
 member = App(name="member", help="List, add, replace and remove the members of a cluster.")
@@ -26,7 +25,7 @@ def show(*, connection: ConnectionOptions = UNSET, json: bool = False) -> int:
     json
         Print one line of JSON.
     """
-    membership = asyncio.run(AsyncAdmin(connection.client()).members())
+    membership = Admin(connection.client()).members()
     report(json, membership, member_table(membership))
     return ExitStatus.OK
 
@@ -52,7 +51,7 @@ def add(
     learner
         Add the node as a learner, which receives the log but never votes.
     """
-    asyncio.run(AsyncAdmin(connection.client()).add(node, node_address, is_learner=learner))
+    Admin(connection.client()).add(node, node_address, is_learner=learner)
     role = (
         "a learner" if learner else "a member; it becomes a voter as soon as it has the whole log"
     )
@@ -81,7 +80,7 @@ def replace(
     node_address
         Address at which other nodes and clients reach the new node.
     """
-    asyncio.run(AsyncAdmin(connection.client()).add(node, node_address, replaces=old))
+    Admin(connection.client()).add(node, node_address, replaces=old)
     text = f"{node} was added, and replaces {old} as soon as it has the whole log"
     report(json, {"added": node, "replaces": old}, text)
     return ExitStatus.OK
@@ -106,7 +105,7 @@ def remove(
         Remove the member even if one further failure could then stop the cluster. Also remove
         members that have its name and its credentials, such as n2.3f9a for n2.
     """
-    asyncio.run(AsyncAdmin(connection.client()).remove(node, is_forced=force))
+    Admin(connection.client()).remove(node, is_forced=force)
     report(json, {"removed": node}, f"{node} was removed")
     return ExitStatus.OK
 
@@ -120,7 +119,7 @@ def promote(node: str, /, *, connection: ConnectionOptions = UNSET, json: Json =
     node
         Name of the learner.
     """
-    asyncio.run(AsyncAdmin(connection.client()).promote(node))
+    Admin(connection.client()).promote(node)
     report(json, {"promoted": node}, f"{node} becomes a voter as soon as it has the whole log")
     return ExitStatus.OK
 
@@ -138,7 +137,7 @@ def prioritize(
     priority
         A number of at least 0. New members have priority 0.
     """
-    asyncio.run(AsyncAdmin(connection.client()).prioritize(node, priority))
+    Admin(connection.client()).prioritize(node, priority)
     report(json, {"node": node, "priority": priority}, f"{node} has priority {priority}")
     return ExitStatus.OK
 
@@ -151,7 +150,7 @@ def transfer(*, to: str = "", connection: ConnectionOptions = UNSET, json: Json 
     to
         Name of the new leader; by default the current leader chooses a voter.
     """
-    asyncio.run(AsyncAdmin(connection.client()).transfer(to))
+    Admin(connection.client()).transfer(to)
     report(
         json, {"leader": to or None}, f"{to} is the leader" if to else "another node is the leader"
     )

@@ -1,12 +1,11 @@
 """`liferaft revoke`: locks a client, or a single certificate, out of a cluster."""
 
-import asyncio
 from pathlib import Path
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
-from liferaft.client.admin import AsyncAdmin
+from liferaft.client.admin import Admin
 from liferaft.errors import ConfigurationError
 from liferaft.settings import find_config
 
@@ -32,18 +31,18 @@ def revoke(
     """
     if name and certificate:
         raise ConfigurationError("nothing was revoked: give a name or --certificate, not both")
-    admin = AsyncAdmin(connection.client())
+    admin = Admin(connection.client())
     if certificate is not None:
         from liferaft.node.certificates import unique_name  # noqa: PLC0415 - an optional extra
 
         name = unique_name(certificate)
     elif not name:
-        names = asyncio.run(admin.revoked())
+        names = admin.revoked()
         report(json, {"revoked": names}, "\n".join(names) or "no name is revoked")
         return ExitStatus.OK
     else:
         _check_issued(name, connection.config)
-    asyncio.run(admin.revoke(name))
+    admin.revoke(name)
     report(json, {"revoked": [name]}, f"{name} is revoked")
     return ExitStatus.OK
 

@@ -1,6 +1,5 @@
 """`liferaft upgrade`: shows, holds and releases the version of the classes, and tests a new one."""
 
-import asyncio
 import sys
 from functools import partial
 from pathlib import Path
@@ -9,7 +8,7 @@ from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
 from liferaft.cli.output import Json, report
 from liferaft.cli.upgrade_check import check_upgrade
-from liferaft.client.admin import AsyncAdmin
+from liferaft.client.admin import Admin
 from liferaft.errors import ConfigurationError
 from liferaft.node.loader import load_objects
 
@@ -60,7 +59,7 @@ def upgrade(
             "pass at most one of --hold and --release, or pass --check module:Class with --data"
         )
     is_held = hold if hold or release else None
-    status = asyncio.run(AsyncAdmin(connection.client()).versions(is_held=is_held))
+    status = Admin(connection.client()).versions(is_held=is_held)
     lines = []
     for name, active in status.active.items():
         newest = status.newest.get(name, active)

@@ -3,7 +3,7 @@
     client   `Client`: the address and the credentials, from the configuration
     monitor  `status` and `AsyncMonitor` ask all nodes for their status
     health   judges these answers: the health, the problems, and what to do
-    admin    `AsyncAdmin` changes the members, and saves backups
+    admin    `Admin` and `AsyncAdmin` change the members, and save backups
 
 Every application imports `client`, so that module imports nothing that only a node needs.
 """

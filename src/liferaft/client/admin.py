@@ -1,16 +1,18 @@
-"""`AsyncAdmin`: changes a cluster and reads its state. It needs the role admin."""
+"""`Admin` and `AsyncAdmin` change a cluster and read its state. They need the role admin."""
 
 import asyncio
+import functools
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Concatenate, Final, ParamSpec, TypeVar
 
 from typing_extensions import TypeForm
 
+from liferaft.api import BackgroundLoop
 from liferaft.client.client import Client
 from liferaft.client.monitor import AsyncMonitor
 from liferaft.cluster.admin.interface import NodeAdmin, TakenSnapshot
@@ -23,6 +25,8 @@ from liferaft.storage.disk import SystemDisk, size_text
 from liferaft.storage.snapshots.file import SnapshotContent, verify_snapshot
 
 StubT = TypeVar("StubT")
+ResultT = TypeVar("ResultT")
+Params = ParamSpec("Params")
 
 PIECE_BYTES: Final = 512 * 1024
 
@@ -31,7 +35,7 @@ PROGRESS_INTERVAL: Final = 2.0
 
 
 class AsyncAdmin:
-    """The administration of a cluster, as coroutines. Each one finds the leader and asks it.
+    """The administration of a cluster, for asyncio. Each method finds the leader and asks it.
 
     `cluster` is a `Client`, or the addresses of some nodes; by default the configured ones. All
     methods raise `NoLeader` if the cluster has none within the client's timeout, and
@@ -146,6 +150,42 @@ class AsyncAdmin:
             yield stub
         finally:
             await self._client.aclose(stub)
+
+
+def blocking(
+    method: Callable[Concatenate[AsyncAdmin, Params], Coroutine[Any, Any, ResultT]],
+) -> Callable[Concatenate["Admin", Params], ResultT]:
+    """Return the blocking form of a method of `AsyncAdmin`, with the same signature."""
+
+    @functools.wraps(method)
+    def call(self: "Admin", /, *args: Params.args, **kwargs: Params.kwargs) -> ResultT:
+        with closing(BackgroundLoop()) as loop:
+            return loop.run(method(self._admin, *args, **kwargs))
+
+    return call
+
+
+class Admin:
+    """The administration of a cluster, for blocking code. It has the methods of `AsyncAdmin`.
+
+    `save_backup` calls `on_progress` on liferaft's background thread.
+    """
+
+    def __init__(self, cluster: str | Client = "") -> None:
+        self._admin = AsyncAdmin(cluster)
+
+    members = blocking(AsyncAdmin.members)
+    add = blocking(AsyncAdmin.add)
+    remove = blocking(AsyncAdmin.remove)
+    revoke = blocking(AsyncAdmin.revoke)
+    revoked = blocking(AsyncAdmin.revoked)
+    promote = blocking(AsyncAdmin.promote)
+    prioritize = blocking(AsyncAdmin.prioritize)
+    transfer = blocking(AsyncAdmin.transfer)
+    versions = blocking(AsyncAdmin.versions)
+    state = blocking(AsyncAdmin.state)
+    take_snapshot = blocking(AsyncAdmin.take_snapshot)
+    save_backup = blocking(AsyncAdmin.save_backup)
 
 
 def _ignore(_: str) -> None:

@@ -32,7 +32,7 @@ class Client:
     `ConfigurationError` for an invalid setting, and `UsageError` in a replicated class.
 
     A helper also takes its clocks and its name from the client. The simulator has a subclass that
-    replaces them, so the same helper runs in virtual time.
+    replaces them, so the same helper runs in virtual time. See docs/guides/helpers.md.
 
     Args:
         address: the addresses of the nodes, separated by commas.
@@ -70,6 +70,10 @@ class Client:
     ) -> CallerStubCreator[InterfaceT]:
         """Return a creator of stubs with these credentials, for any address and kind of reads."""
         return CallerStubCreator(interface, name=name, reads=reads, **self._options)
+
+    def describe(self, name: str = "") -> Description:
+        """Return the description of an object, as `liferaft.describe` does."""
+        return api.describe(self.address, name=name, **self._options)
 
     async def adescribe(self, name: str = "") -> Description:
         """Return the description of an object, as `liferaft.adescribe` does."""

@@ -81,7 +81,7 @@ class NodeConnection(Generic[StubT]):
         await self._drop()
         try:
             await probe(self.address)
-            self._stub = self._creator.connect_in_background(self.address, is_async=True)
+            self._stub = await self._creator.aconnect_in_background(self.address)
             with deadline(HANDSHAKE_TIMEOUT):
                 await _connection_of(self._stub).wait_bound()
             self._failure = None

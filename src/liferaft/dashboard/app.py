@@ -111,7 +111,7 @@ class Dashboard:
             self._recording = asyncio.create_task(work, context=contextvars.Context())
         await self._app(scope, receive, send)
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         """Stop the recording, end the streams to browsers, and close all connections."""
         if not self._is_closed:
             self._is_closed = True
@@ -124,7 +124,7 @@ class Dashboard:
     @contextlib.asynccontextmanager
     async def _lifespan(self, _: Starlette) -> AsyncIterator[None]:
         yield
-        await self.close()
+        await self.aclose()
 
     # Pages.
 

@@ -65,7 +65,8 @@ class Objects:
 
     async def locks(self, after: str) -> dict[str, Any]:
         """Return a page of the names that have claims."""
-        names = await liferaft.acall(self._reader(recipes.Coordination).names, after)
+        reader = await self._reader(recipes.Coordination)
+        names = await liferaft.acall(reader.names, after)
         rows = [
             {
                 "name": each.name,
@@ -81,13 +82,15 @@ class Objects:
 
     async def queues(self, after: str) -> dict[str, Any]:
         """Return a page of the queues, with their numbers of jobs."""
-        counts = await liferaft.acall(self._reader(recipes.JobQueue).queues, after)
+        reader = await self._reader(recipes.JobQueue)
+        counts = await liferaft.acall(reader.queues, after)
         rows = counts[:ROWS_MAX]
         return {"rows": rows, "next": rows[-1].queue if len(counts) > ROWS_MAX else None}
 
     async def dead_letters(self, queue: str) -> dict[str, Any]:
         """Return the first jobs of a queue that have failed for good."""
-        jobs = await liferaft.acall(self._reader(recipes.JobQueue).jobs, queue, "dead")
+        reader = await self._reader(recipes.JobQueue)
+        jobs = await liferaft.acall(reader.jobs, queue, "dead")
         rows = [
             {
                 "id": each.id,
@@ -102,7 +105,8 @@ class Objects:
 
     async def schedules(self, after: str) -> dict[str, Any]:
         """Return a page of the schedules, each with its last run."""
-        runs = await liferaft.acall(self._reader(recipes.Schedule).last_runs, after)
+        reader = await self._reader(recipes.Schedule)
+        runs = await liferaft.acall(reader.last_runs, after)
         rows = [
             {"name": name}
             if run is None
@@ -118,7 +122,7 @@ class Objects:
 
     async def keys(self, prefix: bytes, start: bytes) -> dict[str, Any]:
         """Return a page of the keys with a prefix. `next` is a `start` in hexadecimal."""
-        store, end = self._reader(recipes.KeyValue), recipes.end_of(prefix)
+        store, end = await self._reader(recipes.KeyValue), recipes.end_of(prefix)
         page = await liferaft.acall(store.range, max(prefix, start), end, limit=ROWS_MAX)
         rows = [
             {
@@ -133,12 +137,11 @@ class Objects:
         ]
         return {"rows": rows, "count": page.count, "next": page.next and page.next.hex()}
 
-    def _reader(self, recipe: type[StubT]) -> StubT:
+    async def _reader(self, recipe: type[StubT]) -> StubT:
         if recipe not in self._readers:
             # Follower reads are current, but open no session: looking changes nothing in the log.
             creator = self._client.stub_creator(recipe, recipe.__name__, reads="follower")
-            address = self._client.address
-            self._readers[recipe] = creator.connect_in_background(address, is_async=True)
+            self._readers[recipe] = await creator.aconnect_in_background(self._client.address)
         stub: StubT = self._readers[recipe]
         return stub
 

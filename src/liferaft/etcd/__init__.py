@@ -3,7 +3,7 @@
 The package needs `liferaft[etcd]`, and uses only public names. A *front* is one process that serves
 the API. It stores nothing, and forwards each request to the leader. See docs/guides/etcd.md.
 
-    server     serve: one port for both protocols
+    server     aserve: one port for both protocols
     grpc       the methods over gRPC, with grpclib
     gateway    the methods as JSON over HTTP/1.1, with Starlette
     methods    the table of the methods, and what replaces the missing ones
@@ -16,6 +16,6 @@ the API. It stores nothing, and forwards each request to the leader. See docs/gu
     errors     etcd's errors, whose texts clients compare
 """
 
-from liferaft.etcd.server import Refusals, serve
+from liferaft.etcd.server import Refusals, aserve
 
-__all__ = ["Refusals", "serve"]
+__all__ = ["Refusals", "aserve"]

@@ -9,7 +9,7 @@ import liferaft
 from liferaft import acall
 from liferaft.etcd.errors import NO_LEADER, NO_SPACE, RETRIES, EtcdError
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes.kv import Entry, KeyValue, Status
+from liferaft.recipes import Entry, KeyValue, Status
 
 REQUEST_BYTES_MAX: Final = 1536 * 1024
 """The size of a request that changes keys, as in etcd."""
@@ -59,12 +59,11 @@ def key_value(entry: Entry, *, has_value: bool = True) -> Message:
 class Backend:
     """The connections of the front of `node`. It also works while no node can be reached."""
 
-    def __init__(self, client: liferaft.Client, cluster: str, node: str, quota_bytes: int) -> None:
-        def connect(creator: liferaft.CallerStubCreator[KeyValue]) -> KeyValue:
-            return creator.connect_in_background(client.address, is_async=True)
-
-        self.store: Final = connect(client.stub_creator(KeyValue, "KeyValue"))
-        self.stale_store: Final = connect(client.stub_creator(KeyValue, "KeyValue", reads="stale"))
+    def __init__(
+        self, store: KeyValue, stale_store: KeyValue, cluster: str, node: str, quota_bytes: int
+    ) -> None:
+        self.store: Final = store
+        self.stale_store: Final = stale_store
         self.revision = 0
         """The highest revision that this front has seen."""
         self.size_bytes = 0
@@ -73,11 +72,6 @@ class Backend:
         """Set for as long as the checks get no answer from a leader."""
         self._cluster_id, self._member_id = id_of(cluster), id_of(node)
         self._quota_bytes = quota_bytes
-
-    async def close(self) -> None:
-        """Close the stubs."""
-        await liferaft.aclose(self.store)
-        await liferaft.aclose(self.stale_store)
 
     def header(self, revision: int | None = None) -> Message:
         """Return the header of a response at `revision`; by default at the highest one seen."""
@@ -113,7 +107,7 @@ class Backend:
 
     async def wait_status(self) -> Status:
         """Read the status, and wait for the end of an outage."""
-        return await RETRIES.repeat(self.status)
+        return await RETRIES.arepeat(self.status)
 
     async def run(self) -> None:
         """Check the store and its leader again and again, until this is cancelled."""

@@ -14,11 +14,12 @@ from liferaft.etcd import errors
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import EtcdError, invalid
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes import BadInput, Compacted
-from liferaft.recipes.kv import (
+from liferaft.recipes import (
     KEYS_MAX,
     OPERATIONS_MAX,
+    BadInput,
     Changed,
+    Compacted,
     Compare,
     Delete,
     Entry,

@@ -9,8 +9,7 @@ from liferaft.etcd import errors
 from liferaft.etcd.backend import Backend
 from liferaft.etcd.errors import EtcdError
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes import BadInput, NoSuchLease
-from liferaft.recipes.kv import KEYS_MAX
+from liferaft.recipes import KEYS_MAX, BadInput, NoSuchLease
 
 TTL_MIN: Final = 2
 """Seconds, as in etcd with its default election timeout. A shorter lease is extended to this."""

@@ -1,4 +1,4 @@
-"""`serve`: gRPC and JSON on one port, because all clients follow the same URLs of the members."""
+"""`aserve`: gRPC and JSON on one port, because all clients follow the same URLs of the members."""
 
 import asyncio
 import ipaddress
@@ -6,7 +6,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from typing import Any, Final, cast
+from typing import Any, Final, Literal, cast
 
 import uvicorn
 from typing_extensions import override
@@ -19,6 +19,7 @@ from liferaft.etcd.grpc import GrpcServer
 from liferaft.etcd.members import Members
 from liferaft.etcd.methods import methods_of
 from liferaft.http import OriginGuard
+from liferaft.recipes import KeyValue
 
 CONNECTIONS_MAX: Final = 10_000
 FIRST_BYTES_TIMEOUT: Final = 30.0
@@ -31,7 +32,7 @@ _Accept = Callable[[asyncio.Transport], asyncio.Protocol]
 
 
 class Refusals:
-    """Decides which connections `serve` refuses. At first it refuses none."""
+    """Decides which connections `aserve` refuses. At first it refuses none."""
 
     def __init__(self) -> None:
         self._is_refused: Callable[[asyncio.BaseTransport], bool] = lambda _: False
@@ -55,7 +56,7 @@ class Refusals:
         self._open.discard(transport)
 
 
-async def serve(
+async def aserve(
     listener: socket.socket,
     client: liferaft.Client,
     *,
@@ -78,8 +79,15 @@ async def serve(
         refusals: locks out clients, for example by their certificates.
     """
     async with AsyncExitStack() as stack:
-        backend = Backend(client, cluster, node, quota_bytes)
-        stack.push_async_callback(backend.close)
+
+        async def connect_store(reads: Literal["linearizable", "stale"]) -> KeyValue:
+            creator = client.stub_creator(KeyValue, "KeyValue", reads=reads)
+            store = await creator.aconnect_in_background(client.address)
+            stack.push_async_callback(liferaft.aclose, store)
+            return store
+
+        store, stale_store = await connect_store("linearizable"), await connect_store("stale")
+        backend = Backend(store, stale_store, cluster, node, quota_bytes)
         members = Members(backend, liferaft.AsyncMonitor(client), node)
         stack.push_async_callback(members.close)
         methods = methods_of(backend, members)

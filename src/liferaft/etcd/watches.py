@@ -21,8 +21,7 @@ from liferaft import acall
 from liferaft.etcd.backend import REQUEST_BYTES_MAX, Backend, end_of, key_value
 from liferaft.etcd.errors import OUTAGE, RETRIES
 from liferaft.etcd.messages import Message, pb
-from liferaft.recipes import Compacted
-from liferaft.recipes.kv import KeyEvent
+from liferaft.recipes import Compacted, KeyEvent
 
 OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024
 """A stream is full if this much waits for its client."""
@@ -76,7 +75,7 @@ async def _complete_revisions(
         except liferaft.DeadlineExceeded:
             continue  # Nothing has changed, or the leader does not answer.
         except OUTAGE as error:
-            await RETRIES.wait(error)
+            await RETRIES.asleep(error)
             continue
         events, revision, position = held + page.events, page.revision, page.position
         held = [each for each in events if each.entry.mod_revision >= revision]

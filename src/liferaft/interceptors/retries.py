@@ -48,7 +48,7 @@ def retry(
                         raise
                     if isinstance(error, OutcomeUnknown):
                         unknown = error
-                    await policy.wait(error, attempt)
+                    await policy.asleep(error, attempt)
             return await proceed(invocation)
         except (Refused, Unreachable) as error:
             if unknown is None:

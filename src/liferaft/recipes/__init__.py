@@ -20,132 +20,103 @@ the documentation. Read `counter` first: it is the shortest.
 import importlib
 from typing import TYPE_CHECKING, Any, Final
 
+# Type checkers read the imports, in which `X as X` marks a name as exported. At run time, the
+# table takes their place. A test compares the two.
 if TYPE_CHECKING:
-    from liferaft.recipes.classes import CLASSES
-    from liferaft.recipes.coordination import Claim, Coordination, Fence
-    from liferaft.recipes.counter import Counter
-    from liferaft.recipes.errors import (
-        BadInput,
-        Compacted,
-        FutureRevision,
-        JobLost,
-        LeaseLost,
-        LimitReached,
-        LockLost,
-        Lost,
-        NoSuchKey,
-        NoSuchLease,
-        NotGranted,
-        RecipeError,
-        StaleToken,
-    )
-    from liferaft.recipes.helpers.counters import AsyncCounters, Counters
-    from liferaft.recipes.helpers.cron import AsyncCron, Cron, Firing
-    from liferaft.recipes.helpers.grant import Grant
-    from liferaft.recipes.helpers.jobs import AsyncJobs, Jobs, Task
-    from liferaft.recipes.helpers.rate_limit import AsyncRateLimit, RateLimit
-    from liferaft.recipes.helpers.session import AsyncSession, Session
-    from liferaft.recipes.helpers.store import AsyncStore, Change, Store
-    from liferaft.recipes.kv import (
-        Compare,
-        Delete,
-        Entry,
-        KeyValue,
-        Outcome,
-        Put,
-        Range,
-        Transaction,
-        end_of,
-    )
-    from liferaft.recipes.limiter import RateLimiter
-    from liferaft.recipes.queue import Job, JobQueue
-    from liferaft.recipes.schedule import Schedule
+    from liferaft.recipes.classes import CLASSES as CLASSES
+    from liferaft.recipes.coordination import Claim as Claim
+    from liferaft.recipes.coordination import Claims as Claims
+    from liferaft.recipes.coordination import Coordination as Coordination
+    from liferaft.recipes.coordination import Fence as Fence
+    from liferaft.recipes.counter import Counter as Counter
+    from liferaft.recipes.errors import BadInput as BadInput
+    from liferaft.recipes.errors import Compacted as Compacted
+    from liferaft.recipes.errors import FutureRevision as FutureRevision
+    from liferaft.recipes.errors import JobLost as JobLost
+    from liferaft.recipes.errors import LeaseLost as LeaseLost
+    from liferaft.recipes.errors import LimitReached as LimitReached
+    from liferaft.recipes.errors import LockLost as LockLost
+    from liferaft.recipes.errors import Lost as Lost
+    from liferaft.recipes.errors import NoSuchKey as NoSuchKey
+    from liferaft.recipes.errors import NoSuchLease as NoSuchLease
+    from liferaft.recipes.errors import NotGranted as NotGranted
+    from liferaft.recipes.errors import RecipeError as RecipeError
+    from liferaft.recipes.errors import StaleToken as StaleToken
+    from liferaft.recipes.helpers.counters import AsyncCounters as AsyncCounters
+    from liferaft.recipes.helpers.counters import Counters as Counters
+    from liferaft.recipes.helpers.cron import AsyncCron as AsyncCron
+    from liferaft.recipes.helpers.cron import Cron as Cron
+    from liferaft.recipes.helpers.cron import Firing as Firing
+    from liferaft.recipes.helpers.grant import Grant as Grant
+    from liferaft.recipes.helpers.jobs import AsyncJobs as AsyncJobs
+    from liferaft.recipes.helpers.jobs import Jobs as Jobs
+    from liferaft.recipes.helpers.jobs import Task as Task
+    from liferaft.recipes.helpers.rate_limit import AsyncRateLimit as AsyncRateLimit
+    from liferaft.recipes.helpers.rate_limit import RateLimit as RateLimit
+    from liferaft.recipes.helpers.session import AsyncSession as AsyncSession
+    from liferaft.recipes.helpers.session import Session as Session
+    from liferaft.recipes.helpers.store import AsyncStore as AsyncStore
+    from liferaft.recipes.helpers.store import Change as Change
+    from liferaft.recipes.helpers.store import Store as Store
+    from liferaft.recipes.kv import KEYS_MAX as KEYS_MAX
+    from liferaft.recipes.kv import OPERATIONS_MAX as OPERATIONS_MAX
+    from liferaft.recipes.kv import Changed as Changed
+    from liferaft.recipes.kv import Changes as Changes
+    from liferaft.recipes.kv import Compare as Compare
+    from liferaft.recipes.kv import Delete as Delete
+    from liferaft.recipes.kv import Entry as Entry
+    from liferaft.recipes.kv import KeyEvent as KeyEvent
+    from liferaft.recipes.kv import KeyValue as KeyValue
+    from liferaft.recipes.kv import Lease as Lease
+    from liferaft.recipes.kv import Operation as Operation
+    from liferaft.recipes.kv import Outcome as Outcome
+    from liferaft.recipes.kv import Page as Page
+    from liferaft.recipes.kv import Put as Put
+    from liferaft.recipes.kv import Range as Range
+    from liferaft.recipes.kv import Status as Status
+    from liferaft.recipes.kv import Transaction as Transaction
+    from liferaft.recipes.kv import end_of as end_of
+    from liferaft.recipes.limiter import RateLimiter as RateLimiter
+    from liferaft.recipes.limiter import Share as Share
+    from liferaft.recipes.queue import Counts as Counts
+    from liferaft.recipes.queue import Job as Job
+    from liferaft.recipes.queue import JobQueue as JobQueue
+    from liferaft.recipes.schedule import Claimed as Claimed
+    from liferaft.recipes.schedule import Run as Run
+    from liferaft.recipes.schedule import Schedule as Schedule
+else:
+    _NAMES: Final = {
+        "classes": "CLASSES",
+        "coordination": "Claim Claims Coordination Fence",
+        "counter": "Counter",
+        "errors": """
+            BadInput Compacted FutureRevision JobLost LeaseLost LimitReached LockLost Lost NoSuchKey
+            NoSuchLease NotGranted RecipeError StaleToken
+        """,
+        "helpers.counters": "AsyncCounters Counters",
+        "helpers.cron": "AsyncCron Cron Firing",
+        "helpers.grant": "Grant",
+        "helpers.jobs": "AsyncJobs Jobs Task",
+        "helpers.rate_limit": "AsyncRateLimit RateLimit",
+        "helpers.session": "AsyncSession Session",
+        "helpers.store": "AsyncStore Change Store",
+        "kv": """
+            Changed Changes Compare Delete Entry KEYS_MAX KeyEvent KeyValue Lease OPERATIONS_MAX
+            Operation Outcome Page Put Range Status Transaction end_of
+        """,
+        "limiter": "RateLimiter Share",
+        "queue": "Counts Job JobQueue",
+        "schedule": "Claimed Run Schedule",
+    }
+    _MODULES: Final = {name: module for module, names in _NAMES.items() for name in names.split()}
+    __all__ = sorted(_MODULES)  # noqa: PLE0605 - it is a list
 
-__all__ = [
-    "CLASSES",
-    "AsyncCounters",
-    "AsyncCron",
-    "AsyncJobs",
-    "AsyncRateLimit",
-    "AsyncSession",
-    "AsyncStore",
-    "BadInput",
-    "Change",
-    "Claim",
-    "Compacted",
-    "Compare",
-    "Coordination",
-    "Counter",
-    "Counters",
-    "Cron",
-    "Delete",
-    "Entry",
-    "Fence",
-    "Firing",
-    "FutureRevision",
-    "Grant",
-    "Job",
-    "JobLost",
-    "JobQueue",
-    "Jobs",
-    "KeyValue",
-    "LeaseLost",
-    "LimitReached",
-    "LockLost",
-    "Lost",
-    "NoSuchKey",
-    "NoSuchLease",
-    "NotGranted",
-    "Outcome",
-    "Put",
-    "Range",
-    "RateLimit",
-    "RateLimiter",
-    "RecipeError",
-    "Schedule",
-    "Session",
-    "StaleToken",
-    "Store",
-    "Task",
-    "Transaction",
-    "end_of",
-]
+    def __getattr__(name: str) -> Any:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        value = getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+        globals()[name] = value
+        return value
 
-_MODULES: Final = {
-    "classes": ("CLASSES",),
-    "coordination": ("Claim", "Coordination", "Fence"),
-    "counter": ("Counter",),
-    "helpers.grant": ("Grant",),
-    "helpers.counters": ("AsyncCounters", "Counters"),
-    "helpers.cron": ("AsyncCron", "Cron", "Firing"),
-    "helpers.jobs": ("AsyncJobs", "Jobs", "Task"),
-    "helpers.rate_limit": ("AsyncRateLimit", "RateLimit"),
-    "helpers.session": ("AsyncSession", "Session"),
-    "helpers.store": ("AsyncStore", "Change", "Store"),
-    "kv": (
-        "Compare",
-        "Delete",
-        "Entry",
-        "KeyValue",
-        "Outcome",
-        "Put",
-        "Range",
-        "Transaction",
-        "end_of",
-    ),
-    "limiter": ("RateLimiter",),
-    "queue": ("Job", "JobQueue"),
-    "schedule": ("Schedule",),
-}
-
-
-def __getattr__(name: str) -> Any:
-    # Import each name on first use, so that a program loads only the recipes that it uses.
-    if name not in __all__:
-        raise AttributeError(f"module 'liferaft.recipes' has no attribute {name!r}")
-    module = next((module for module, names in _MODULES.items() if name in names), "errors")
-    return getattr(importlib.import_module(f"{__name__}.{module}"), name)
-
-
-def __dir__() -> list[str]:
-    return list(__all__)
+    def __dir__() -> list[str]:
+        return list(__all__)

@@ -33,6 +33,7 @@ from liferaft.sim.world import World
 
 ItemT = TypeVar("ItemT")
 
+CLAIM_ERRORS: Final[tuple[type[Exception], ...]] = (Lost, NotGranted, *TEMPORARY)
 MACHINES: Final = 3
 LEASE: Final = 1.5
 """Seconds. Elections and pauses are sometimes shorter than this, and sometimes longer."""
@@ -96,7 +97,7 @@ class Locks(Scenario):
             await self._work()
             try:
                 await self._claim(session, client)
-            except (Lost, NotGranted, *TEMPORARY) as error:
+            except CLAIM_ERRORS as error:
                 self._outcomes[f"claims with {type(error).__name__}"] += 1
 
     async def _claim(self, session: recipes.AsyncSession, client: SimulatedClient) -> None:

@@ -17,14 +17,18 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
+    from liferaft.sim.client import SimulatedClient
     from liferaft.testing.clock import ManualClock
     from liferaft.testing.local import LocalClusterFactory, RunningCluster
+    from liferaft.testing.processes import LocalCluster
     from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
 
 __all__ = [
+    "LocalCluster",
     "LocalClusterFactory",
     "ManualClock",
     "RunningCluster",
+    "SimulatedClient",
     "SimulatedCluster",
     "SimulatedClusterFactory",
 ]
@@ -37,7 +41,10 @@ if find_spec("pytest") is not None:
 _MODULES: Final = {
     "ManualClock": "clock",
     **dict.fromkeys(("LocalClusterFactory", "RunningCluster"), "local"),
-    **dict.fromkeys(("SimulatedCluster", "SimulatedClusterFactory"), "simulated"),
+    "LocalCluster": "processes",
+    **dict.fromkeys(
+        ("SimulatedClient", "SimulatedCluster", "SimulatedClusterFactory"), "simulated"
+    ),
 }
 
 

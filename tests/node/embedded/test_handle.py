@@ -43,8 +43,6 @@ def test_a_cluster_of_one_runs_in_another_process_and_leaves_no_files(
         assert ("n1", True) == (node.wait_leader(), node.is_leader)
         with pytest.raises(liferaft.InterfaceMismatch):
             node.stub(Todo, name="Alarm").items()
-        with pytest.raises(liferaft.UsageError, match="needs a running event loop"):
-            node.stub(Todo, is_async=True)
         with pytest.raises(liferaft.UsageError, match="running already"):
             node.start()
 
@@ -62,8 +60,8 @@ async def test_a_node_in_memory_takes_snapshots_and_drops_old_segments(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async with Node(TodoList, segment_bytes=4096, keep_entries=1) as node:
-        todo: Any = node.stub(Todo, is_async=True)
-        admin = node.stub(NodeAdmin, name=NODE_OBJECT)
+        todo: Any = await node.astub(Todo)
+        admin = await node.astub(NodeAdmin, name=NODE_OBJECT)
         for _ in range(4):
             await todo.add("x" * 3000)
             taken = await admin.take_snapshot()
@@ -94,7 +92,7 @@ async def test_a_secure_cluster_starts_without_a_leader_and_survives_the_end_of_
         Node(TodoList, config=config, id=each, peers=peers, data=tmp_path / each) for each in peers
     )
     async with a:
-        todo: Any = a.stub(Todo, timeout=60, is_async=True)
+        todo: Any = await a.astub(Todo, timeout=60)
         adding = asyncio.create_task(todo.add("milk"))
         with pytest.raises(liferaft.NoLeader, match="a knows no leader"):
             await a.await_leader(0.01)

@@ -39,7 +39,7 @@ async def test_repeat_continues_through_an_outage_and_ends_at_a_permanent_error(
     clock = asyncio.get_running_loop().time
     began, call = clock(), AsyncMock(side_effect=[NoLeader, NoLeader, PermissionDenied])
     with pytest.raises(PermissionDenied):
-        await RetryPolicy(backoff=1, backoff_max=10).repeat(call)
+        await RetryPolicy(backoff=1, backoff_max=10).arepeat(call)
 
     assert pytest.approx(3) == clock() - began
 
@@ -49,7 +49,7 @@ async def test_a_pause_beyond_the_deadline_raises_the_error_at_once() -> None:
     clock = asyncio.get_running_loop().time
     began, call = clock(), AsyncMock(side_effect=[Overloaded("", 7), "too late"])
     with pytest.raises(Overloaded), liferaft.deadline(5):
-        await RetryPolicy().repeat(call)
+        await RetryPolicy().arepeat(call)
 
     assert began == clock()
 

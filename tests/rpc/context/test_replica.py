@@ -11,6 +11,7 @@ import liferaft
 from liferaft import recipes
 from liferaft.node.loader import make_objects
 from liferaft.testing.simulated import SimulatedCluster
+from tests.stubs import stub_of
 
 ADVICE = "a replicated class cannot use .* Nothing was sent. Make the call in the client"
 NOWHERE = "127.0.0.1:1"
@@ -90,13 +91,13 @@ def test_each_client_is_refused_in_commands_timers_and_queries(act: Any) -> None
         SimulatedCluster(Shop) as cluster,
     ):
         stub: Any = liferaft.connect(Plain, server.address)
-        client, shop = liferaft.Client(server.address), cluster.stub(Shop)
+        client, shop = liferaft.Client(server.address), stub_of(cluster, Shop)
         creator, admin = liferaft.CallerStubCreator(Plain), liferaft.AsyncAdmin(client)
         jobs = recipes.AsyncJobs("mail", cluster=client)
         actions: dict[str, Callable[[], object]] = {
             "connect": lambda: liferaft.connect(Plain, server.address),
             "aconnect": lambda: step(liferaft.aconnect(Plain, server.address)),
-            "background": lambda: creator.connect_in_background(server.address, is_async=True),
+            "background": lambda: step(creator.aconnect_in_background(server.address)),
             "describe": lambda: liferaft.describe(server.address),
             "call": stub.add,
             "one-way": stub.poke,
@@ -108,6 +109,7 @@ def test_each_client_is_refused_in_commands_timers_and_queries(act: Any) -> None
             "client": lambda: client.connect(Plain),
             "status": lambda: liferaft.status(client),
             "admin": lambda: asyncio.ensure_future(admin.members()),
+            "blocking admin": liferaft.Admin(client).members,
             "new helper": lambda: recipes.Jobs("mail", cluster=NOWHERE),
             "helper": lambda: counters.add("orders"),
             "with helper": lambda: enter(counters),
@@ -135,7 +137,7 @@ def test_the_client_of_a_command_that_runs_an_event_loop_gets_the_advice(act: An
         raise RuntimeError("out of stock")
 
     with SimulatedCluster(Shop, size=1) as cluster:
-        shop = cluster.stub(Shop)
+        shop = stub_of(cluster, Shop)
         act(run)
         with pytest.raises(liferaft.RemoteError, match=f"UsageError: {ADVICE}"):
             cluster.run(shop.uncaught())

@@ -19,7 +19,6 @@ from liferaft.operating_system import check_can_run_node
 from liferaft.rpc.client.stub_creator import CallerStubCreator
 from liferaft.rpc.context.reads import Reads
 from liferaft.rpc.runtime.interception import Interceptor
-from liferaft.rpc.schema.interface import Interface
 from liferaft.rpc.server.access import read_token
 from liferaft.settings import CONFIG_VARIABLE
 from liferaft.transport.address import parse_address
@@ -224,19 +223,47 @@ class Node:
         reads: Reads = "linearizable",
         interceptors: Sequence[Interceptor] = (),
         token: str | None = None,
-        is_async: bool = False,
     ) -> InterfaceT:
-        """Return a new stub that finds the leader, and that is closed when the node stops.
+        """Return a new blocking stub that finds the leader, and that is closed when the node stops.
 
         This method does not wait for a connection, so errors such as `NoLeader` or
-        `InterfaceMismatch` appear only at the first call. The stub is like one from
-        `liferaft.connect`. With `is_async`, or if the interface has only `async def` methods, it is
-        like one from `liferaft.aconnect`.
+        `InterfaceMismatch` appear only at the first call.
 
         The parameters are those of `liferaft.connect`. The stub uses the node's certificate, and
         the node's token unless you pass `token`. Raises `InterfaceError`, and `UsageError` before
         the node is started.
         """
+        creator, address = self._stub_creator(interface, name, timeout, reads, interceptors, token)
+        stub = creator.connect_in_background(address)
+        self._stubs.add(stub)
+        return stub
+
+    async def astub(
+        self,
+        interface: TypeForm[InterfaceT],
+        *,
+        name: str = "",
+        timeout: float | None = 10.0,  # noqa: ASYNC109 - it applies to each call of the stub
+        reads: Reads = "linearizable",
+        interceptors: Sequence[Interceptor] = (),
+        token: str | None = None,
+    ) -> InterfaceT:
+        """Return a new stub for the running event loop, as `liferaft.aconnect` does; see `stub`."""
+        creator, address = self._stub_creator(interface, name, timeout, reads, interceptors, token)
+        stub = await creator.aconnect_in_background(address)
+        self._stubs.add(stub)
+        return stub
+
+    def _stub_creator(
+        self,
+        interface: TypeForm[InterfaceT],
+        name: str,
+        timeout: float | None,
+        reads: Reads,
+        interceptors: Sequence[Interceptor],
+        token: str | None,
+    ) -> tuple[CallerStubCreator[InterfaceT], str]:
+        """Return a creator with the node's credentials, and the addresses for its stub."""
         self._started()
         config = self._config
         if token is None:
@@ -246,7 +273,6 @@ class Node:
         is_refused = config.tokens and config.tls and not token
         own = config.peers[config.node_id] if is_refused else f"unix:{self._socket_path}"
         addresses = dict.fromkeys([own, *config.peers.values()])
-        is_async |= all(each.is_async for each in Interface.of(interface).methods.values())
         creator = CallerStubCreator(
             interface,
             name=name,
@@ -257,9 +283,7 @@ class Node:
             token=token,
             is_insecure=config.is_insecure,
         )
-        stub = creator.connect_in_background(",".join(addresses), is_async=is_async)
-        self._stubs.add(stub)
-        return stub
+        return creator, ",".join(addresses)
 
     def wait_leader(self, timeout: float | None = None) -> str:
         """Wait until this node knows a leader, and return the leader's name.

@@ -19,12 +19,15 @@ Cluster: TypeAlias = "str | liferaft.Client"
 log: Final = logging.getLogger("liferaft.recipes")
 
 # A helper also continues with a restored cluster, where it finds out that its grants are lost.
-TEMPORARY: Final = (*liferaft.RetryPolicy().errors, liferaft.ClusterReplaced)
+TEMPORARY: Final[tuple[type[Exception], ...]] = (
+    *liferaft.RetryPolicy().errors,
+    liferaft.ClusterReplaced,
+)
 """The errors of an outage. The failed call may have been executed."""
 
 _RETRIES: Final = liferaft.RetryPolicy(errors=TEMPORARY)
-persist: Final = _RETRIES.repeat
-pause_after: Final = _RETRIES.wait
+persist: Final = _RETRIES.arepeat
+pause_after: Final = _RETRIES.asleep
 
 RELEASE_WAIT: Final = 1.0
 """Seconds to wait for a release. In an outage it continues in the background."""

@@ -46,7 +46,7 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
     - `random`: the source of jitter, which keeps clients that were refused at the same time from
       returning at the same time. It reduces the backoff, and extends `retry_after`, by up to half.
       Without it the pauses are exact, so that a simulation can be reproduced.
-    - `errors`: the errors after which `repeat` calls again. By default these are the errors of an
+    - `errors`: the errors after which `arepeat` calls again. By default these are the errors of an
       outage, after some of which the call may have been executed.
     """
 
@@ -67,7 +67,7 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
         jitter = self.random.random() / 2
         return max(backoff * (0.5 + jitter), retry_after * (1.0 + jitter))
 
-    async def wait(self, error: Exception, failures: int = 1) -> None:
+    async def asleep(self, error: Exception, failures: int = 1) -> None:
         """Pause before the next attempt; raise `error` if a `liferaft.deadline` leaves no time."""
         pause, left = self.pause(error, failures), time_left()
         if left is not None and left <= pause:
@@ -75,7 +75,7 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
         _log.debug("retrying in %.2f s after: %s", pause, error)
         await asyncio.sleep(pause)
 
-    async def repeat(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
+    async def arepeat(self, call: Callable[[], Awaitable[ResultT]]) -> ResultT:
         """Repeat a call that is safe to execute twice, until it returns or the deadline passes."""
         failures = 0
         while True:
@@ -83,4 +83,4 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
                 return await call()
             except self.errors as error:
                 failures += 1
-                await self.wait(error, failures)
+                await self.asleep(error, failures)

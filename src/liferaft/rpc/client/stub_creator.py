@@ -79,8 +79,15 @@ class CallerStubCreator(Generic[InterfaceT]):
         )
         return stub
 
-    def connect_in_background(self, address: str, *, is_async: bool = False) -> InterfaceT:
-        """Return a blocking or an async stub at once; its calls wait until it is connected."""
+    def connect_in_background(self, address: str) -> InterfaceT:
+        """Return a blocking stub at once; its calls wait until it is connected."""
+        return self._in_background(address, is_async=False)
+
+    async def aconnect_in_background(self, address: str) -> InterfaceT:
+        """Return a stub for the running event loop at once; see `connect_in_background`."""
+        return self._in_background(address, is_async=True)
+
+    def _in_background(self, address: str, *, is_async: bool) -> InterfaceT:
         core = StubCore.connect_in_background(self._connector(address), is_async=is_async)
         stub: InterfaceT = new_stub(core, is_async=is_async)
         return stub

@@ -83,16 +83,7 @@ class StubCore:
         """Start to connect, on the running loop if `is_async`. Calls wait for the connection."""
         replica.check_outside()
         connection = new_connection()
-        if is_async:
-            try:
-                runner = LoopRunner(asyncio.get_running_loop())
-            except RuntimeError:
-                raise UsageError(
-                    f"an async stub of {connection.interface.name} needs a running event loop:"
-                    " create it in a coroutine"
-                ) from None
-        else:
-            runner = Bridge.acquire()
+        runner = LoopRunner(asyncio.get_running_loop()) if is_async else Bridge.acquire()
         core = cls(connection, runner, new_connection)
         runner.do(connection.open)
         return core
