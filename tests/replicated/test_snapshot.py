@@ -385,9 +385,9 @@ MACHINE, SESSIONS, BOOK, LINES, AUTHORS, LAST, COUNTER, COUNT = range(8)
 @pytest.mark.parametrize(
     ("order", "told"),
     [
-        ((), "sections are missing"),
-        ((SESSIONS, MACHINE), "repeated or not the first"),
-        ((MACHINE, MACHINE), "missing, repeated or not the first"),
+        ((), "MACHINE is missing"),
+        ((SESSIONS, MACHINE), "missing or not the first"),
+        ((MACHINE, MACHINE), "kind MACHINE at a wrong position"),
         ((MACHINE, LINES), "kind PIECE at a wrong position"),
         ((MACHINE, BOOK), "sections are missing at the end"),
         ((MACHINE, BOOK, LINES, COUNTER), "kind OBJECT at a wrong position"),

@@ -2,13 +2,12 @@
 
 import base64
 import math
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
 from liferaft.replicated.log_time import MICROSECONDS
-from liferaft.replicated.snapshot import MachineHead, SectionKind, read_sections
+from liferaft.replicated.snapshot import MachineHead, ObjectHead, Piece, read_parts
 from liferaft.replicated.timers import StoredTimer
 from liferaft.storage.disk import SystemDisk
 from liferaft.storage.snapshots.file import read_state, verify_snapshot
@@ -25,23 +24,21 @@ def dump_snapshot(path: str) -> dict[str, Any]:
     objects: dict[str, dict[str, list[bytes]]] = {}
     timers: list[dict[str, Any]] = []
     attributes: dict[str, list[bytes]] = {}
-    names: Iterator[str] = iter(())
     sessions = 0
-    for kind, body in read_sections(read_state(disk, path)):
-        if kind == SectionKind.MACHINE:
-            found["log_time"] = msgspec.msgpack.decode(body, type=MachineHead).log_time.seconds
-        elif kind == SectionKind.SESSIONS:
-            sessions += len(msgspec.msgpack.decode(body, type=list[msgspec.Raw]))
-        elif kind == SectionKind.TIMERS:
-            timers += map(_timer, msgspec.msgpack.decode(body, type=list[StoredTimer]))
-        elif kind == SectionKind.OBJECT:
-            described = msgspec.msgpack.decode(body)
-            attributes = objects[described["name"]] = {}
-            names = iter(described["pieces"])
-        else:
-            # A large list or dict has several pieces with the same name.
-            value, _ = msgspec.msgpack.decode(body, type=tuple[msgspec.Raw, msgspec.Raw])
-            attributes.setdefault(next(names), []).append(bytes(value))
+    for part in read_parts(read_state(disk, path)):
+        match part:
+            case MachineHead():
+                found["log_time"] = part.log_time.seconds
+            case dict():
+                sessions += len(part)
+            case list():
+                timers += map(_timer, part)
+            case ObjectHead():
+                attributes = objects[part.name] = {}
+            case Piece():
+                # A large list or dict has several pieces with the same name.
+                value, _ = msgspec.msgpack.decode(part.body, type=tuple[msgspec.Raw, msgspec.Raw])
+                attributes.setdefault(part.name, []).append(bytes(value))
     states = {
         name: {attribute: _decoded(pieces) for attribute, pieces in each.items()}
         for name, each in objects.items()

@@ -1,6 +1,7 @@
 """The format of snapshots: sections with checksums, and their contents.
 
-`write_snapshot` and `read_snapshot` convert between the state of a machine and bytes. Format
+`write_snapshot` and `read_snapshot` convert between the state of a machine and bytes.
+`read_parts` is the only code that decodes the sections; `read_snapshot` and `dump` use it. Format
 version 1 has a head, then sections without gaps:
 
     head      magic "LIFESNAP", version u32, checksum u32 of that
@@ -32,7 +33,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
@@ -190,7 +191,7 @@ class MachineHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     code: ActiveCode = msgspec.field(default_factory=ActiveCode)
 
 
-class _ObjectHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ObjectHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The head of an object. `absent` names declared attributes that did not exist.
 
     With `defaults`, a class that lacks an attribute or a field can tell whether it would lose data:
@@ -201,6 +202,17 @@ class _ObjectHead(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     pieces: tuple[str, ...]
     absent: tuple[str, ...]
     defaults: tuple[bytes, ...] = ()
+
+
+class Piece(msgspec.Struct, frozen=True):
+    """A piece of the object whose head came last. Only the object's class can decode `body`."""
+
+    name: str
+    body: bytes
+
+
+Part: TypeAlias = MachineHead | dict[bytes, Session] | list[StoredTimer] | ObjectHead | Piece
+"""The contents of one section."""
 
 
 class Contents(msgspec.Struct, frozen=True):
@@ -239,26 +251,69 @@ def read_snapshot(
     node does not host. `check_code` can refuse the active code before any object is decoded. For
     `former_names`, see `NodeConfig`.
     """
-    reader = _Reader(objects, check_code, former_names)
+    parts = read_parts(chunks)
+    contents = Contents(_machine_head(parts), {}, [], {})
+    check_code(contents.machine.code)
+    builder = _ObjectBuilder(objects, former_names)
     # Decoding makes no garbage. Collections of the growing state would double the time.
     was_collecting = gc.isenabled()
     gc.disable()
     try:
-        for kind, body in read_sections(chunks):
-            reader.take(kind, body)
+        for part in parts:
+            match part:
+                case dict():
+                    contents.sessions.update(part)
+                case list():
+                    contents.timers.extend(part)
+                case ObjectHead():
+                    builder.begin_object(part)
+                case Piece():
+                    builder.take_piece(part.name, part.body)
     finally:
         if was_collecting:
             gc.enable()
-    return reader.contents()
+    contents.objects.update(builder.objects())
+    return contents
+
+
+def read_parts(chunks: Iterable[bytes]) -> Iterator[Part]:
+    """Yield the contents of each section, without the hosted classes; raises `DamagedSnapshot`.
+
+    The parts are valid only when the iterator has ended without an error.
+    """
+    sections = read_sections(chunks)
+    kind, body = next(sections, (SectionKind.END, b""))
+    if kind != SectionKind.MACHINE:
+        raise DamagedSnapshot("the section MACHINE is missing or not the first")
+    yield _decoded(body, MachineHead)
+    has_objects = False
+    missing: deque[str] = deque()  # the names of the present object's remaining pieces
+    for kind, body in sections:
+        if kind == SectionKind.SESSIONS and not has_objects:
+            yield dict(_decoded(body, list[tuple[bytes, Session]]))
+        elif kind == SectionKind.TIMERS and not has_objects:
+            yield _decoded(body, list[StoredTimer])
+        elif kind == SectionKind.OBJECT and not missing:
+            head = _decoded(body, ObjectHead)
+            has_objects, missing = True, deque(head.pieces)
+            yield head
+        elif kind == SectionKind.PIECE and missing:
+            yield Piece(missing.popleft(), body)
+        else:
+            raise DamagedSnapshot(f"a section of the kind {kind.name} at a wrong position")
+    if missing:
+        raise DamagedSnapshot("sections are missing at the end of the snapshot")
 
 
 def read_machine_head(chunks: Iterable[bytes]) -> MachineHead:
-    """Decode only the first section of a snapshot; raises `DamagedSnapshot`.
+    """Decode only the first section of a snapshot; raises `DamagedSnapshot`."""
+    return _machine_head(read_parts(chunks))
 
-    This works without the hosted classes.
-    """
-    _, body = next(read_sections(chunks), (SectionKind.END, b""))
-    return _decoded(body, MachineHead)
+
+def _machine_head(parts: Iterator[Part]) -> MachineHead:
+    head = next(parts)
+    assert isinstance(head, MachineHead), "`read_parts` yields it first"
+    return head
 
 
 def _sections(
@@ -274,7 +329,7 @@ def _sections(
         yield SectionKind.TIMERS, batch
     encoding_check = EncodingCheck()
     for name, state in objects.items():
-        head = _ObjectHead(name, state.names(), state.absent(), state.defaults)
+        head = ObjectHead(name, state.names(), state.absent(), state.defaults)
         yield SectionKind.OBJECT, _encode(head)
         for piece in state.pieces(encoding_check):
             yield SectionKind.PIECE, piece
@@ -294,59 +349,30 @@ def _batches(items: Iterable[object]) -> Iterator[bytes]:
         yield _encode(batch)
 
 
-class _Reader:
-    """Decodes the sections of one snapshot."""
+class _ObjectBuilder:
+    """Decodes the pieces of one snapshot with the hosted classes."""
 
-    def __init__(
-        self,
-        objects: Mapping[str, ObjectState],
-        check_code: Callable[[ActiveCode], None],
-        former_names: Mapping[str, str],
-    ) -> None:
+    def __init__(self, objects: Mapping[str, ObjectState], former_names: Mapping[str, str]) -> None:
         self._hosted = objects
-        self._check_code = check_code
         self._former_names = former_names
-        self._machine: MachineHead | None = None
-        self._sessions: dict[bytes, Session] = {}
-        self._timers: list[StoredTimer] = []
         self._objects: dict[str, dict[str, Any]] = {}
         self._absent: dict[str, tuple[str, ...]] = {}
-        # The object that is being read, "" if it is removed, and the names of its remaining pieces.
         self._name = ""
-        self._missing: deque[str] = deque()
+        """The object that is being read, or "" if it is removed."""
         self._defaults: frozenset[bytes] = frozenset()
 
-    def take(self, kind: SectionKind, body: bytes) -> None:
-        """Decode the next section."""
-        if (kind == SectionKind.MACHINE) != (self._machine is None):
-            raise DamagedSnapshot("the section MACHINE is missing, repeated or not the first")
-        if kind == SectionKind.MACHINE:
-            self._machine = _decoded(body, MachineHead)
-            self._check_code(self._machine.code)
-        elif kind == SectionKind.SESSIONS and not self._objects:
-            self._sessions.update(_decoded(body, list[tuple[bytes, Session]]))
-        elif kind == SectionKind.TIMERS and not self._objects:
-            self._timers += _decoded(body, list[StoredTimer])
-        elif kind == SectionKind.OBJECT and not self._missing:
-            self._begin_object(_decoded(body, _ObjectHead))
-        elif kind == SectionKind.PIECE and self._missing:
-            self._take_piece(self._missing.popleft(), body)
-        else:
-            raise DamagedSnapshot(f"a section of the kind {kind.name} at a wrong position")
-
-    def contents(self) -> Contents:
-        """Return the decoded state; raises `DamagedSnapshot` if sections are missing."""
-        if self._machine is None or self._missing:
-            raise DamagedSnapshot("sections are missing at the end of the snapshot")
+    def objects(self) -> dict[str, dict[str, Any]]:
+        """Return the decoded pieces of each hosted object."""
         # Objects and attributes that were added after the snapshot get their initial values.
         for name in self._hosted:
             pieces = self._objects.setdefault(name, {})
             pieces |= self._initial_pieces(name, {*self._absent.get(name, ()), *pieces})
-        return Contents(self._machine, self._sessions, self._timers, self._objects)
+        return self._objects
 
-    def _begin_object(self, head: _ObjectHead) -> None:
+    def begin_object(self, head: ObjectHead) -> None:
+        """Select the object to which the following pieces belong."""
         name = self._name = self._former_names.get(head.name, head.name)
-        self._missing, self._defaults = deque(head.pieces), frozenset(head.defaults)
+        self._defaults = frozenset(head.defaults)
         if name in self._objects:
             raise DamagedSnapshot(f"the object {name!r} is in the snapshot twice")
         if name in self._hosted:
@@ -358,7 +384,8 @@ class _Reader:
                 f" --rename-object {name}=NEW, or delete its state with --remove-object {name}"
             )
 
-    def _take_piece(self, name: str, body: bytes) -> None:
+    def take_piece(self, name: str, body: bytes) -> None:
+        """Decode a piece, and join it with earlier pieces of the same name."""
         if not self._name:
             return
         state = self._hosted[self._name]
