@@ -25,7 +25,7 @@ from playwright.async_api import Page, async_playwright, expect
 
 import liferaft
 from liferaft.cli.dashboard import for_local_cluster
-from liferaft.cli.pages import serving
+from liferaft.cli.http_server import serving
 from liferaft.playground.app import playground_app
 from liferaft.playground.lessons import LESSONS
 from liferaft.recipes import KeyValue

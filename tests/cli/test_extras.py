@@ -16,18 +16,18 @@ def uninstall(package: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "package", "importer", "extra"),
+    ("words", "package", "importers", "extra"),
     [
         ("demo", "rich", "cli.demo", "cli"),
-        ("http 127.0.0.1:1", "uvicorn", "cli.http", "http"),
-        ("dashboard", "uvicorn", "cli.dashboard", "http"),
+        ("http 127.0.0.1:1", "uvicorn", "cli.http cli.http_server", "http"),
+        ("dashboard", "uvicorn", "cli.dashboard cli.http_server", "http"),
         ("certs authority certs", "cryptography", "node.certificates", "tls"),
     ],
 )
 def test_a_command(
     words: str,
     package: str,
-    importer: str,
+    importers: str,
     extra: str,
     *,
     tmp_path: Path,
@@ -35,7 +35,8 @@ def test_a_command(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delitem(sys.modules, f"liferaft.{importer}", raising=False)
+    for importer in importers.split():
+        monkeypatch.delitem(sys.modules, f"liferaft.{importer}", raising=False)
     uninstall(package, monkeypatch)
 
     assert 2 == main.run(words.split())

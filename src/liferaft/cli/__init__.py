@@ -17,7 +17,7 @@
 Several commands share `connection` (the options for address, TLS and token), `output`
 (tables and JSON) and `remote` (stubs made from a server's description, arguments parsed from text).
 `guarded_command` and `guard` run a user's command, and stop it when its lock is lost.
-`pages` serves the dashboard and the playground. `etcd_front` is the process that a node starts to
+`http_server` serves all commands that speak HTTP. `etcd_front` is the process that a node starts to
 serve etcd's API.
 
 The docstring of a command is its `--help`, and the source of docs/reference/cli.md. The package

@@ -9,8 +9,8 @@ from cyclopts import Parameter
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.http_server import open_page, serving
 from liferaft.cli.output import Json, report
-from liferaft.cli.pages import open_page, serving
 from liferaft.client.client import local_client
 from liferaft.dashboard import Dashboard
 from liferaft.errors import ConfigurationError

@@ -1,19 +1,16 @@
 """`liferaft http`: the objects of a server over HTTP and JSON."""
 
 import asyncio
-import socket
 import sys
-
-from msgspec.structs import replace
+from contextlib import closing
 
 from liferaft.cli.connection import UNSET, ConnectionOptions
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.http_server import HttpServer
 from liferaft.cli.remote import RemoteServer
 from liferaft.errors import NoSuchObject
 from liferaft.http.gateway import Gateway
-from liferaft.transport.address import parse_address
 from liferaft.transport.exposure import Exposure
-from liferaft.transport.tcp import open_listener
 
 
 def http(
@@ -40,7 +37,6 @@ def http(
     allow_origin
         Site whose web pages may call the gateway, such as https://shop.example; may be repeated.
     """
-    at = parse_address(listen)
     exposure = Exposure(
         name="the gateway",
         advice=(
@@ -53,23 +49,20 @@ def http(
     )
     title = f"liferaft at {connection.address}"
     gateway = Gateway(title=title, hosts=allow_host, origins=allow_origin)
-    with open_listener(at, exposure) as listening:
-        at = replace(at, port=listening.getsockname()[1])
-        if not at.is_loopback:
+    # Listen first, so that a wrong address is reported without a wait for the server.
+    front = HttpServer(gateway, exposure, listen, takes_signals=True, log_level="info")
+    with closing(front):
+        if not (at := front.address).is_loopback:
             print(
                 f"Warning: each process that reaches {at} can call {connection.address} with the"
                 " token and the certificate of this gateway, and the traffic is not encrypted.",
                 file=sys.stderr,
             )
-        asyncio.run(_serve(RemoteServer(connection), gateway, listening, f"http://{at}"))
+        asyncio.run(_serve(RemoteServer(connection), gateway, front))
     return ExitStatus.OK
 
 
-async def _serve(
-    server: RemoteServer, gateway: Gateway, listening: socket.socket, url: str
-) -> None:
-    import uvicorn  # noqa: PLC0415 - an optional extra
-
+async def _serve(server: RemoteServer, gateway: Gateway, front: HttpServer) -> None:
     async with server:
         names = await server.names()
         if not names:
@@ -77,5 +70,5 @@ async def _serve(
         for name in names:
             remote = await server.object(name)
             gateway.host(remote.stub, remote.interface.cls, name=name)
-        print(f"The gateway is at {url}", flush=True)
-        await uvicorn.Server(uvicorn.Config(gateway, log_level="info")).serve([listening])
+        print(f"The gateway is at http://{front.address}", flush=True)
+        await front.answer()

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from liferaft.cli.exits import ExitStatus
+from liferaft.cli.http_server import open_page, serving
 from liferaft.cli.output import Json, report
-from liferaft.cli.pages import open_page, serving
 from liferaft.node.loader import load_objects
 from liferaft.playground import Playground
 from liferaft.playground.app import playground_app
