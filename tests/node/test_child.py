@@ -76,6 +76,15 @@ async def test_a_signal_does_not_lose_the_status_of_a_child_that_has_just_ended(
     assert set(statuses) <= {3, -signal.SIGKILL}
 
 
+async def test_a_cancelled_wait_does_not_lose_the_status() -> None:
+    child = await ChildProcess.start(ECHO)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(child.wait(), 0.01)
+    child.close_stdin()
+
+    assert 0 == await child.wait()
+
+
 async def test_the_stderr_of_a_child_is_appended_to_its_log(tmp_path: Path) -> None:
     log = tmp_path / "log"
     for word in ("one", "two"):

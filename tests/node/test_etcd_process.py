@@ -5,7 +5,6 @@ import re
 import signal
 import socket
 import ssl
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -17,6 +16,7 @@ from liferaft import AddressError, ConfigurationError, Tls
 from liferaft.cluster.config import NodeConfig
 from liferaft.etcd.messages import pb
 from liferaft.node.certificates import issue_certificate, make_authority
+from liferaft.node.child import ChildProcess
 from liferaft.node.etcd_process import EtcdProcess, _send
 from tests.etcd.harness import EtcdCluster, connected, eventually
 
@@ -44,16 +44,16 @@ def test_an_unsafe_or_useless_address_is_refused(
 
 
 @pytest.mark.processes
-def test_a_process_that_does_not_read_the_revoked_names_is_killed() -> None:
+async def test_a_process_that_does_not_read_the_revoked_names_is_killed() -> None:
     command = [sys.executable, "-S", "-c", "import signal; signal.pause()"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as process:
-        try:
-            assert process.stdin is not None
-            os.set_blocking(process.stdin.fileno(), False)
-            _send(process, ["more than a pipe holds" * 100_000])
-        finally:
-            process.terminate()
-    assert -signal.SIGKILL == process.returncode
+    process = ChildProcess(command)
+    try:
+        assert process.stdin is not None
+        os.set_blocking(process.stdin.fileno(), False)
+        _send(process, ["more than a pipe holds" * 100_000])
+    finally:
+        status = await process.stop()
+    assert -signal.SIGKILL == status
 
 
 @pytest.mark.slow

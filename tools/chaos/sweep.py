@@ -264,7 +264,7 @@ class Sweep:
             thread = int(await child.read_line())
             output = self._directory / "trace"
             trace = await Trace.attach(thread, injection, output, has_threads=False)
-            await child.write_line("go")
+            child.write_line("go")
             acknowledged = [int(line) async for line in child.lines()]
             status = await child.wait()
             await trace.wait_ended()

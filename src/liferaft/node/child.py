@@ -6,7 +6,9 @@
   parent ends while the child is stopped by SIGSTOP, the system sends SIGHUP to the child, because
   its process group has become an orphan.
 
-This module sends signals only to processes that it has started, and waits for each to exit.
+Threads wait for the child and read its output. asyncio's own subprocesses would not do: the
+application of a `liferaft.Node` may have no event loop, and a node's loop may have no child
+watcher.
 """
 
 import asyncio
@@ -15,10 +17,12 @@ import os
 import signal
 import sys
 import threading
-from asyncio.subprocess import PIPE, STDOUT, Process
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from pathlib import Path
-from typing import Self
+from subprocess import PIPE, Popen
+from typing import IO, Any, Final, Self
 
 TERMINATE_TIMEOUT = 5.0
 """Seconds that `stop` waits after SIGTERM before it sends SIGKILL."""
@@ -28,46 +32,42 @@ LINE_BYTES_MAX = 2**27
 
 
 class ChildProcess:
-    """A child process, started by `start` and ended by `stop` or `kill`."""
+    """Starts a process, which `stop` or `kill` ends. `options` are those of `subprocess.Popen`."""
 
-    def __init__(self, process: Process) -> None:
-        assert process.stdout is not None
-        assert process.stdin is not None
-        self._process = process
-        self._stdout = process.stdout
-        self._stdin = process.stdin
+    def __init__(self, arguments: Sequence[str], *, stdin: int = PIPE, **options: Any) -> None:
+        self._process = Popen(arguments, stdin=stdin, bufsize=0, process_group=0, **options)  # noqa: S603 - our own programs
+        self.pid: Final = self._process.pid
+        self.stdin: Final = self._process.stdin
+        if self.stdin is not None:
+            weakref.finalize(self, self.stdin.close)  # A child may end without a call of `wait`.
+        self.ended: Final[Future[int]] = Future()
+        """The exit status, negative for a signal. Blocking code waits for it with `result`."""
+        self.ended.set_running_or_notify_cancel()  # A cancelled `wait` must not cancel it.
+        self._stdout: asyncio.StreamReader
+        self._stderr: asyncio.StreamReader
+        _in_thread(lambda: self.ended.set_result(self._process.wait()))
 
     @classmethod
     async def start(
         cls,
         arguments: Sequence[str],
         *,
-        log: Path | None = None,
+        log: Path | int | None = None,
         env: Mapping[str, str] | None = None,
-        merges_output: bool = False,
     ) -> Self:
-        """Start a process. Its stderr is appended to the file `log`, or shared with the parent.
+        """Start a process whose stdout this event loop reads.
 
-        With `merges_output`, `lines` yields the lines of stderr too.
+        Its stderr is appended to the file `log`, or by default shared with the parent. With
+        `subprocess.PIPE`, `error_lines` yields it.
         """
         with contextlib.ExitStack() as stack:
-            stderr = None if log is None else stack.enter_context(log.open("ab"))
-            return cls(
-                await asyncio.create_subprocess_exec(
-                    *arguments,
-                    stdin=PIPE,
-                    stdout=PIPE,
-                    stderr=STDOUT if merges_output else stderr,
-                    limit=LINE_BYTES_MAX,
-                    env=env,
-                    preexec_fn=os.setpgrp,  # uvloop does not support `process_group=0`
-                )
-            )
-
-    @property
-    def pid(self) -> int:
-        """The process id."""
-        return self._process.pid
+            stderr = stack.enter_context(log.open("ab")) if isinstance(log, Path) else log
+            child = cls(arguments, stdout=PIPE, stderr=stderr, env=env)
+        assert child._process.stdout is not None
+        child._stdout = _reader_of(child._process.stdout)
+        if child._process.stderr is not None:
+            child._stderr = _reader_of(child._process.stderr)
+        return child
 
     @property
     def returncode(self) -> int | None:
@@ -76,39 +76,38 @@ class ChildProcess:
 
     async def read_line(self) -> str:
         """Return the next line of the child's stdout without the newline, or "" at end of file."""
-        return (await self._stdout.readline()).decode(errors="replace").rstrip("\n")
+        return _text(await self._stdout.readline())
 
-    async def lines(self) -> AsyncIterator[str]:
+    def lines(self) -> AsyncIterator[str]:
         """Yield the lines of the child's stdout."""
-        async for line in self._stdout:
-            yield line.decode(errors="replace").rstrip("\n")
+        return (_text(line) async for line in self._stdout)
+
+    def error_lines(self) -> AsyncIterator[str]:
+        """Yield the lines of the child's stderr; see `start`."""
+        return (_text(line) async for line in self._stderr)
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal, if the process still runs."""
-        if self._process.returncode is not None:
-            return
-        # Do not use Process.send_signal. It polls the child first, and if the child has just
-        # exited, the poll consumes the exit status, so asyncio reports 255. os.kill is safe: the
-        # process id is not reused until asyncio reaps the child in a later loop iteration.
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(self.pid, number)
+        self._process.send_signal(number)
 
-    async def write_line(self, line: str) -> None:
-        """Write a line to the child's standard input, if the child still runs."""
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-            self._stdin.write(f"{line}\n".encode())
-            await self._stdin.drain()
+    def write_line(self, line: str) -> bool:
+        """Write a line to the child's standard input; return whether the pipe took all of it."""
+        assert self.stdin is not None
+        data = f"{line}\n".encode()
+        try:
+            return self.stdin.write(data) == len(data)
+        except BrokenPipeError:
+            return False
 
     def close_stdin(self) -> None:
         """Close the child's standard input, which asks the child to finish its work and exit."""
-        self._stdin.close()
+        if self.stdin is not None:
+            self.stdin.close()
 
     async def wait(self) -> int:
         """Wait until the process has ended, and return its exit status."""
-        status = await self._process.wait()
-        self._stdin.close()
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-            await self._stdin.wait_closed()
+        status = await asyncio.wrap_future(self.ended)
+        self.close_stdin()
         return status
 
     async def kill(self) -> int:
@@ -125,6 +124,28 @@ class ChildProcess:
                 return await self.wait()
         except TimeoutError:
             return await self.kill()
+
+
+def _in_thread(work: Callable[[], object]) -> None:
+    threading.Thread(target=work, name="liferaft-child", daemon=True).start()
+
+
+def _reader_of(pipe: IO[bytes]) -> asyncio.StreamReader:
+    """Return a reader of the pipe for the running event loop. The pipe is closed at its end."""
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader(LINE_BYTES_MAX)
+
+    def copy() -> None:
+        with pipe, contextlib.suppress(RuntimeError):  # The loop is closed, and reads no more.
+            while data := pipe.read(65536):
+                loop.call_soon_threadsafe(reader.feed_data, data)
+            loop.call_soon_threadsafe(reader.feed_eof)
+
+    _in_thread(copy)
+    return reader
+
+
+def _text(line: bytes) -> str:
+    return line.decode(errors="replace").rstrip("\n")
 
 
 async def finish_children(
@@ -167,4 +188,4 @@ def watch_stdin_in_thread(closed: threading.Event) -> None:
         sys.stdin.read()
         closed.set()
 
-    threading.Thread(target=read, daemon=True).start()
+    _in_thread(read)

@@ -9,10 +9,10 @@ import asyncio
 import importlib.util
 import logging
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -21,6 +21,7 @@ import msgspec
 from liferaft.cluster.config import NodeConfig
 from liferaft.cluster.members.revocation import Revocations
 from liferaft.errors import AddressError, ConfigurationError
+from liferaft.node.child import ChildProcess
 from liferaft.settings import ClientSettings
 from liferaft.transport.address import parse_address
 from liferaft.transport.descriptors import close_on_fork
@@ -31,7 +32,8 @@ from liferaft.transport.tls import Tls
 CALL_TIMEOUT: Final = 7.0
 """Seconds after which a request fails with "request timed out", as in etcd."""
 
-CHECK_INTERVAL: Final = 0.5
+RESTART_PAUSE: Final = 0.5
+"""Seconds before the next start, so that a process that fails at once does not occupy a core."""
 
 _PACKAGES: Final = ("grpclib", "google", "google.protobuf", "starlette", "uvicorn")
 
@@ -105,28 +107,25 @@ class EtcdProcess:
         """Keep the process running until this is cancelled. Raises `OSError`."""
         # The process also ends if this one is killed, because its standard input is then closed.
         while True:
-            with subprocess.Popen(  # noqa: ASYNC220 - the event loop may have no child watcher
+            process = ChildProcess(
                 [sys.executable, "-P", "-m", "liferaft.cli.etcd_front"],
-                stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[self._listener.fileno()],
-                process_group=0,
-                bufsize=0,
-            ) as process:
-                send = partial(_send, process)
-                revocations.listeners.append(send)
-                try:
-                    send(self._settings(log_format, revocations.names))
-                    # From now on, a stuck process must not block the node.
-                    assert process.stdin is not None
-                    os.set_blocking(process.stdin.fileno(), False)
-                    _log.info("the etcd API is at %s, process %d", self.url, process.pid)
-                    while process.poll() is None:  # noqa: ASYNC110
-                        await asyncio.sleep(CHECK_INTERVAL)
-                finally:
-                    revocations.listeners.remove(send)
-                    process.kill()  # It stores nothing.
-            _log.error("the process of the etcd API ended with status %d", process.returncode)
+            )
+            send = partial(_send, process)
+            revocations.listeners.append(send)
+            try:
+                send(self._settings(log_format, revocations.names))
+                # From now on, a stuck process must not block the node.
+                assert process.stdin is not None
+                os.set_blocking(process.stdin.fileno(), False)
+                _log.info("the etcd API is at %s, process %d", self.url, process.pid)
+                await asyncio.wrap_future(process.ended)  # `wait` would close the pipe of `send`.
+            finally:
+                revocations.listeners.remove(send)
+                status = await process.kill()  # It stores nothing.
+            _log.error("the process of the etcd API ended with status %d", status)
+            await asyncio.sleep(RESTART_PAUSE)
 
     def _settings(self, log_format: str, revoked: frozenset[str]) -> FrontSettings:
         config, tls = self._config, self._config.tls or Tls()
@@ -153,10 +152,7 @@ class EtcdProcess:
         )
 
 
-def _send(process: subprocess.Popen[bytes], value: object) -> None:
+def _send(process: ChildProcess, value: object) -> None:
     """Write a line to the process. A process that has not read earlier lines is ended."""
-    assert process.stdin is not None
-    line = msgspec.json.encode(value) + b"\n"
-    with suppress(BrokenPipeError):  # `run` logs its end.
-        if process.stdin.write(line) != len(line):
-            process.kill()
+    if not process.write_line(msgspec.json.encode(value).decode()):
+        process.send_signal(signal.SIGKILL)

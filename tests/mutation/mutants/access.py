@@ -158,7 +158,7 @@ MUTANTS = (
     ),
     Mutant(
         "keep_an_etcd_process_that_misses_revocations",
-        Edit("etcd_process:_send", "process.kill()", "pass"),
+        Edit("etcd_process:_send", "process.send_signal(signal.SIGKILL)", "pass"),
         test="test_a_process_that_does_not_read_the_revoked_names_is_killed",
     ),
     Mutant(

@@ -32,7 +32,7 @@ async def syncing_child(directory: Path) -> ChildProcess:
 async def answers(child: ChildProcess, count: int) -> list[str]:
     found: list[str] = []
     for _ in range(count):
-        await child.write_line("sync")
+        child.write_line("sync")
         found.append(await child.read_line())
     return found
 

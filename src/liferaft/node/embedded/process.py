@@ -11,6 +11,7 @@ import logging
 import os
 import secrets
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -23,6 +24,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from liferaft.errors import LiferaftError, NodeExited, UsageError
+from liferaft.node.child import ChildProcess
 from liferaft.node.embedded.messages import (
     STOP,
     Failed,
@@ -90,14 +92,13 @@ class NodeProcess:
             Path(start.socket_path).parent.mkdir(mode=0o700)
             on_error.callback(remove_socket, start.socket_path)
             search_path = os.pathsep.join(str(Path(each).absolute()) for each in sys.path)
-            self._process = subprocess.Popen(  # noqa: S603 - the arguments are fixed
+            # Ctrl-C does not reach a `ChildProcess`, so the application can still call the node
+            # during its own shutdown.
+            self._process = ChildProcess(
                 [sys.executable, "-P", "-u", "-m", _PROGRAM, str(other_end.fileno())],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[other_end.fileno()],
                 env=os.environ | {"PYTHONPATH": search_path},
-                # Use a new process group, so that Ctrl-C does not reach the node. The application
-                # may still need to call the node during its own shutdown.
-                process_group=0,
             )
             with contextlib.suppress(ConnectionError):  # `_receive` reports the exit status
                 self._control.sendall(encode(start))
@@ -151,7 +152,7 @@ class NodeProcess:
         if self.has_listened and not self.has_ended:
             _log.warning("node %s has not stopped in time and is killed", self._start.settings.id)
         self._is_killed = True
-        self._process.kill()
+        self._process.send_signal(signal.SIGKILL)
         self._thread.join()
 
     def _receive(self) -> None:
@@ -161,7 +162,7 @@ class NodeProcess:
             for line in lines:
                 if line.endswith(b"\n"):  # a killed process may leave half a line
                     self._handle(decode(line, Report))
-        status = self._process.wait()
+        status = self._process.ended.result()
         remove_socket(self._start.socket_path)
         is_expected = self._is_killed or (self._is_stopping and status == 0)
         if self.failure is None and not is_expected:
