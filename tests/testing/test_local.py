@@ -55,6 +55,35 @@ async def test_an_async_test_uses_on_loop(local_cluster: LocalClusterFactory) ->
         await liferaft.aclose(todo)
 
 
+class Careless:
+    def __init__(self) -> None:
+        self.numbers: list[int] = []
+
+    def add_own_pid(self) -> None:
+        self.numbers.append(os.getpid())
+
+    def add_text(self) -> None:
+        self.numbers.append("no number")  # type: ignore[arg-type] # the mistake to be found
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("method", "size", "message"),
+    [("add_text", 1, "no snapshot could be taken.*numbers"), ("add_own_pid", 2, "equal replicas")],
+)
+async def test_a_mistake_of_the_class_fails_the_test(
+    local_cluster: LocalClusterFactory, method: str, size: int, message: str
+) -> None:
+    with pytest.raises(liferaft.InvariantViolated, match=message):  # noqa: PT012 - at the exit
+        async with local_cluster.on_loop(Careless, size=size) as cluster:
+            stub = await liferaft.aconnect(Careless, cluster.address)
+            await getattr(stub, method)()
+            await liferaft.aclose(stub)
+            while len({each.applied_index for each in await cluster.statuses()}) > 1:
+                continue
+
+
 def test_a_class_that_the_nodes_cannot_import_is_refused() -> None:
     class Inner:
         def method(self) -> None: ...

@@ -46,7 +46,8 @@ def test_the_entry_point_names_the_module_with_the_fixtures() -> None:
 @pytest.mark.slow
 @pytest.mark.processes
 def test_loading_the_plugin_loads_nothing_else_of_liferaft(tmp_path: Path) -> None:
-    program = "import sys, pytest; before = set(sys.modules); import liferaft.testing; "
+    program = "import sys, pytest; before = set(sys.modules); import liferaft.testing as t; "
+    program += "[getattr(t, name) for name in dir(t)]; "
     program += "print(sorted(set(sys.modules) - before))"
     done = run(sys.executable, "-c", program, cwd=tmp_path)
 
@@ -63,6 +64,14 @@ def test_liferaft_testing_can_be_imported_without_pytest(tmp_path: Path) -> None
     done = run(sys.executable, "-c", program, cwd=tmp_path)
 
     assert "ManualClock False False\n" == done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_liferaft_up_does_not_load_pytest(tmp_path: Path) -> None:
+    program = "import sys, liferaft.cli.up; print('pytest' in sys.modules)"
+
+    assert "False\n" == run(sys.executable, "-c", program, cwd=tmp_path).stdout
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from itertools import cycle
@@ -23,7 +23,6 @@ from liferaft.cli.output import Json, report
 from liferaft.client.client import local_client
 from liferaft.client.monitor import astatus
 from liferaft.errors import ConfigurationError
-from liferaft.node.child import ChildProcess
 from liferaft.node.etcd_process import check_extra
 from liferaft.node.loader import load_objects
 from liferaft.node.settings import read_settings
@@ -31,11 +30,10 @@ from liferaft.operating_system import check_can_run_node
 from liferaft.recipes import CLASSES
 from liferaft.settings import (
     ADDRESS_DEFAULT,
-    environment_without_settings,
     find_config,
     read_client_settings,
 )
-from liferaft.testing.processes import STOP_TIMEOUT
+from liferaft.testing.processes import STOP_TIMEOUT, LocalCluster
 from liferaft.transport.address import parse_addresses
 from liferaft.transport.exposure import Exposure, check_exposure
 
@@ -108,20 +106,23 @@ def up(
             f"{data} has the data of {len(existing)} nodes: pass --nodes {len(existing)}, or start"
             " a new cluster with another --data"
         )
-    shared = [f"--object={each}" for each in classes] + ["--recipes"] * has_recipes
     endpoints = _addresses(etcd_listen, len(addresses)) if etcd_listen else {}
     if endpoints:
         check_extra()
-    options = {node: list(shared) for node in addresses}
-    for node, endpoint in endpoints.items():
-        options[node].append(f"--etcd-listen={endpoint}")
-    cluster = _Cluster(addresses, data, options, Console(stderr=True, soft_wrap=True))
-    is_found = addresses["n1"] in configured.split(",")
-
-    contacts = ",".join(addresses.values())
+    cluster = LocalCluster(
+        len(addresses),
+        objects=classes,
+        directory=data,
+        options=["--recipes"] if has_recipes else [],
+        node_options={node: [f"--etcd-listen={each}"] for node, each in endpoints.items()},
+        addresses=list(addresses.values()),
+        has_faults=False,
+    )
+    is_found, contacts = addresses["n1"] in configured.split(","), cluster.address
 
     def announce(url: str) -> None:
-        facts = {"address": contacts, "objects": names, "data": str(data), "pids": cluster.pids}
+        pids = {node: cluster.pid(node) for node in cluster.nodes}
+        facts = {"address": contacts, "objects": names, "data": str(data), "pids": pids}
         steps = [] if is_found else [f"export LIFERAFT_ADDRESS={contacts}"]
         steps += ["liferaft status"]
         steps += ["liferaft lock deploy -- sleep 5", "liferaft kv put color blue"] * has_recipes
@@ -139,7 +140,7 @@ def up(
 
     async def run() -> None:
         async with optional_dashboard(contacts, is_wanted=dashboard) as url:
-            await cluster.run(partial(announce, url))
+            await _Terminal(cluster).run(partial(announce, url))
 
     asyncio.run(run())
     return ExitStatus.OK
@@ -167,40 +168,33 @@ def _addresses(text: str, count: int | None) -> dict[str, str]:
     return {f"n{number}": str(each) for number, each in enumerate(chosen, 1)}
 
 
-class _Cluster:
-    """The processes of the nodes, and their log on the terminal."""
+class _Terminal:
+    """Shows the log of a cluster's nodes, starts killed nodes again, and stops them at a signal."""
 
-    def __init__(
-        self, addresses: dict[str, str], data: Path, options: dict[str, list[str]], console: Console
-    ) -> None:
-        self._addresses = addresses
-        self._data = data
-        self._options = options
-        self._console = console
-        self._colors = dict(zip(addresses, cycle(_COLORS), strict=False))
-        self._children: dict[str, ChildProcess] = {}
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._cluster = cluster
+        self._console = Console(stderr=True, soft_wrap=True)
+        self._colors = dict(zip(cluster.nodes, cycle(_COLORS), strict=False))
         self._stop = asyncio.Event()
-
-    @property
-    def pids(self) -> dict[str, int]:
-        return {node: child.pid for node, child in self._children.items()}
 
     async def run(self, announce: Callable[[], None]) -> None:
         """Run the nodes until a signal arrives. Raises `ConfigurationError` if one fails."""
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) != signal.SIG_IGN:
+            if signal.getsignal(number) != signal.SIG_IGN:  # as under nohup
                 asyncio.get_running_loop().add_signal_handler(number, self._stop.set)
-        listening = {node: asyncio.Event() for node in self._addresses}
+        listening = {node: asyncio.Event() for node in self._cluster.nodes}
         runs = [asyncio.create_task(self._run_node(*each)) for each in listening.items()]
         ready = asyncio.create_task(self._wait_ready(list(listening.values()), announce))
         ready.add_done_callback(self._stop_if_failed)
         await self._stop.wait()
         ready.cancel()
-        await asyncio.gather(*(child.stop(STOP_TIMEOUT) for child in self._children.values()))
+        await self._cluster.stop(STOP_TIMEOUT)
         for outcome in await asyncio.gather(*runs, ready, return_exceptions=True):
             if isinstance(outcome, Exception):
                 raise outcome
-        self._console.print(Text(f"The cluster has stopped. Its data is in {self._data}."))
+        self._console.print(
+            Text(f"The cluster has stopped. Its data is in {self._cluster.directory}.")
+        )
 
     def _stop_if_failed(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception():
@@ -209,30 +203,24 @@ class _Cluster:
     async def _wait_ready(self, events: list[asyncio.Event], announce: Callable[[], None]) -> None:
         for event in events:
             await event.wait()
-        await astatus(local_client(",".join(self._addresses.values()), START_TIMEOUT))
+        await astatus(local_client(self._cluster.address, START_TIMEOUT))
         announce()
 
     async def _run_node(self, node: str, listening: asyncio.Event) -> None:
-        peers = ",".join(map("=".join, self._addresses.items()))
-        command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
-        command += self._options[node]
-        command += [f"--id={node}", f"--peers={peers}", f"--data={self._data / node}"]
         try:
             while not self._stop.is_set():
-                child = self._children[node] = await ChildProcess.start(
-                    command, env=environment_without_settings(), merges_output=True
-                )
-                if self._stop.is_set():
-                    child.close_stdin()
-                async for line in child.lines():
-                    if line.startswith(f"node {node} of cluster"):  # from `serve_node`
-                        listening.set()
-                        line = f"{line}, process {child.pid}"  # noqa: PLW2901
-                    self._print(node, line)
+                child = await self._cluster.spawn(node, is_log_piped=True)
+                log = asyncio.create_task(self._print_all(node, child.error_lines()))
+                # A node prints its first line when it listens. Its answer to a call would prove
+                # less, because another cluster may have these addresses.
+                if line := await child.read_line():
+                    listening.set()
+                    self._print(node, f"{line}, process {child.pid}")
+                await asyncio.gather(log, self._print_all(node, child.lines()))
                 status = await child.wait()
                 if self._stop.is_set():
                     return
-                if status > 0:
+                if status > 0:  # It was not killed, and would fail again.
                     raise ConfigurationError(
                         f"{node} ended with status {status}: see its last lines above. Stop a"
                         " cluster that already runs, or use other addresses and another --data."
@@ -243,6 +231,10 @@ class _Cluster:
                     await asyncio.wait_for(self._stop.wait(), RESTART_PAUSE)
         finally:
             self._stop.set()
+
+    async def _print_all(self, node: str, lines: AsyncIterator[str]) -> None:
+        async for line in lines:
+            self._print(node, line)
 
     def _print(self, node: str, line: str, level: str = "") -> None:
         parts = _LOG_LINE.fullmatch(line)

@@ -8,8 +8,8 @@
 `SimulatedCluster` checks Raft's safety properties while the test runs. See docs/guides/testing.md.
 `processes` starts and stops the nodes of a real cluster, and `fixtures` has the fixtures.
 
-pytest imports this module in every run. So each class is imported only when it is used. Without
-pytest this module has no fixtures.
+pytest imports this module in every run. `liferaft up` imports it too, and must not load pytest. So
+each name is imported only when it is used. Without pytest this module has no fixtures.
 """
 
 import importlib
@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from liferaft.sim.client import SimulatedClient
     from liferaft.testing.clock import ManualClock
+    from liferaft.testing.fixtures import local_cluster as local_cluster
+    from liferaft.testing.fixtures import simulated_cluster as simulated_cluster
     from liferaft.testing.local import LocalClusterFactory, RunningCluster
     from liferaft.testing.processes import LocalCluster
     from liferaft.testing.simulated import SimulatedCluster, SimulatedClusterFactory
@@ -33,10 +35,8 @@ __all__ = [
     "SimulatedClusterFactory",
 ]
 
-if find_spec("pytest") is not None:
-    from liferaft.testing.fixtures import local_cluster, simulated_cluster
-
-    __all__ += ["local_cluster", "simulated_cluster"]
+_FIXTURES: Final = ("local_cluster", "simulated_cluster") if find_spec("pytest") else ()
+__all__ += _FIXTURES  # noqa: PLE0605 - they exist only with pytest
 
 _MODULES: Final = {
     "ManualClock": "clock",
@@ -45,11 +45,16 @@ _MODULES: Final = {
     **dict.fromkeys(
         ("SimulatedClient", "SimulatedCluster", "SimulatedClusterFactory"), "simulated"
     ),
+    **dict.fromkeys(_FIXTURES, "fixtures"),
 }
 
 
 def __getattr__(name: str) -> Any:
-    # There is no `__dir__`, because pytest reads each name that a plugin lists.
     if name not in _MODULES:
         raise AttributeError(f"module 'liferaft.testing' has no attribute {name!r}")
     return getattr(importlib.import_module(f"{__name__}.{_MODULES[name]}"), name)
+
+
+def __dir__() -> list[str]:
+    # pytest reads each name that a plugin lists, so the classes are left out.
+    return [*globals(), *_FIXTURES]

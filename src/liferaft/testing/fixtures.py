@@ -52,6 +52,4 @@ def local_cluster(
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(path for path in sys.path if path))
     monkeypatch.setenv(CHECK_VARIABLE, "1")
     with ExitStack() as stack:
-        factory = LocalClusterFactory(stack, tmp_path)
-        yield factory
-    factory.check()
+        yield LocalClusterFactory(stack, tmp_path)

@@ -14,9 +14,8 @@ from typing_extensions import TypeForm
 
 from liferaft import api
 from liferaft.cluster.status.report import NodeStatus
-from liferaft.errors import ConfigurationError, InvariantViolated, UsageError
+from liferaft.errors import ConfigurationError, UsageError
 from liferaft.raft.types import NodeId
-from liferaft.replicated.serving.waiting import FORGOTTEN_CHANGED
 from liferaft.rpc.context.reads import Reads
 from liferaft.testing.processes import LocalCluster
 from liferaft.transport.leaky import Leak
@@ -58,8 +57,6 @@ class RunningCluster:
         try:
             for stub in self._stubs:
                 api.close(stub)
-            if error is None:
-                self._run(self._check_equal())
         finally:
             try:
                 self._run(self.local.__aexit__(kind, error, traceback))
@@ -127,20 +124,6 @@ class RunningCluster:
         """Reconnect a node that `cut` has disconnected."""
         self._run(self.local.heal(node))
 
-    async def _check_equal(self) -> None:
-        """Raise `InvariantViolated` if nodes at the same entry have different states."""
-        found: dict[int, tuple[NodeId, str]] = {}
-        for status in await self.local.statuses():
-            if status.difference:
-                raise InvariantViolated(f"equal replicas: {status.difference}")
-            state = await (await self.local.admin(status.node_id)).digest()
-            first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
-            if digest != state.digest:
-                raise InvariantViolated(
-                    f"equal replicas: {first} and {status.node_id} have different states after"
-                    f" entry {state.applied_index}. A test with `simulated_cluster` names the call"
-                )
-
     def _run(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         try:
             asyncio.get_running_loop()
@@ -183,16 +166,8 @@ class LocalClusterFactory:
             directory=self._directory / f"cluster-{self._count}",
             leak=leak,
             seed=seed,
+            is_checked=True,
         )
-
-    def check(self) -> None:
-        """Raise `InvariantViolated` if a node has logged a mistake of a hosted class."""
-        for log in sorted(self._directory.glob("cluster-*/*.log")):
-            text = log.read_text(errors="replace")
-            for mistake in (FORGOTTEN_CHANGED, "the replicas differ", "no snapshot could be taken"):
-                _, found, rest = text.partition(mistake)
-                if found:
-                    raise InvariantViolated(found + rest.partition("\n")[0])
 
 
 def object_options(objects: Objects) -> list[str]:

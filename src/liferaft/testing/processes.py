@@ -1,4 +1,4 @@
-"""A cluster of `liferaft node` processes on this machine, for demonstrations and tests.
+"""A cluster of `liferaft node` processes on this machine, for `liferaft up`, the demo and tests.
 
 Each node has its own process and data directory, and connections with configurable faults.
 `LocalCluster` is an async context manager. The node processes always stop when the block exits, and
@@ -6,24 +6,32 @@ also if this process is killed (see `liferaft.node.child`).
 """
 
 import asyncio
+import os
 import random as random_module
 import shutil
 import signal
 import socket
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from subprocess import PIPE
 from types import TracebackType
 from typing import Final, Self
 
 from liferaft import api
 from liferaft.cluster.admin.interface import NodeAdmin
-from liferaft.cluster.config import CLUSTER_NAME_DEFAULT
 from liferaft.cluster.status.report import NODE_OBJECT, NodeStatus
-from liferaft.errors import ConfigurationError, LiferaftError, NoLeader, OutcomeUnknown, RemoteError
-from liferaft.node.child import ChildProcess
+from liferaft.errors import (
+    ConfigurationError,
+    InvariantViolated,
+    LiferaftError,
+    NoLeader,
+    OutcomeUnknown,
+    RemoteError,
+)
+from liferaft.node.child import TERMINATE_TIMEOUT, ChildProcess
 from liferaft.node.network_control import CONTROL_OBJECT, ConnectionControl
 from liferaft.operating_system import check_can_run_node
 from liferaft.raft.types import NodeId
@@ -60,7 +68,11 @@ class LocalCluster:
     `objects` are the objects to serve, as for `liferaft node --object`. `directory` contains the
     nodes' data and logs (n1.log, ...); by default it is temporary. `leak` sets the faults for
     outgoing frames, and `seed` makes them reproducible. `options` are additional options of
-    `liferaft node`.
+    `liferaft node`, and `node_options` those of single nodes. `addresses` replaces free ports.
+
+    Without `has_faults`, the nodes use the network directly, and `leak`, `cut` and the other faults
+    of connections are not available. With `is_checked`, the end of the block raises
+    `InvariantViolated` for a mistake of a hosted class.
     """
 
     def __init__(
@@ -73,12 +85,18 @@ class LocalCluster:
         seed: int = 0,
         segment_bytes: int = SEGMENT_BYTES,
         options: Sequence[str] = (),
+        node_options: Mapping[NodeId, Sequence[str]] | None = None,
+        addresses: Sequence[str] = (),
+        has_faults: bool = True,
+        is_checked: bool = False,
     ) -> None:
         check_can_run_node()
         if size < 1:
             raise ConfigurationError(f"a cluster of {size} nodes: give 1 or more")
         self.nodes: tuple[NodeId, ...] = tuple(f"n{n}" for n in range(1, size + 1))
-        self.addresses: Final = dict(zip(self.nodes, free_addresses(size), strict=True))
+        self.addresses: Final = dict(
+            zip(self.nodes, addresses or free_addresses(size), strict=True)
+        )
         self._peers = {node: dict(self.addresses) for node in self.nodes}
         self._joining: set[NodeId] = set()
         self._objects = tuple(objects)
@@ -86,6 +104,10 @@ class LocalCluster:
         self._seed = seed
         self._segment_bytes = segment_bytes
         self._options = tuple(options)
+        self._node_options = node_options or {}
+        self._has_faults = has_faults
+        self._is_checked = is_checked
+        self._crashes: list[str] = []
         # Unix socket paths have a short length limit, which a path in `directory` may exceed. So
         # the control sockets always go into a temporary directory.
         name = f"liferaft-{random_module.SystemRandom().randbytes(6).hex()}"
@@ -117,7 +139,11 @@ class LocalCluster:
     ) -> None:
         if isinstance(error, LiferaftError):
             self.keep()  # the logs may explain the error
-        await self.stop()
+        try:
+            if self._is_checked:
+                await self._check(has_failed=error is not None)
+        finally:
+            await self.stop()
 
     def is_running(self, node: NodeId) -> bool:
         """Whether the node's process runs or is paused."""
@@ -159,13 +185,20 @@ class LocalCluster:
         await self.spawn(node)
         await self._wait_listening(node)
 
-    async def spawn(self, node: NodeId) -> None:
-        """Start the process of a node that is down, without waiting for it."""
+    async def spawn(self, node: NodeId, *, is_log_piped: bool = False) -> ChildProcess:
+        """Start the process of a node that is down, without waiting for it.
+
+        With `is_log_piped`, the result's `error_lines` yields the log, and no file is written.
+        """
         assert not self.is_running(node), f"{node} is already running"
-        self.directory.mkdir(parents=True, exist_ok=True)
+        self._note_crash(node)
+        if not is_log_piped:
+            self.directory.mkdir(parents=True, exist_ok=True)
+        log = PIPE if is_log_piped else self.log_file(node)
         self._children[node] = await ChildProcess.start(
-            self._command(node), log=self.log_file(node), env=environment_without_settings()
+            self._command(node), log=log, env=environment_without_settings()
         )
+        return self._children[node]
 
     async def kill(self, *nodes: NodeId) -> None:
         """Kill nodes with SIGKILL. All signals are sent before the first process is waited for."""
@@ -286,7 +319,7 @@ class LocalCluster:
         found = await asyncio.gather(*(self.status(node) for node in self.nodes))
         return [status for status in found if status is not None]
 
-    async def stop(self) -> None:
+    async def stop(self, timeout: float = TERMINATE_TIMEOUT) -> None:  # noqa: ASYNC109 - then killed
         """Stop all processes, and remove the temporary directory unless `keep` was called.
 
         It is safe to call this method more than once.
@@ -295,22 +328,59 @@ class LocalCluster:
             await api.aclose(admin)
         self._admins.clear()
         self._left.clear()
-        await asyncio.gather(*(child.stop() for child in self._children.values()))
+        await asyncio.gather(*(child.stop(timeout) for child in self._children.values()))
         if not self._is_kept:
             shutil.rmtree(self._scratch, ignore_errors=True)
+
+    def _note_crash(self, node: NodeId) -> None:
+        """Remember if the node's last process has ended with an unexpected error."""
+        child = self._children.get(node)
+        if self._is_checked and child is not None and child.returncode == os.EX_SOFTWARE:
+            self._crashes.append(f"node {node} has crashed: {self.last_log_line(node)}")
+
+    async def _check(self, *, has_failed: bool) -> None:
+        """Raise `InvariantViolated` if a node has crashed, or a state differs or cannot be stored.
+
+        If the block `has_failed`, only a crash is reported, which is the likely cause.
+        """
+        statuses = [] if has_failed else await self.statuses()
+        for node in self.nodes:
+            self._note_crash(node)
+        if self._crashes:
+            raise InvariantViolated(self._crashes[0])
+        if has_failed:
+            return
+        if leader := agreed_leader(statuses, len(self.nodes)):
+            # A short test takes no snapshot. If this one fails, the status below has the reason.
+            with suppress(LiferaftError):
+                await (await self.admin(leader.node_id)).take_snapshot()
+        found: dict[int, tuple[NodeId, str]] = {}
+        for status in await self.statuses():
+            if status.difference:
+                raise InvariantViolated(f"equal replicas: {status.difference}")
+            if status.snapshot_problem:
+                raise InvariantViolated(f"no snapshot could be taken: {status.snapshot_problem}")
+            state = await (await self.admin(status.node_id)).digest()
+            first, digest = found.setdefault(state.applied_index, (status.node_id, state.digest))
+            if digest != state.digest:
+                raise InvariantViolated(
+                    f"equal replicas: {first} and {status.node_id} have different states after"
+                    f" entry {state.applied_index}. A test with `simulated_cluster` names the call"
+                )
 
     def _command(self, node: NodeId) -> list[str]:
         peers = ",".join(f"{name}={address}" for name, address in self._peers[node].items())
         command = [sys.executable, "-m", "liferaft", "node", "--stop-with-stdin"]
-        command += ["--id", node, "--peers", peers, "--cluster", CLUSTER_NAME_DEFAULT]
-        command += ["--data", str(self.data(node)), "--control", self._control(node)]
-        command += [f"--segment-bytes={self._segment_bytes}"]
-        command += [f"--loss={self._leak.loss}", f"--delay-max={self._leak.delay_max}"]
-        command += [f"--duplicate={self._leak.duplicate}", f"--seed={self._seed}"]
+        command += ["--id", node, "--peers", peers]
+        command += ["--data", str(self.data(node)), f"--segment-bytes={self._segment_bytes}"]
+        if self._has_faults:
+            command += ["--control", self._control(node), f"--seed={self._seed}"]
+            command += [f"--loss={self._leak.loss}", f"--delay-max={self._leak.delay_max}"]
+            command += [f"--duplicate={self._leak.duplicate}"]
         command += ["--join"] if node in self._joining else []
         for spec in self._objects:
             command += ["--object", spec]
-        return [*command, *self._options]
+        return [*command, *self._options, *self._node_options.get(node, ())]
 
     def _control(self, node: NodeId) -> str:
         return f"unix:{self._scratch / node}.sock"
@@ -319,7 +389,7 @@ class LocalCluster:
         child = self._children[node]
         try:
             async with asyncio.timeout(START_TIMEOUT):
-                line = await child.read_line()
+                line = await child.read_line()  # A node prints its first line when it listens.
         except TimeoutError:
             await child.kill()
             line = ""

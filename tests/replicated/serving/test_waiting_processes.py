@@ -76,5 +76,4 @@ def test_the_fixture_finds_a_forgotten_changed(local_cluster: LocalClusterFactor
         liferaft.close(board)
 
     with pytest.raises(liferaft.InvariantViolated, match=r"Board\.put_silently.* in the query"):
-        local_cluster.check()
-    cluster.local.log_file("n1").unlink()  # Otherwise the fixture would fail this test.
+        cluster.__exit__(None, None, None)

@@ -54,9 +54,6 @@ CHECK_VARIABLE: Final = "LIFERAFT_CHECK_CHANGED"
 """If this environment variable is 1, a node process checks for commands that forgot to call
 `liferaft.changed`."""
 
-FORGOTTEN_CHANGED: Final = "forgotten liferaft.changed"
-"""The start of the error message about a missing call of `liferaft.changed`."""
-
 _answer_decoder: Final = msgspec.msgpack.Decoder(Reply | Failure)
 
 
@@ -424,7 +421,8 @@ class WaitingQueries:
             query = group.query
             if self._evaluate(query).answer(group.seen) is not None:
                 raise InvariantViolated(
-                    f"{FORGOTTEN_CHANGED}: after {command}, the waiting query {query.object}."
+                    f"forgotten liferaft.changed: after {command}, the waiting query"
+                    f" {query.object}."
                     f"{query.method.removesuffix(WATCH_MARK)} has an answer, but was not woken. The"
                     f" query depends on {', '.join(map(repr, group.keys))}. Pass one of these keys"
                     f" to liferaft.changed() in {command}, or add the missing key to"
