@@ -59,7 +59,7 @@ class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
         """Return the seconds to pause after `failures` attempts, of which the last had `error`."""
         backoff = self.backoff
         if self.backoff_max is not None:
-            # An outage can cause so many failures that the power would not fit a float.
+            # Limit the exponent, because a long outage would make the power overflow.
             backoff = min(backoff * 2.0 ** min(failures - 1, 64), self.backoff_max)
         retry_after = (error.retry_after or 0.0) if isinstance(error, Overloaded) else 0.0
         if self.random is None:
