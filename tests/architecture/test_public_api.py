@@ -27,6 +27,8 @@ NOT_PUBLIC = {
     "SimulatedClient.__init__",
     "Task.__init__",
     "Watch.__init__",
+    # This gives `liferaft up` the process of a node.
+    "LocalCluster.spawn",
     # These lead into the simulator, for the tests of liferaft itself.
     "SimulatedClient.connections",
     "SimulatedClient.machine",
